@@ -17,6 +17,9 @@ use naru_access::{
 };
 use naru_model::DiskThreshold;
 
+/// The usual folder with the configuration of network plugins.
+pub const CNI_CONF_DIR: &str = "/etc/cni/net.d";
+
 /// Naru: the WebAssembly-first Kubernetes, in one binary.
 #[derive(Debug, Parser)]
 #[command(name = "naru", version = naru_version(), propagate_version = true, disable_help_subcommand = true)]
@@ -415,7 +418,7 @@ pub struct NodeArgs {
     pub kubelet_dir: Option<PathBuf>,
     /// The folder with the configuration of network plugins (CNI), in clusters with Linux containers. If it has one, these plugins
     /// connect the node's pods.
-    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
+    #[arg(long, value_name = "DIR", default_value = CNI_CONF_DIR)]
     pub cni_conf_dir: PathBuf,
     #[command(flatten)]
     pub cni: CniArgs,
@@ -483,7 +486,12 @@ pub struct RuntimeArgs {
     /// The free space that nodes leave on the disk, as in `naru node`. Unused images are removed before there is less.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
     pub eviction_hard: DiskThreshold,
-    /// The folder with the configuration of network plugins (CNI), as in `naru node`. Without it, there are none.
+    /// Serve a Kubernetes kubelet whose node has this IPv4 address. Pods can then have Linux containers, too, and network plugins
+    /// connect them. Needs root.
+    #[arg(long, value_name = "ADDR", conflicts_with = "host_address")]
+    pub node_ip: Option<Ipv4Addr>,
+    /// The folder with the configuration of network plugins (CNI), as in `naru node` [default: /etc/cni/net.d with --node-ip, else
+    /// none].
     #[arg(long, value_name = "DIR")]
     pub cni_conf_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -1,10 +1,15 @@
 //! `naru runtime`: runs only the container runtime.
 
+use std::net::UdpSocket;
+
 use anyhow::Context as _;
 use naru_cni::Plugins;
 use naru_runtime::{RuntimeSettings, serve};
 
-use crate::{args::RuntimeArgs, cluster, signals};
+use crate::{
+    args::{CNI_CONF_DIR, RuntimeArgs},
+    cluster, signals,
+};
 
 pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     let data_dir = match args.data_dir {
@@ -19,8 +24,15 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.agent_dir = args.agent_dir;
     settings.host_address = args.host_address;
     settings.load_balancer_range = args.load_balancer_range;
+    settings.kubelet_address = args.node_ip;
+    if let Some(address) = args.node_ip {
+        // WebAssembly containers with `hostNetwork` listen there.
+        UdpSocket::bind((address, 0))
+            .with_context(|| format!("--node-ip {address} is not an address of this machine"))?;
+    }
+    let config_folder = args.cni_conf_dir.or_else(|| args.node_ip.map(|_| CNI_CONF_DIR.into()));
     settings.network_plugins =
-        args.cni_conf_dir.map(|config_folder| Plugins::new(config_folder, args.cni.cni_bin_dir));
+        config_folder.map(|config_folder| Plugins::new(config_folder, args.cni.cni_bin_dir));
     settings.disk_threshold = args.eviction_hard;
     settings.max_instances = args.max_instances;
     settings.harden_guests = args.guests.harden_guests;

@@ -137,7 +137,7 @@ async fn answer(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tc
     let mut known = known;
     if let [Known::Alias(outside)] = known.as_slice() {
         // Clients do not follow aliases themselves.
-        let addresses = super::ask_host(&name, outside).await.unwrap_or_default();
+        let addresses = super::ask_host(outside).await;
         known.extend(addresses.into_iter().map(Known::Address));
     }
     let code = if known.is_empty() { ResponseCode::NXDomain } else { ResponseCode::NoError };
@@ -182,23 +182,12 @@ async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option
     for upstream in upstreams {
         let asked = async {
             if is_tcp {
-                let mut stream = TcpStream::connect(upstream).await?;
-                write_framed(&mut stream, query).await?;
-                return read_framed(&mut stream).await;
+                return exchange_framed(&mut TcpStream::connect(upstream).await?, query).await;
             }
             let any = if upstream.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
             let socket = UdpSocket::bind(any).await?;
             socket.connect(upstream).await?;
-            socket.send(query).await?;
-            let mut buffer = vec![0; MAX_DATAGRAM];
-            loop {
-                let length = socket.recv(&mut buffer).await?;
-                // An answer has the query's number in its first two bytes.
-                if length > 2 && buffer.get(..2) == query.get(..2) {
-                    buffer.truncate(length);
-                    return Ok::<_, io::Error>(buffer);
-                }
-            }
+            exchange_datagrams(&socket, query).await
         };
         match tokio::time::timeout(PATIENCE, asked).await {
             Ok(Ok(answer)) => return Some(answer),
@@ -207,6 +196,26 @@ async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option
         }
     }
     None
+}
+
+/// Sends a query on a socket that is connected to a server, and waits for its answer without a time limit.
+pub async fn exchange_datagrams(socket: &UdpSocket, query: &[u8]) -> io::Result<Vec<u8>> {
+    socket.send(query).await?;
+    let mut buffer = vec![0; MAX_DATAGRAM];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        // An answer has the query's number in its first two bytes.
+        if length > 2 && buffer.get(..2) == query.get(..2) {
+            buffer.truncate(length);
+            return Ok(buffer);
+        }
+    }
+}
+
+/// The same over TCP.
+pub async fn exchange_framed(stream: &mut TcpStream, query: &[u8]) -> io::Result<Vec<u8>> {
+    write_framed(stream, query).await?;
+    read_framed(stream).await
 }
 
 /// The name servers of `/etc/resolv.conf`, without this one.

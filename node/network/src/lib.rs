@@ -272,11 +272,23 @@ impl Network {
     /// The addresses of a name for a pod: the cluster's names first, then the host's.
     pub async fn resolve(&self, view: &DnsView, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
         let answer = resolver::resolve(&self.table(), view, name);
-        match answer {
-            Answer::Addresses(addresses) => Ok(addresses),
-            Answer::NoSuchName => Err(ResolveError::NoSuchName(name.to_owned())),
-            Answer::Ask(outside) => ask_host(name, &outside).await,
+        let outside = match answer {
+            Answer::Addresses(addresses) => return Ok(addresses),
+            Answer::NoSuchName => Vec::new(),
+            Answer::Ask(outside) => outside,
+        };
+        for candidate in outside {
+            let addresses = ask_host(&candidate).await;
+            if !addresses.is_empty() {
+                return Ok(addresses);
+            }
         }
+        Err(ResolveError::NoSuchName(name.to_owned()))
+    }
+
+    /// Whether the node has addresses of the network mode `host`, each of which goes with one of IPv6.
+    pub fn is_on_host(&self) -> bool {
+        self.shared.host.get().is_some()
     }
 
     /// The destination of a connection from the pod at `own` to `address`.
@@ -391,18 +403,14 @@ impl Network {
     }
 }
 
-async fn ask_host(name: &str, outside: &str) -> Result<Vec<IpAddr>, ResolveError> {
-    let found = tokio::net::lookup_host((outside, 0)).await;
-    let mut addresses: Vec<_> = match found {
-        Ok(found) => found.map(|address| address.ip()).collect(),
-        Err(error) => {
-            // The resolver library has no error kind for "no such name"; all else is rare and tells itself.
-            tracing::debug!(name, %error, "the host does not resolve a name");
-            return Err(ResolveError::NoSuchName(name.to_owned()));
-        }
-    };
+/// The addresses that the host's resolver library finds for a name.
+async fn ask_host(name: &str) -> Vec<IpAddr> {
+    let found = tokio::net::lookup_host((name, 0)).await;
+    // It has no error kind for "no such name"; all else is rare and tells itself.
+    let found = found.inspect_err(|error| tracing::debug!(name, %error, "the host does not resolve a name"));
+    let mut addresses: Vec<_> = found.into_iter().flatten().map(|address| address.ip()).collect();
     addresses.dedup();
-    if addresses.is_empty() { Err(ResolveError::NoSuchName(name.to_owned())) } else { Ok(addresses) }
+    addresses
 }
 
 fn is_localhost(address: IpAddr) -> bool {

@@ -18,6 +18,8 @@ const MAX_ALIASES: usize = 8;
 pub struct DnsView {
     pub address: Option<IpAddr>,
     pub hostname: String,
+    /// The servers that answer for this pod. None if the node does.
+    pub servers: Vec<IpAddr>,
     /// Search domains, in order.
     pub searches: Vec<String>,
     /// A name with fewer dots is tried with the search domains first.
@@ -36,13 +38,46 @@ impl DnsView {
         ];
         Self { searches, ndots: 5, ..Self::default() }
     }
+
+    /// The addresses of a name that needs no server: an address as text, or a name of the pod or of its hosts file.
+    pub fn own_addresses(&self, name: &str) -> Option<Vec<IpAddr>> {
+        let lower = name.to_ascii_lowercase();
+        if let Ok(address) = lower.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return Some(vec![address]);
+        }
+        let bare = lower.trim_end_matches('.');
+        let is_own = bare == "localhost" || bare.ends_with(".localhost") || bare == self.hostname;
+        if let Some(address) = self.address.filter(|_| is_own && !bare.is_empty()) {
+            return Some(vec![address]);
+        }
+        let listed = self.hosts.iter().filter(|(host, _)| host == bare).map(|(_, address)| *address);
+        Some(listed.collect::<Vec<_>>()).filter(|addresses| !addresses.is_empty())
+    }
+
+    /// The absolute names to try, in the resolver library's order. They are in lower case, and have no dot at the end.
+    pub fn candidates(&self, name: &str) -> Vec<String> {
+        let name = name.to_ascii_lowercase();
+        let bare = name.trim_end_matches('.');
+        if bare.is_empty() || bare.len() > 253 {
+            return Vec::new();
+        }
+        if bare != name {
+            return vec![bare.to_owned()];
+        }
+        let in_domain = |domain: &String| format!("{name}.{}", domain.trim_matches('.').to_ascii_lowercase());
+        let mut candidates: Vec<_> = self.searches.iter().map(in_domain).collect();
+        let dots = name.bytes().filter(|byte| *byte == b'.').count();
+        let position = if dots >= self.ndots { 0 } else { candidates.len() };
+        candidates.insert(position, name);
+        candidates
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Addresses(Vec<IpAddr>),
-    /// Not a name of the cluster: ask the host for this one.
-    Ask(String),
+    /// Not a name of the cluster: ask the host for these, in turn.
+    Ask(Vec<String>),
     NoSuchName,
 }
 
@@ -70,50 +105,21 @@ enum Found {
 }
 
 pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Answer {
-    let lower = name.to_ascii_lowercase();
-    if let Ok(address) = lower.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return Answer::Addresses(vec![address]);
+    if let Some(addresses) = view.own_addresses(name) {
+        return Answer::Addresses(addresses);
     }
-    let bare = lower.trim_end_matches('.');
-    if bare.is_empty() || bare.len() > 253 {
-        return Answer::NoSuchName;
-    }
-    let is_own = bare == "localhost" || bare.ends_with(".localhost") || bare == view.hostname;
-    if let Some(address) = view.address.filter(|_| is_own) {
-        return Answer::Addresses(vec![address]);
-    }
-    let of_pod: Vec<_> =
-        view.hosts.iter().filter(|(host, _)| host == bare).map(|(_, address)| *address).collect();
-    if !of_pod.is_empty() {
-        return Answer::Addresses(of_pod);
-    }
-    let mut elsewhere = None;
-    for candidate in candidates(&lower, view) {
+    let mut outside = Vec::new();
+    for candidate in view.candidates(name) {
+        let is_searched = candidate.len() > name.len();
         match follow(table, candidate.clone()) {
             Answer::Addresses(addresses) => return Answer::Addresses(addresses),
-            Answer::Ask(outside) if candidate == bare || outside != candidate => {
-                elsewhere.get_or_insert(outside);
-            }
-            Answer::Ask(_) | Answer::NoSuchName => {}
+            // The dot keeps the host from adding its own search domains to the pod's.
+            Answer::Ask(names) if is_searched && names.contains(&candidate) => outside.push(candidate + "."),
+            Answer::Ask(names) => outside.extend(names),
+            Answer::NoSuchName => {}
         }
     }
-    elsewhere.map_or(Answer::NoSuchName, Answer::Ask)
-}
-
-/// The absolute names to try, in the resolver library's order.
-fn candidates(name: &str, view: &DnsView) -> Vec<String> {
-    if let Some(absolute) = name.strip_suffix('.') {
-        return vec![absolute.to_owned()];
-    }
-    let searched = view
-        .searches
-        .iter()
-        .map(|domain| format!("{name}.{}", domain.trim_matches('.').to_ascii_lowercase()));
-    let mut candidates: Vec<_> = searched.collect();
-    let dots = name.bytes().filter(|byte| *byte == b'.').count();
-    let position = if dots >= view.ndots { 0 } else { candidates.len() };
-    candidates.insert(position, name.to_owned());
-    candidates
+    if outside.is_empty() { Answer::NoSuchName } else { Answer::Ask(outside) }
 }
 
 /// All records of an absolute name in lower case, without the dot at its end; none if the cluster has no such name, `None` if
@@ -136,7 +142,7 @@ pub(super) fn records(table: &Table, name: &str) -> Option<Vec<Record>> {
     }
     Some(match follow(table, name.to_owned()) {
         Answer::Addresses(addresses) => addresses.into_iter().map(Record::Address).collect(),
-        Answer::Ask(outside) => vec![Record::Alias(outside)],
+        Answer::Ask(outside) => outside.into_iter().map(Record::Alias).collect(),
         Answer::NoSuchName => Vec::new(),
     })
 }
@@ -192,7 +198,9 @@ fn follow(table: &Table, mut name: String) -> Answer {
             Found::Alias(target) => name = target.trim_end_matches('.').to_ascii_lowercase(),
             Found::Nothing => return Answer::NoSuchName,
             Found::Elsewhere => {
-                return name.parse().map_or(Answer::Ask(name), |address| Answer::Addresses(vec![address]));
+                return name
+                    .parse()
+                    .map_or(Answer::Ask(vec![name]), |address| Answer::Addresses(vec![address]));
             }
         }
     }
@@ -312,7 +320,7 @@ mod tests {
         let answer = resolve(&table(), &view(namespace), name);
         let expected = match expected {
             [] => Answer::NoSuchName,
-            [ask] if ask.starts_with('?') => Answer::Ask(ask[1..].to_owned()),
+            [ask] if ask.starts_with('?') => Answer::Ask(vec![ask[1..].to_owned()]),
             addresses => {
                 Answer::Addresses(addresses.iter().map(|address| address.parse().unwrap()).collect())
             }
@@ -359,6 +367,16 @@ mod tests {
         check("shop", "nothing.shop.svc.cluster.local", &[]);
         check("shop", "cluster.local", &[]);
         check("shop", "", &[]);
+    }
+
+    #[test]
+    fn search_domains_outside_of_the_cluster_are_asked_for_in_their_order() {
+        let mut view = view("shop");
+        view.searches.push("corp.example".to_owned());
+        let ask = |names: [&str; 2]| Answer::Ask(names.map(str::to_owned).into());
+        assert_eq!(resolve(&table(), &view, "wiki"), ask(["wiki.corp.example.", "wiki"]));
+        view.ndots = 1;
+        assert_eq!(resolve(&table(), &view, "a.b"), ask(["a.b", "a.b.corp.example."]));
     }
 
     #[test]

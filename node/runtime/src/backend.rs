@@ -12,6 +12,7 @@
 use std::{
     collections::HashSet,
     io, iter,
+    ops::Add,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -25,6 +26,7 @@ use naru_oci_fallback::Image;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    container::Container,
     error::PodError,
     sandbox::{Sandbox, host_name},
 };
@@ -120,6 +122,10 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
 
     async fn usage(&self) -> Usage;
 
+    /// Saves the container's memory and files in the new file `archive`, within `timeout`. The container goes on.
+    async fn checkpoint(&self, record: &Container, archive: &Path, timeout: Duration)
+    -> Result<(), PodError>;
+
     /// Listens in the pod's network namespace, which was made after the container started.
     ///
     /// # Errors
@@ -165,11 +171,41 @@ pub(super) struct ExitStatus {
     pub finished_at: SystemTime,
 }
 
+/// The resource usage of a container. Times and counts are since its start; what its kind does not count is `None`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
-    /// Since the container's start.
     pub cpu_time: Duration,
-    pub memory_bytes: u64,
+    /// The periods in which the container reached its CPU limit, and the time for which it was paused then.
+    pub throttled_periods: u64,
+    pub throttled: Duration,
+    /// All memory, with the file cache.
+    pub total_bytes: u64,
+    /// Memory without the file cache that can be dropped at once.
+    pub working_set_bytes: u64,
+    pub anonymous_bytes: u64,
+    pub page_faults: Option<u64>,
+    pub major_page_faults: Option<u64>,
+    /// Processes and threads.
+    pub threads: Option<u64>,
+}
+
+impl Add for Usage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        let sum = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).reduce(u64::add);
+        Self {
+            cpu_time: self.cpu_time + other.cpu_time,
+            throttled_periods: self.throttled_periods + other.throttled_periods,
+            throttled: self.throttled + other.throttled,
+            total_bytes: self.total_bytes + other.total_bytes,
+            working_set_bytes: self.working_set_bytes + other.working_set_bytes,
+            anonymous_bytes: self.anonymous_bytes + other.anonymous_bytes,
+            page_faults: sum(self.page_faults, other.page_faults),
+            major_page_faults: sum(self.major_page_faults, other.major_page_faults),
+            threads: sum(self.threads, other.threads),
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use k8s_cri::v1::{
     self as cri, ContainerMetadata, ContainerState, ImageSpec, LinuxContainerResources, Mount,
 };
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     backend::{Backend, CreatedContainer, ExitReason, ExitStatus, RunningContainer},
@@ -41,6 +42,7 @@ pub(super) struct Container {
     /// Each guards a few lines without `.await`.
     resources: Mutex<Option<LinuxContainerResources>>,
     phase: Mutex<Phase>,
+    written: Mutex<Option<(i64, u64)>>,
     changed: Notify,
 }
 
@@ -92,6 +94,7 @@ impl Container {
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(config.linux.and_then(|linux| linux.resources)),
             phase: Mutex::new(Phase::Created(created)),
+            written: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -121,6 +124,7 @@ impl Container {
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(status.resources.and_then(|resources| resources.linux)),
             phase: Mutex::new(phase),
+            written: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -223,6 +227,24 @@ impl Container {
             }
             changed.await;
         }
+    }
+
+    /// The image's name as the user wrote it. A kubelet asks for the image by its digest.
+    pub(super) fn image_name(&self) -> &str {
+        let ImageSpec { image, user_specified_image, .. } = &self.image;
+        if user_specified_image.is_empty() { image } else { user_specified_image }
+    }
+
+    /// The time of the last [`Self::measure_written`], and the bytes that it found.
+    pub(super) fn written(&self) -> Option<(i64, u64)> {
+        *self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Measures what the container has on disk apart from mounts and its log. Takes long if it has many files, until `stop` is
+    /// cancelled.
+    pub(super) async fn measure_written(&self, stop: CancellationToken) {
+        let bytes = self.backend.disk_usage(&self.id, stop).await;
+        *self.written.lock().unwrap_or_else(PoisonError::into_inner) = Some((now(), bytes));
     }
 
     pub(super) fn resources(&self) -> Option<LinuxContainerResources> {

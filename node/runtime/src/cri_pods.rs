@@ -1,6 +1,6 @@
 //! CRI's RuntimeService: unpacks requests, asks [`Pods`], packs answers.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all};
 use k8s_cri::v1::{self as cri, runtime_service_server::RuntimeService};
@@ -12,21 +12,23 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::{
-    container::Container,
     error::PodError,
-    messages,
+    messages, metrics,
     pods::{self, Pods},
-    sandbox::Sandbox,
     streaming_server::StreamingServer,
 };
 
-const NO_CHECKPOINT: &str = "containers cannot be checkpointed";
+/// The time limit of a checkpoint whose request names none, and the longest one that it may name.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(2);
+const MAX_CHECKPOINT_TIMEOUT: Duration = Duration::from_hours(24);
 
 type Answer<T> = Result<Response<T>, Status>;
 
 pub(super) struct CriPods {
     pub pods: Arc<Pods>,
     pub streaming: Arc<StreamingServer>,
+    /// A folder on the disk that has the containers' files.
+    pub folder: PathBuf,
     /// Ends the streams that would otherwise keep the server from ending.
     pub closing: CancellationToken,
 }
@@ -82,7 +84,9 @@ impl RuntimeService for CriPods {
     ) -> Answer<cri::UpdateRuntimeConfigResponse> {
         let config = request.into_inner().runtime_config.and_then(|config| config.network_config);
         // Without a range kubelet says that there is none yet.
-        if let Some(cidr) = config.map(|config| config.pod_cidr).filter(|cidr| !cidr.is_empty()) {
+        let cidr = config.map(|config| config.pod_cidr).filter(|cidr| !cidr.is_empty());
+        // Plugins have their own ranges, which may be of IPv6.
+        if let Some(cidr) = cidr.filter(|_| self.pods.plugins().is_none()) {
             self.pods.network.set_pod_cidr(&cidr).map_err(PodError::from)?;
         }
         answer(cri::UpdateRuntimeConfigResponse {})
@@ -248,14 +252,11 @@ impl RuntimeService for CriPods {
         request: Request<cri::ContainerStatsRequest>,
     ) -> Answer<cri::ContainerStatsResponse> {
         let container = self.pods.container(&request.into_inner().container_id)?;
-        let mut stats = pods::stats(&container).await;
-        // Not in lists: they are asked for often, and of all containers.
-        let written = self.disk_usage(&container).await;
-        stats.writable_layer = Some(cri::FilesystemUsage {
-            timestamp: super::container::now(),
-            used_bytes: Some(cri::UInt64Value { value: written }),
-            ..cri::FilesystemUsage::default()
-        });
+        // The measurement ends early when the server does, or when nobody waits for the answer any more.
+        let stop = self.closing.child_token();
+        let _stop_on_return = stop.clone().drop_guard();
+        container.measure_written(stop).await;
+        let stats = metrics::container_stats(&container, &self.folder).await;
         answer(cri::ContainerStatsResponse { stats: Some(stats) })
     }
 
@@ -272,7 +273,7 @@ impl RuntimeService for CriPods {
         let containers = self.pods.containers();
         let running = containers.iter().filter(|container| container.running().is_some());
         let found = running.filter(|container| messages::matches_container(container, filter.as_ref()));
-        let stats = join_all(found.map(|container| pods::stats(container))).await;
+        let stats = join_all(found.map(|container| metrics::container_stats(container, &self.folder))).await;
         answer(cri::ListContainerStatsResponse { stats })
     }
 
@@ -281,7 +282,8 @@ impl RuntimeService for CriPods {
         request: Request<cri::PodSandboxStatsRequest>,
     ) -> Answer<cri::PodSandboxStatsResponse> {
         let sandbox = self.pods.sandbox(&request.into_inner().pod_sandbox_id)?;
-        answer(cri::PodSandboxStatsResponse { stats: Some(self.sandbox_stats(&sandbox).await) })
+        let stats = metrics::sandbox_stats(&self.pods, &sandbox, &self.folder).await;
+        answer(cri::PodSandboxStatsResponse { stats: Some(stats) })
     }
 
     async fn list_pod_sandbox_stats(
@@ -295,15 +297,22 @@ impl RuntimeService for CriPods {
         });
         let sandboxes = self.pods.sandboxes();
         let found = sandboxes.iter().filter(|sandbox| messages::matches_sandbox(sandbox, filter.as_ref()));
-        let stats = join_all(found.map(|sandbox| self.sandbox_stats(sandbox))).await;
+        let stats =
+            join_all(found.map(|sandbox| metrics::sandbox_stats(&self.pods, sandbox, &self.folder))).await;
         answer(cri::ListPodSandboxStatsResponse { stats })
     }
 
     async fn checkpoint_container(
         &self,
-        _: Request<cri::CheckpointContainerRequest>,
+        request: Request<cri::CheckpointContainerRequest>,
     ) -> Answer<cri::CheckpointContainerResponse> {
-        Err(PodError::Unimplemented(NO_CHECKPOINT).into())
+        let request = request.into_inner();
+        let timeout = match u64::try_from(request.timeout) {
+            Ok(0) | Err(_) => CHECKPOINT_TIMEOUT,
+            Ok(seconds) => Duration::from_secs(seconds).min(MAX_CHECKPOINT_TIMEOUT),
+        };
+        self.pods.checkpoint(&request.container_id, request.location.as_ref(), timeout).await?;
+        answer(cri::CheckpointContainerResponse {})
     }
 
     type GetContainerEventsStream =
@@ -321,14 +330,17 @@ impl RuntimeService for CriPods {
         &self,
         _: Request<cri::ListMetricDescriptorsRequest>,
     ) -> Answer<cri::ListMetricDescriptorsResponse> {
-        answer(cri::ListMetricDescriptorsResponse::default())
+        answer(cri::ListMetricDescriptorsResponse { descriptors: metrics::descriptors() })
     }
 
     async fn list_pod_sandbox_metrics(
         &self,
         _: Request<cri::ListPodSandboxMetricsRequest>,
     ) -> Answer<cri::ListPodSandboxMetricsResponse> {
-        answer(cri::ListPodSandboxMetricsResponse::default())
+        let sandboxes = self.pods.sandboxes();
+        let ready = sandboxes.iter().filter(|sandbox| sandbox.is_ready());
+        let pod_metrics = join_all(ready.map(|sandbox| metrics::sandbox_metrics(&self.pods, sandbox))).await;
+        answer(cri::ListPodSandboxMetricsResponse { pod_metrics })
     }
 
     async fn runtime_config(
@@ -338,21 +350,6 @@ impl RuntimeService for CriPods {
         answer(cri::RuntimeConfigResponse {
             linux: Some(cri::LinuxRuntimeConfiguration { cgroup_driver: cri::CgroupDriver::Cgroupfs.into() }),
         })
-    }
-}
-
-impl CriPods {
-    async fn sandbox_stats(&self, sandbox: &Sandbox) -> cri::PodSandboxStats {
-        let members = self.pods.members(&sandbox.id);
-        let running = members.iter().filter(|container| container.running().is_some());
-        messages::sandbox_stats(sandbox, join_all(running.map(|container| pods::stats(container))).await)
-    }
-
-    /// Ends early when the server does, or when nobody waits for the answer any more.
-    async fn disk_usage(&self, container: &Container) -> u64 {
-        let stop = self.closing.child_token();
-        let _stop_on_return = stop.clone().drop_guard();
-        container.backend.disk_usage(&container.id, stop).await
     }
 }
 

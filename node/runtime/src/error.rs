@@ -53,8 +53,9 @@ pub(super) enum PodError {
     SlowReader,
     #[error("command {command:?} timed out after {seconds}s")]
     TimedOut { command: String, seconds: u64 },
+    /// Why there is no checkpoint.
     #[error("{0}")]
-    Unimplemented(&'static str),
+    Checkpoint(String),
 }
 
 impl PodError {
@@ -72,6 +73,7 @@ impl PodError {
             | Self::NotCreated { .. }
             | Self::NotRunning(_)
             | Self::Resources(_)
+            | Self::Checkpoint(_)
             | Self::Ended(_) => Code::FailedPrecondition,
             Self::Address(AddressError::Exhausted(_)) | Self::NoRoom(_) | Self::SlowReader => {
                 Code::ResourceExhausted
@@ -81,7 +83,6 @@ impl PodError {
                 Code::Unavailable
             }
             Self::TimedOut { .. } => Code::DeadlineExceeded,
-            Self::Unimplemented(_) => Code::Unimplemented,
             Self::Image(_)
             | Self::NoHandler(_)
             | Self::Load { .. }

@@ -17,6 +17,7 @@ mod events; // CRI's GetContainerEvents.
 mod image_cleanup; // Removes unused images from a full disk.
 mod linux; // Linux containers.
 mod messages; // Records as CRI messages.
+mod metrics; // The usage of pods and containers.
 mod mounts; // Mounts whose host paths are resolved once.
 mod pods; // All sandboxes and containers.
 mod process; // Locks, socket, parent process.
@@ -55,7 +56,7 @@ use tonic::transport::Server;
 use cri_images::CriImages;
 use cri_pods::CriPods;
 use data_plane::DataPlaneService;
-use linux::{Linux, PodPlugins};
+use linux::{Linux, NodeAddress, PodPlugins};
 use pods::Pods;
 pub use process::until_exit;
 use process::{Lock, Socket};
@@ -70,6 +71,8 @@ const LAST_CALLS: Duration = Duration::from_secs(1);
 const PREDECESSOR: Duration = Duration::from_secs(6);
 /// The time for which another process may hold the lock just to check it.
 const GLANCE: Duration = Duration::from_millis(100);
+const NO_HOST_NETWORK: &str = "they need the network mode `host`; start the cluster with --network host \
+                               (for another kubelet, start the runtime with --node-ip)";
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
@@ -92,6 +95,9 @@ pub struct RuntimeSettings {
     /// The node's address among those of the cluster, in network mode `host`; `None` in mode `loopback`, which has no Linux
     /// containers. Where other machines reach the node at another address, only the agent knows that.
     pub host_address: Option<Ipv4Addr>,
+    /// The machine's address, if the runtime serves another kubelet than Naru's agent. Pods then have Linux containers, too, and
+    /// only `network_plugins` connect them. Services and DNS are the business of that cluster.
+    pub kubelet_address: Option<Ipv4Addr>,
     /// The program that runs Linux containers, unless a RuntimeClass names another. `None` for `runc` or `crun`.
     pub oci_runtime: Option<PathBuf>,
     /// The addresses of load balancers in network mode `host`. `None` for those of the cluster's block.
@@ -112,6 +118,7 @@ impl RuntimeSettings {
             max_instances: None,
             harden_guests: false,
             host_address: None,
+            kubelet_address: None,
             oci_runtime: None,
             load_balancer_range: None,
             network_plugins: None,
@@ -162,6 +169,7 @@ pub async fn serve(
         .add_service(RuntimeServiceServer::new(CriPods {
             pods: Arc::clone(&pods),
             streaming: StreamingServer::new(Arc::clone(&pods), closing.clone()),
+            folder: images_dir.clone(),
             closing: closing.clone(),
         }))
         .add_service(ImageServiceServer::new(CriImages {
@@ -186,6 +194,8 @@ pub async fn serve(
             true
         }
         never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
+        // Naru's agent asks for the containers whose files matter.
+        never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},
     };
     closing.cancel();
     let (ended, ()) =
@@ -231,18 +241,22 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
         let folder = settings.data_dir.join("gateway");
         Gateways::new(network.clone(), wasm.local_containers.clone(), folder)
     };
-    let plugins = settings.network_plugins.clone().filter(|_| settings.host_address.is_some());
-    let plugins = plugins.map(|plugins| Arc::new(PodPlugins::new(plugins)));
-    let opened = match settings.host_address {
-        Some(address) => {
-            serve_names(&network, address);
-            forward_services(&network, address, settings.load_balancer_range).await;
+    if let Some(address) = settings.host_address {
+        serve_names(&network, address);
+        forward_services(&network, address, settings.load_balancer_range).await;
+    }
+    let node = (settings.host_address.map(NodeAddress::OfCluster))
+        .or(settings.kubelet_address.map(NodeAddress::OfMachine));
+    let plugins = settings.network_plugins.clone().zip(node);
+    let plugins = plugins.map(|(plugins, node)| Arc::new(PodPlugins::new(plugins, node)));
+    let opened = match node {
+        Some(node) => {
             let folder = settings.data_dir.join("linux");
-            Linux::open(&folder, address, settings.oci_runtime.clone(), images.clone(), plugins.clone()).await
+            Linux::open(&folder, node, settings.oci_runtime.clone(), images.clone(), plugins.clone()).await
         }
-        None => Err("they need the network mode `host`; start the cluster with --network host".to_owned()),
+        None => Err(NO_HOST_NETWORK.to_owned()),
     };
-    if let (Err(reason), Some(_)) = (&opened, settings.host_address) {
+    if let (Err(reason), Some(_)) = (&opened, node) {
         tracing::warn!(reason, "Linux containers cannot run on this node");
     }
     let (linux, left) = match opened {

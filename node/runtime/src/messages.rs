@@ -5,11 +5,7 @@ use std::collections::HashMap;
 use k8s_cri::v1::{self as cri, ContainerState};
 use naru_oci_fallback::{Image, ImageKind};
 
-use super::{
-    backend::Usage,
-    container::{Container, now},
-    sandbox::Sandbox,
-};
+use super::{container::Container, sandbox::Sandbox};
 
 type Map = HashMap<String, String>;
 
@@ -96,63 +92,6 @@ pub(super) fn container_status(container: &Container) -> cri::ContainerStatus {
         status.message = exited.message;
     }
     status
-}
-
-pub(super) fn container_stats(container: &Container, usage: Usage) -> cri::ContainerStats {
-    let timestamp = now();
-    let number = |value: u64| Some(cri::UInt64Value { value });
-    cri::ContainerStats {
-        attributes: Some(cri::ContainerAttributes {
-            id: container.id.clone(),
-            metadata: Some(container.metadata.clone()),
-            labels: container.labels.clone(),
-            annotations: container.annotations.clone(),
-        }),
-        cpu: Some(cri::CpuUsage {
-            timestamp,
-            usage_core_nano_seconds: number(u64::try_from(usage.cpu_time.as_nanos()).unwrap_or(u64::MAX)),
-            usage_nano_cores: None,
-        }),
-        memory: Some(cri::MemoryUsage {
-            timestamp,
-            working_set_bytes: number(usage.memory_bytes),
-            usage_bytes: number(usage.memory_bytes),
-            rss_bytes: number(usage.memory_bytes),
-            ..cri::MemoryUsage::default()
-        }),
-        ..cri::ContainerStats::default()
-    }
-}
-
-pub(super) fn sandbox_stats(sandbox: &Sandbox, containers: Vec<cri::ContainerStats>) -> cri::PodSandboxStats {
-    let timestamp = now();
-    let sum = |of: fn(&cri::ContainerStats) -> Option<u64>| {
-        Some(cri::UInt64Value { value: containers.iter().filter_map(of).sum() })
-    };
-    let cpu = sum(|stats| Some(stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value));
-    let memory = sum(|stats| Some(stats.memory.as_ref()?.working_set_bytes.as_ref()?.value));
-    cri::PodSandboxStats {
-        attributes: Some(cri::PodSandboxAttributes {
-            id: sandbox.id.clone(),
-            metadata: Some(sandbox.metadata()),
-            labels: sandbox.config.labels.clone(),
-            annotations: sandbox.config.annotations.clone(),
-        }),
-        linux: Some(cri::LinuxPodSandboxStats {
-            cpu: Some(cri::CpuUsage { timestamp, usage_core_nano_seconds: cpu, usage_nano_cores: None }),
-            memory: Some(cri::MemoryUsage {
-                timestamp,
-                working_set_bytes: memory,
-                usage_bytes: memory,
-                rss_bytes: memory,
-                ..cri::MemoryUsage::default()
-            }),
-            network: None,
-            process: None,
-            containers,
-        }),
-        windows: None,
-    }
 }
 
 pub(super) fn image(image: &Image) -> cri::Image {

@@ -70,6 +70,11 @@ impl Drop for BoundMount {
     }
 }
 
+/// Whether the host path of `mount` has no part that guests can change.
+pub(super) fn is_whole_volume(mount: &cri::Mount) -> bool {
+    mount.host_path.split_once(ROOT_ENDS).is_none_or(|(_, inside)| inside.is_empty())
+}
+
 /// If `mount` is the file for the container's termination message, creates it: empty, and for any user to write to.
 ///
 /// # Errors

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -21,7 +21,7 @@ use naru_network::Network;
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
 
 use super::{
-    backend::{Backend, CreateRequest, CreatedContainer, RunningContainer, Usage},
+    backend::{Backend, CreateRequest, CreatedContainer, RunningContainer},
     container::{Container, NewContainer, now},
     error::PodError,
     events::Events,
@@ -430,6 +430,23 @@ impl Pods {
         running.reopen_log().await.map_err(|source| PodError::Log { path: path(), source })
     }
 
+    /// Saves a running container in the new file `archive`, within `timeout`.
+    pub(super) async fn checkpoint(
+        &self,
+        id: &str,
+        archive: &Path,
+        timeout: Duration,
+    ) -> Result<(), PodError> {
+        let (container, running) = self.running(id)?;
+        if !archive.is_absolute() {
+            let archive = archive.display();
+            return Err(PodError::Invalid(format!(
+                "the checkpoint's location \"{archive}\" is no absolute path"
+            )));
+        }
+        running.checkpoint(&container, archive, timeout).await
+    }
+
     pub(super) fn sandboxes(&self) -> Vec<Arc<Sandbox>> {
         self.tables().sandboxes.values().cloned().collect()
     }
@@ -667,13 +684,4 @@ fn new_id() -> String {
 /// The status of a sandbox with its containers, as one look.
 pub(super) fn statuses(pods: &Pods, sandbox: &Sandbox) -> Vec<cri::ContainerStatus> {
     pods.members(&sandbox.id).iter().map(|container| messages::container_status(container)).collect()
-}
-
-/// The container's present use of CPU and memory. Zeros if it does not run.
-pub(super) async fn stats(container: &Container) -> cri::ContainerStats {
-    let usage = match container.running() {
-        Some(running) => running.usage().await,
-        None => Usage::default(),
-    };
-    messages::container_stats(container, usage)
 }

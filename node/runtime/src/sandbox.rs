@@ -13,9 +13,13 @@ use k8s_cri::v1::{
 };
 use naru_host_network::Namespace;
 use naru_network::{DnsView, HostPort, Network};
+use naru_protocol::USES_NODE_DNS;
 use tokio::sync::OnceCell;
 
 use super::linux::{LinuxSandbox, SandboxNote, maps_ports};
+
+/// Resolver libraries ask no more name servers than this.
+pub(super) const MAX_NAME_SERVERS: usize = 3;
 
 pub(super) struct Sandbox {
     pub id: String,
@@ -51,8 +55,8 @@ impl Sandbox {
             _ => None,
         };
         let ipv6 = match address {
-            IpAddr::V4(address) => naru_host_network::ipv6(address),
-            IpAddr::V6(_) => None,
+            IpAddr::V4(address) if network.is_on_host() => naru_host_network::ipv6(address),
+            _ => None,
         };
         let dns = dns_view(&config, address, &network.cluster_domain());
         Self {
@@ -171,12 +175,28 @@ pub(super) fn host_name(sandbox: &PodSandboxConfig) -> String {
     }
 }
 
+/// Whether the node's DNS server is the pod's first one.
+pub(super) fn uses_node_dns(config: &PodSandboxConfig) -> bool {
+    config.dns_config.as_ref().is_none_or(|dns| dns.servers.is_empty())
+        || config.annotations.get(USES_NODE_DNS).is_some_and(|value| value == "true")
+}
+
+/// The servers that guests ask for names. None if the node answers them.
+fn name_servers(config: &PodSandboxConfig) -> Vec<IpAddr> {
+    let named = config.dns_config.iter().flat_map(|dns| &dns.servers).take(MAX_NAME_SERVERS);
+    let servers: Vec<IpAddr> = named.filter_map(|server| server.parse().ok()).collect();
+    // Guests cannot reach the machine's localhost. Its resolver library asks that server for them.
+    let is_of_machine = is_host_network(config) && servers.first().is_some_and(IpAddr::is_loopback);
+    if uses_node_dns(config) || is_of_machine { Vec::new() } else { servers }
+}
+
 fn dns_view(config: &PodSandboxConfig, address: IpAddr, cluster_domain: &str) -> DnsView {
     let namespace = config.metadata.as_ref().map(|metadata| metadata.namespace.as_str()).unwrap_or_default();
     let mut view = match &config.dns_config {
         Some(dns) => DnsView { searches: dns.searches.clone(), ndots: ndots(dns), ..DnsView::default() },
         None => DnsView::cluster_first(namespace, cluster_domain),
     };
+    view.servers = name_servers(config);
     view.address = Some(address);
     view.hostname = config.hostname.to_ascii_lowercase();
     view

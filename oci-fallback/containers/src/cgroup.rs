@@ -44,6 +44,9 @@ pub(crate) struct LiftedQuotas {
 pub struct Usage {
     /// Since the cgroup was made.
     pub cpu_nanoseconds: u64,
+    /// The periods in which the CPU quota was used up, and the time for which the processes were paused then.
+    pub throttled_periods: u64,
+    pub throttled_nanoseconds: u64,
     pub memory_bytes: u64,
     /// Memory without the file cache that can be dropped at once.
     pub working_set_bytes: u64,
@@ -225,13 +228,16 @@ impl Cgroup {
         let memory = |v1, v2| field(&memory, if is_v2 { v2 } else { v1 });
         let number = |controller, v1, v2| self.number(controller, v1, v2).unwrap_or_default();
         let memory_bytes: u64 = number("memory", "memory.usage_in_bytes", "memory.current");
-        let cpu_nanoseconds = if is_v2 {
-            field(&self.read("cpu", "cpu.stat"), "usage_usec") * 1000
+        let cpu = self.read("cpu", "cpu.stat");
+        let (cpu_nanoseconds, throttled_nanoseconds) = if is_v2 {
+            (field(&cpu, "usage_usec") * 1000, field(&cpu, "throttled_usec") * 1000)
         } else {
-            number("cpuacct", "cpuacct.usage", "")
+            (number("cpuacct", "cpuacct.usage", ""), field(&cpu, "throttled_time"))
         };
         Usage {
             cpu_nanoseconds,
+            throttled_periods: field(&cpu, "nr_throttled"),
+            throttled_nanoseconds,
             memory_bytes,
             working_set_bytes: memory_bytes.saturating_sub(memory("total_inactive_file", "inactive_file")),
             anonymous_bytes: memory("total_rss", "anon"),
@@ -474,13 +480,14 @@ mod tests {
             fs::write(path, text).unwrap();
         };
         write("cgroup.controllers", "cpu memory pids");
-        write("a/cpu.stat", "usage_usec 7\nuser_usec 5\n");
+        write("a/cpu.stat", "usage_usec 7\nuser_usec 5\nnr_throttled 2\nthrottled_usec 3\n");
         write("a/memory.current", "1000\n");
         write("a/memory.stat", "anon 600\ninactive_file 300\nactive_file 100\n");
         write("a/memory.events", "oom 2\noom_kill 1\n");
         let cgroup = Cgroups::below(root.path()).unwrap().cgroup("/a".as_ref());
         let usage = cgroup.usage();
         assert_eq!((usage.cpu_nanoseconds, usage.working_set_bytes, usage.anonymous_bytes), (7000, 700, 600));
+        assert_eq!((usage.throttled_periods, usage.throttled_nanoseconds), (2, 3000));
         assert_eq!(cgroup.oom_kills(), 1);
     }
 }

@@ -23,8 +23,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attached, Cgroup, ContainerSpec, Error, ExecProcess, ExecSpec, Identity, Resources, TerminalSize, Usage,
-    bundle,
+    Attached, Cgroup, CheckpointSpec, ContainerSpec, Error, ExecProcess, ExecSpec, Identity, Resources,
+    TerminalSize, Usage, bundle, checkpoint,
     containers::{Shared, blocking},
     error::Tried,
     exec, folder,
@@ -227,6 +227,11 @@ impl Container {
         self.clone().blocking(measure).await
     }
 
+    /// Saves the container's memory, processes and files in an archive. It goes on afterwards. Needs the program `criu`.
+    pub async fn checkpoint(&self, spec: CheckpointSpec) -> Result<(), Error> {
+        self.clone().blocking(move |container| checkpoint::save(&container, &spec)).await
+    }
+
     /// Kills the container if it runs, and removes all that is left of it except its log. It may be gone already.
     pub async fn remove(&self) -> Result<(), Error> {
         self.clone().blocking(|container| container.shared.remove(container.id())).await
@@ -281,7 +286,7 @@ impl Container {
         }
     }
 
-    fn read_status(self) -> Result<Status, Error> {
+    pub(crate) fn read_status(self) -> Result<Status, Error> {
         let what = || format!("read the state of container {}", self.id());
         let read_exit = || folder::read_json::<ExitStatus>(&self.folder, folder::EXIT).tried(what);
         let exit = match read_exit()? {
@@ -334,7 +339,7 @@ impl Container {
         self.oci_runtime().call(self.id(), &self.folder.join(unique(call)), call, arguments)
     }
 
-    fn oci_runtime(&self) -> OciRuntime {
+    pub(crate) fn oci_runtime(&self) -> OciRuntime {
         self.shared.oci_runtime(self.spec())
     }
 

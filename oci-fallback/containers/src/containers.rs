@@ -459,7 +459,7 @@ fn delete(oci_runtime: &OciRuntime, id: &str, log: &Path) {
     }
 }
 
-fn find_program(name: &Path) -> Option<PathBuf> {
+pub(crate) fn find_program(name: &Path) -> Option<PathBuf> {
     if name.components().count() > 1 {
         return Some(name.to_owned());
     }

@@ -28,6 +28,7 @@
 
 mod bundle; // What a spec means in an OCI runtime's words.
 mod cgroup; // Limits and usage.
+mod checkpoint; // A running container in an archive.
 mod container; // One container, as its user sees it.
 mod containers; // All containers of a state folder.
 mod error;
@@ -47,6 +48,7 @@ mod user; // User names of an image.
 
 pub use bundle::is_in_user_namespace;
 pub use cgroup::{Cgroup, Cgroups, Usage};
+pub use checkpoint::CheckpointSpec;
 pub use container::{Container, ExitStatus, State, Status};
 pub use containers::{Containers, Settings, find_runtime};
 pub use error::Error;

@@ -480,6 +480,7 @@ pub fn mounts(
             container_path: mount.mount_path.clone(),
             host_path,
             readonly: mount.read_only.unwrap_or(false) || is_text(volume) || persistent::is_read_only(volume),
+            recursive_read_only: is_recursively_read_only(mount),
             propagation: match mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer as i32,
                 Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional as i32,
@@ -531,6 +532,10 @@ pub fn is_text(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
+fn is_recursively_read_only(mount: &VolumeMount) -> bool {
+    matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
+}
+
 /// The path on this machine that is mounted. In a path with `/./`, containers can change what follows. The runtime opens
 /// that part once, when it creates the container, and follows no links there.
 fn host_path_of(
@@ -551,7 +556,7 @@ fn host_path_of(
     if let Some(sub_path) = sub_path.as_ref().filter(|sub_path| !writer::is_safe(sub_path)) {
         return Err(format!("unable to mount subPath {sub_path:?}: it must not leave the volume"));
     }
-    let is_recursive = matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
+    let is_recursive = is_recursively_read_only(mount);
     match sub_path {
         Some(sub_path) if is_text(volume) => {
             let path = writer::part(path, &sub_path).map_err(failed)?;
@@ -564,8 +569,8 @@ fn host_path_of(
         }
         // Only privileged containers may do this. They get the node's mounts, too, which a folder that is opened once has not.
         None if mount.mount_propagation.as_deref() == Some("Bidirectional") => Ok(path.display().to_string()),
-        // Another pod may have a folder mounted that this one is in. And a folder that is opened once has no mounts below it,
-        // which would be writable.
+        // Another pod may have a folder mounted that this one is in. And a folder that is opened once can be mounted without the
+        // mounts below it, which would be writable.
         None if (volume.host_path.is_some() || is_persistent(volume) || is_recursive) && path.is_dir() => {
             Ok(format!("{}/./", path.display()))
         }

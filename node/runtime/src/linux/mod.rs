@@ -28,11 +28,11 @@ use naru_cni::Attachment;
 use naru_files::guest_files;
 use naru_host_network::{HostNetwork, Namespace as NetworkNamespace, NetworkError};
 use naru_linux_containers::{
-    Container, Containers, Error, Namespace, Namespaces, NamespacesSpec, Settings, is_in_user_namespace,
+    CheckpointSpec, Container, Containers, Error, Namespace, Namespaces, NamespacesSpec, Settings,
+    is_in_user_namespace,
 };
 use naru_model::loopback::Block;
 use naru_oci_fallback::{Image, ImageKind, ImageStore, Lease};
-use naru_protocol::USES_NODE_DNS;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -40,7 +40,9 @@ use super::{
         Backend, CreateRequest, CreatedContainer, ExecRequest, ExitReason, ExitStatus, RunningContainer,
         Session, Usage,
     },
+    container::Container as Record,
     error::PodError,
+    sandbox::{MAX_NAME_SERVERS, uses_node_dns},
 };
 
 pub use leftovers::Leftovers;
@@ -51,15 +53,23 @@ use pod_cgroup::PodCgroup;
 /// The names that every pod knows.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
-/// Resolver libraries ask no more name servers than this.
-const MAX_NAME_SERVERS: usize = 3;
+/// The address of the node, which says who makes its network.
+#[derive(Debug, Clone, Copy)]
+pub enum NodeAddress {
+    /// One of the cluster's in network mode `host`. The node has its DNS server there.
+    OfCluster(Ipv4Addr),
+    /// The machine's own, under another kubelet. Naru leaves the machine's network as it is.
+    OfMachine(Ipv4Addr),
+}
 
 /// Runs Linux containers in network mode `host`.
 pub struct Linux {
     containers: Containers,
     /// All that were created and not removed, by ID.
     created: Mutex<HashMap<String, Container>>,
-    host: HostNetwork,
+    node_address: Ipv4Addr,
+    /// `None` under another kubelet.
+    host: Option<HostNetwork>,
     /// They connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
     images: ImageStore,
@@ -99,7 +109,7 @@ impl Linux {
     /// A text for the user that names the missing program or right.
     pub async fn open(
         folder: &Path,
-        node_address: Ipv4Addr,
+        node: NodeAddress,
         oci_runtime: Option<PathBuf>,
         images: ImageStore,
         plugins: Option<Arc<PodPlugins>>,
@@ -112,19 +122,27 @@ impl Linux {
         let containers = Containers::open(settings).await.map_err(reason)?;
         pod_cgroup::limit_all_pods(containers.cgroups()).map_err(reason)?;
         let left = Leftovers::find(&containers).await.map_err(|error| error.to_string())?;
-        let host = HostNetwork::open(node_address).await.map_err(|error| error.to_string())?;
+        let (node_address, host) = match node {
+            NodeAddress::OfCluster(address) => {
+                (address, Some(HostNetwork::open(address).await.map_err(|error| error.to_string())?))
+            }
+            NodeAddress::OfMachine(address) => (address, None),
+        };
         let folder = folder.join("sandboxes");
-        Ok((Self { containers, created: Mutex::default(), host, plugins, images, folder }, left))
+        Ok((
+            Self { containers, created: Mutex::default(), node_address, host, plugins, images, folder },
+            left,
+        ))
     }
 
     pub fn node_address(&self) -> Ipv4Addr {
-        self.host.node_address()
+        self.node_address
     }
 
     /// Leaves the addresses of pods to plugins. What is left to them already stays so.
     pub async fn leave_pods_to_plugins(&self) -> Result<(), NetworkError> {
-        match Block::of(self.node_address()) {
-            Some(cluster) => self.host.claim_without_pods(cluster).await,
+        match self.host.as_ref().zip(Block::of(self.node_address)) {
+            Some((host, cluster)) => host.claim_without_pods(cluster).await,
             None => Ok(()),
         }
     }
@@ -207,7 +225,7 @@ impl Linux {
     }
 
     fn cgroup_of<'a>(&'a self, sandbox: &'a LinuxSandbox) -> Option<PodCgroup<'a>> {
-        Some(PodCgroup::new(self.containers.cgroups(), sandbox.cgroup.as_deref()?))
+        PodCgroup::new(self.containers.cgroups(), sandbox.cgroup.as_deref()?)
     }
 
     /// Connects the sandbox, and answers its address if it has one of its own.
@@ -223,7 +241,8 @@ impl Linux {
         let namespace = NetworkNamespace::open(path).map_err(|error| failed(&error))?;
         let address = match (network, &self.plugins) {
             (SandboxNetwork::Own(address), _) => {
-                self.host.add_pod(id, &namespace, address).await.map_err(|error| failed(&error))?;
+                let host = self.host.as_ref().ok_or_else(|| failed(&"there are no network plugins"))?;
+                host.add_pod(id, &namespace, address).await.map_err(|error| failed(&error))?;
                 Some(address)
             }
             (SandboxNetwork::Plugins, Some(plugins)) => {
@@ -263,7 +282,9 @@ impl Linux {
     /// Removes what there is of a sandbox.
     async fn remove_sandbox(&self, id: &str, namespaces: Option<Namespaces>, cgroup: Option<PathBuf>) {
         self.disconnect(id, namespaces.as_ref()).await;
-        if let Err(error) = self.host.remove_pod(id).await {
+        if let Some(host) = &self.host
+            && let Err(error) = host.remove_pod(id).await
+        {
             tracing::warn!(sandbox = id, %error, "a pod's network was not removed");
         }
         if let Some(namespaces) = namespaces
@@ -278,8 +299,8 @@ impl Linux {
         };
         if let Some(path) = cgroup.filter(|path| !is_used(path)) {
             let cgroups = self.containers.cgroups().clone();
-            let removed = tokio::task::spawn_blocking(move || PodCgroup::new(&cgroups, &path).remove()).await;
-            if let Ok(Err(error)) = removed {
+            let remove = move || PodCgroup::new(&cgroups, &path).map_or(Ok(()), |cgroup| cgroup.remove());
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
                 tracing::warn!(sandbox = id, %error, "a pod's cgroup was not removed");
             }
         }
@@ -324,7 +345,7 @@ impl Linux {
     fn resolv_conf(&self, config: &PodSandboxConfig) -> String {
         let dns = config.dns_config.clone().unwrap_or_default();
         let mut servers = dns.servers;
-        if servers.is_empty() || config.annotations.get(USES_NODE_DNS).is_some_and(|value| value == "true") {
+        if self.host.is_some() && uses_node_dns(config) {
             servers.insert(0, self.node_address().to_string());
         }
         servers.truncate(MAX_NAME_SERVERS);
@@ -482,7 +503,7 @@ impl RunningContainer for Running {
 
     async fn set_resources(&self, resources: &LinuxContainerResources) -> Result<(), String> {
         // In cgroup v2, the kernel would kill processes until the rest fits.
-        let (limit, used) = (resources.memory_limit_in_bytes, self.usage().await.memory_bytes);
+        let (limit, used) = (resources.memory_limit_in_bytes, self.usage().await.working_set_bytes);
         if limit > 0 && limit.cast_unsigned() < used {
             return Err(format!(
                 "the memory limit cannot be lowered to {limit} bytes: the container uses {used}"
@@ -493,7 +514,36 @@ impl RunningContainer for Running {
 
     async fn usage(&self) -> Usage {
         let usage = self.container.stats().await.unwrap_or_default();
-        Usage { cpu_time: Duration::from_nanos(usage.cpu_nanoseconds), memory_bytes: usage.working_set_bytes }
+        Usage {
+            cpu_time: Duration::from_nanos(usage.cpu_nanoseconds),
+            throttled_periods: usage.throttled_periods,
+            throttled: Duration::from_nanos(usage.throttled_nanoseconds),
+            total_bytes: usage.memory_bytes,
+            working_set_bytes: usage.working_set_bytes,
+            anonymous_bytes: usage.anonymous_bytes,
+            page_faults: Some(usage.page_faults),
+            major_page_faults: Some(usage.major_page_faults),
+            threads: Some(usage.pids),
+        }
+    }
+
+    async fn checkpoint(&self, record: &Record, archive: &Path, timeout: Duration) -> Result<(), PodError> {
+        let (pod, name) = (record.sandbox.metadata(), record.metadata.name.clone());
+        // Tools for checkpoints look for the names here.
+        let names = [
+            ("container-name", name.clone()),
+            ("sandbox-name", pod.name),
+            ("sandbox-namespace", pod.namespace),
+        ];
+        let spec = CheckpointSpec {
+            archive: archive.to_owned(),
+            timeout,
+            name,
+            image_name: record.image_name().to_owned(),
+            image_ref: record.image_ref.clone(),
+            annotations: names.map(|(key, value)| (format!("io.kubernetes.cri.{key}"), value)).into(),
+        };
+        self.container.checkpoint(spec).await.map_err(|error| PodError::Checkpoint(error.to_reason()))
     }
 
     async fn exec(&self, request: ExecRequest) -> Result<Session, PodError> {

@@ -13,6 +13,8 @@ use naru_cni::{Attachment, CniError, Plugins};
 use naru_model::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
+use super::NodeAddress;
+
 /// In the sandbox's folder.
 const ATTACHMENT: &str = "network.json";
 /// The capability of plugins that lead ports of the host to pods.
@@ -27,8 +29,9 @@ pub struct PodPlugins {
 }
 
 impl PodPlugins {
-    pub fn new(plugins: Plugins) -> Self {
-        Self { plugins, are_in_charge: AtomicBool::new(false) }
+    /// Under another kubelet, they are in charge from the start: pods wait for their configuration.
+    pub fn new(plugins: Plugins, node: NodeAddress) -> Self {
+        Self { plugins, are_in_charge: AtomicBool::new(matches!(node, NodeAddress::OfMachine(_))) }
     }
 
     /// Whether new pods are connected by plugins.

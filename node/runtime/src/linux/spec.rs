@@ -18,7 +18,7 @@ use rustix::process::{Resource, getrlimit};
 use super::LinuxSandbox;
 use crate::{
     backend::CreateRequest,
-    mounts::{BoundMount, Mounted, Source, make_message_file},
+    mounts::{BoundMount, Mounted, Source, is_whole_volume, make_message_file},
 };
 
 /// Files of the sandbox that every container sees, unless kubelet mounts its own.
@@ -220,6 +220,11 @@ fn mounts(
         let source = Mounted::resolve(mount)?;
         let source = match source.source {
             Source::Path(path) => path,
+            // A whole volume comes with all that is mounted in it, unless that could be written to against the pod's wish.
+            Source::Handle(_) if is_whole_volume(mount) && !mount.recursive_read_only => {
+                std::fs::canonicalize(&mount.host_path)
+                    .map_err(|error| format!("cannot mount {}: {error}", mount.host_path))?
+            }
             // The OCI runtime mounts from a mount namespace of its own, where the handle leads nowhere.
             Source::Handle(handle) => {
                 let place = sandbox.file(&format!("mounts-{}", spec.id)).join(mounted.len().to_string());

@@ -4,6 +4,7 @@ mod environment; // The environment, limited to what programs can hold.
 mod files; // Files that a container has on disk of its own.
 mod local_containers; // Containers that requests reach by a function call.
 mod log; // Log files in CRI's format.
+mod name_servers; // DNS queries of guests.
 mod outgoing; // HTTP requests of guests.
 mod pod_network; // The shim's view of a pod's network.
 mod session; // The streams of programs.
@@ -12,7 +13,7 @@ use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -31,6 +32,7 @@ use super::{
         Backend, CreateRequest, CreatedContainer, ExecRequest, ExitReason, ExitStatus, RunningContainer,
         Session, Usage,
     },
+    container::Container as Record,
     error::PodError,
     mounts::{Mounted, make_message_file},
     sandbox::Sandbox,
@@ -38,6 +40,7 @@ use super::{
 use files::{ContainerFiles, Root};
 use local_containers::LocalContainers;
 use log::LogFile;
+use name_servers::NameServers;
 use outgoing::Outgoing;
 use pod_network::PodNet;
 
@@ -83,6 +86,7 @@ impl Wasm {
             ipv6: sandbox.ipv6,
             has_plugins: sandbox.has_plugins(),
             dns: Arc::clone(&sandbox.dns),
+            name_servers: NameServers::new(&sandbox.dns.servers).map(Arc::new),
             outgoing: Arc::clone(&self.outgoing),
             namespace: Arc::clone(&sandbox.namespace),
             traffic: self.network.traffic(sandbox.address),
@@ -256,7 +260,22 @@ impl RunningContainer for RunningWasm {
 
     async fn usage(&self) -> Usage {
         let stats = self.container.stats();
-        Usage { cpu_time: stats.cpu_usage, memory_bytes: stats.memory_bytes }
+        Usage {
+            cpu_time: stats.cpu_usage,
+            throttled_periods: stats.throttled_periods,
+            throttled: stats.throttled,
+            total_bytes: stats.memory_bytes,
+            working_set_bytes: stats.memory_bytes,
+            anonymous_bytes: stats.memory_bytes,
+            ..Usage::default()
+        }
+    }
+
+    async fn checkpoint(&self, record: &Record, _: &Path, _: Duration) -> Result<(), PodError> {
+        Err(PodError::Checkpoint(format!(
+            "container \"{}\" is WebAssembly and has no process of its own; only Linux containers have checkpoints",
+            record.metadata.name
+        )))
     }
 
     fn join_namespace(&self) -> Result<(), String> {

@@ -250,7 +250,7 @@ struct Destination {
 }
 
 /// Where a connection begins.
-enum Source {
+pub(super) enum Source {
     /// At the node, so that pods can share connections.
     Node,
     /// At the pod's own address.
@@ -262,7 +262,7 @@ enum Source {
 impl Source {
     /// If there are NetworkPolicies or network plugins, the kernel and other nodes have to see which pod it is. In mode `loopback`,
     /// there is nobody who would look. A pod's IPv6 address leads nowhere outside the cluster.
-    fn of(pod: &PodNet, endpoint: SocketAddr) -> Self {
+    pub(super) fn of(pod: &PodNet, endpoint: SocketAddr) -> Self {
         let is_watched = pod.has_plugins || pod.network.has_policies();
         let is_reachable = endpoint.is_ipv4() || loopback::ipv4(endpoint.ip()).is_some();
         if !is_watched || !is_reachable || pod.address.is_loopback() || endpoint.ip().is_loopback() {

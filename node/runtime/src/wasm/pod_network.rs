@@ -13,7 +13,7 @@ use naru_host_network::Namespace;
 use naru_network::{DnsView, Frontend, Listen, Network, Protocol, ResolveError, Route, Traffic};
 use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, RequestEvent};
 
-use super::{local_containers::count, outgoing::Outgoing};
+use super::{local_containers::count, name_servers::NameServers, outgoing::Outgoing};
 
 /// The time for which a datagram may be answered, as in Linux' connection tracking.
 const ANSWER_TIME: Duration = Duration::from_mins(2);
@@ -30,6 +30,8 @@ pub struct PodNet {
     /// Whether network plugins have connected the pod. They must see all that it sends.
     pub has_plugins: bool,
     pub dns: Arc<DnsView>,
+    /// `None` if the node answers its look-ups.
+    pub name_servers: Option<Arc<NameServers>>,
     pub outgoing: Arc<Outgoing>,
     /// Shared with the pod's Linux containers, once there may be some.
     pub namespace: Arc<OnceLock<Namespace>>,
@@ -110,6 +112,10 @@ impl PodNetwork for PodNet {
     }
 
     async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
+        if let Some(servers) = &self.name_servers {
+            // Boxed, so that the look-ups of all other pods stay small.
+            return Box::pin(servers.resolve(self, name)).await;
+        }
         self.network.resolve(&self.dns, name).await.map_err(|error| match error {
             ResolveError::NoSuchName(name) => NetworkError::NoSuchName(name),
             ResolveError::Failed { .. } => NetworkError::Other(error.to_string()),

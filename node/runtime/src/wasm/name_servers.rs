@@ -1,0 +1,146 @@
+//! The DNS client of guests whose pod does not use the node's DNS: with `dnsPolicy: None` or `Default`, or under another kubelet.
+//!
+//! Queries take the same way as the guest's own datagrams, so Services and NetworkPolicies apply to them.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+use hickory_proto::{
+    op::{Message, Query, ResponseCode},
+    rr::{Name, RData, Record, RecordType},
+};
+use naru_network::dns::{exchange_datagrams, exchange_framed};
+use naru_wasi_shim::{NetworkError, PodNetwork as _, Protocol};
+use tokio::{
+    net::{TcpSocket, UdpSocket},
+    sync::Semaphore,
+};
+
+use super::{outgoing::Source, pod_network::PodNet};
+
+/// The time that a server has for an answer before the next one is asked.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The number of times that each server is asked: datagrams get lost.
+const ATTEMPTS: usize = 2;
+/// Look-ups of one container at the same time. Each has two sockets.
+const MAX_LOOKUPS: usize = 16;
+
+/// The name servers of one container.
+pub struct NameServers {
+    servers: Vec<IpAddr>,
+    lookups: Semaphore,
+}
+
+impl NameServers {
+    /// `None` if there are no servers.
+    pub fn new(servers: &[IpAddr]) -> Option<Self> {
+        (!servers.is_empty())
+            .then(|| Self { servers: servers.to_vec(), lookups: Semaphore::new(MAX_LOOKUPS) })
+    }
+
+    /// The addresses of `name`, by the pod's search domains; those of IPv4 first.
+    pub async fn resolve(&self, pod: &PodNet, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
+        if let Some(addresses) = pod.dns.own_addresses(name) {
+            return Ok(addresses);
+        }
+        let _turn = self.lookups.acquire().await;
+        let absolute = |name: String| Name::from_ascii(name + ".").ok();
+        for candidate in pod.dns.candidates(name).into_iter().filter_map(absolute) {
+            let [four, six] =
+                [RecordType::A, RecordType::AAAA].map(|kind| Query::query(candidate.clone(), kind));
+            let (four, six) = tokio::join!(self.ask_all(pod, four), self.ask_all(pod, six));
+            let found: Vec<_> = four.iter().chain(&six).flatten().copied().collect();
+            if !found.is_empty() {
+                return Ok(found);
+            }
+            four.map_err(|error| NetworkError::Other(format!("{name}: {error}")))?;
+        }
+        Err(NetworkError::NoSuchName(name.to_owned()))
+    }
+
+    /// The addresses in the first answer of a server.
+    ///
+    /// # Errors
+    /// No server could be reached. One that fails or refuses the query counts as knowing no address.
+    async fn ask_all(&self, pod: &PodNet, query: Query) -> Result<Vec<IpAddr>, String> {
+        let (mut failure, mut is_reached) = (String::new(), false);
+        for server in self.servers.iter().cycle().take(ATTEMPTS * self.servers.len()) {
+            let asked = tokio::time::timeout(PATIENCE, ask(pod, (*server, 53).into(), &query)).await;
+            match asked.map_err(io::Error::from).and_then(|answer| answer) {
+                Ok(answer) if is_final(&answer) => {
+                    return Ok(answer.answers.iter().filter_map(address).collect());
+                }
+                Ok(_) => is_reached = true,
+                Err(error) => failure = format!("the name server {server} does not answer: {error}"),
+            }
+        }
+        if is_reached { Ok(Vec::new()) } else { Err(failure) }
+    }
+}
+
+/// Asks by UDP, and by TCP if the answer does not fit.
+async fn ask(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Message> {
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(query.clone());
+    let bytes = message.to_vec().map_err(io::Error::other)?;
+
+    let (endpoint, source) = way_to(pod, Protocol::Udp, server).await?;
+    let socket = open(&source, endpoint, std::net::UdpSocket::bind)?;
+    socket.set_nonblocking(true)?;
+    let socket = UdpSocket::from_std(socket)?;
+    socket.connect(endpoint).await?;
+    let answer = Message::from_vec(&exchange_datagrams(&socket, &bytes).await?).map_err(io::Error::other)?;
+    if !answer.metadata.truncation {
+        return Ok(answer);
+    }
+
+    let (endpoint, source) = way_to(pod, Protocol::Tcp, server).await?;
+    let socket = open(&source, endpoint, |local| {
+        let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.bind(local).map(|()| socket)
+    })?;
+    let answer = exchange_framed(&mut socket.connect(endpoint).await?, &bytes).await?;
+    Message::from_vec(&answer).map_err(io::Error::other)
+}
+
+/// The endpoint that stands for `server`, and where the pod's connections to it begin.
+async fn way_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::Result<(SocketAddr, Source)> {
+    // A cache in a Linux container of the same pod.
+    if let Some(namespace) = pod.namespace.get().filter(|_| server.ip().is_loopback()) {
+        return Ok((server, Source::Namespace(namespace.clone(), server)));
+    }
+    let endpoint = pod.connect(protocol, server).await.map_err(io::Error::other)?;
+    Ok((endpoint, Source::of(pod, endpoint)))
+}
+
+/// Makes a socket for `endpoint` at its source. `bind` gets the local address.
+fn open<T>(
+    source: &Source,
+    endpoint: SocketAddr,
+    bind: impl Fn(SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
+    let any =
+        if endpoint.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    match source {
+        Source::Node => bind((any, 0).into()),
+        Source::Pod(address) => bind((*address, 0).into()),
+        Source::Namespace(namespace, _) => namespace.within(|| bind((any, 0).into()))?,
+    }
+}
+
+/// Whether another server would say the same.
+fn is_final(answer: &Message) -> bool {
+    matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+}
+
+fn address(record: &Record) -> Option<IpAddr> {
+    match &record.data {
+        RData::A(address) => Some(address.0.into()),
+        RData::AAAA(address) => Some(address.0.into()),
+        _ => None,
+    }
+}

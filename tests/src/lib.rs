@@ -13,6 +13,7 @@ mod guest;
 pub mod history;
 pub mod https;
 mod kubectl;
+pub mod kubelet;
 pub mod linux;
 pub mod load_client;
 pub mod machines;

@@ -1,5 +1,7 @@
 //! Linux containers, alone and beside WebAssembly, in network mode `host`.
 
+#[path = "linux/kubelet.rs"]
+mod kubelet;
 #[path = "linux/obstacles.rs"]
 mod obstacles;
 #[path = "linux/pod_specs.rs"]

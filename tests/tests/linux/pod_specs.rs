@@ -2,8 +2,8 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
-    net::UdpSocket,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{Ipv4Addr, TcpListener, UdpSocket},
     process::{Command, Stdio},
 };
 
@@ -26,6 +26,7 @@ async fn names_and_namespaces_are_those_that_the_pod_asks_for() {
     let linux = LinuxCluster::start_with(&[], use_local_resolver).await;
     let kubectl = linux.cluster.kubectl();
     dns_policies_act(&kubectl);
+    guests_ask_the_name_servers_of_their_pod(&linux.cluster).await;
     the_host_name_can_be_the_full_one(&kubectl).await;
     namespaces_can_be_those_of_the_machine(&kubectl);
     containers_can_see_each_others_processes(&kubectl).await;
@@ -99,6 +100,59 @@ fn dns_policies_act(kubectl: &Kubectl) {
     }
 }
 
+/// Answers `printer.own.example` with `address` on port 53 of `server`: by TCP alone, as if the answer were long.
+fn serve_own_names(server: &str, address: Ipv4Addr) {
+    const QUESTION: &[u8] = b"\x07printer\x03own\x07example\0\0\x01\0\x01";
+    let datagrams = UdpSocket::bind((server, 53)).expect("a port of this test's own");
+    let listener = TcpListener::bind((server, 53)).expect("a port of this test's own");
+    // They end with the process.
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = datagrams.recv_from(&mut query) {
+            let flags = if query[12..length] == *QUESTION { [0x83, 0x80] } else { [0x81, 0x83] };
+            datagrams.send_to(&[&query[..2], &flags, &query[4..length]].concat(), client).expect("an answer");
+        }
+    });
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let mut query = [0; 14 + QUESTION.len()];
+            stream.read_exact(&mut query).expect("a query");
+            let (header, record) =
+                ([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0], [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
+            let answer = [&query[2..4], &header, QUESTION, &record, &address.octets()].concat();
+            stream.write_all(&[&[0, answer.len() as u8], &answer[..]].concat()).expect("an answer");
+        }
+    });
+}
+
+async fn guests_ask_the_name_servers_of_their_pod(cluster: &Cluster) {
+    let kubectl = cluster.kubectl();
+    cluster.import_samples(&["hello", "shop-front"]);
+    kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose"]).ok();
+    run("ip", &["address", "add", "172.30.0.53", "dev", "lo"]);
+    serve_own_names(
+        "172.30.0.53",
+        field(&kubectl, "service/back", ".spec.clusterIP").parse().expect("an address"),
+    );
+    // No route leads to the first server.
+    let own =
+        json!({"nameservers": ["172.30.0.52", "172.30.0.53"], "searches": ["none.example", "own.example"]});
+    for (pod, name, expected) in [
+        ("asks-own", "printer", "Hello from WebAssembly"),
+        ("asks-cluster", "back.default.svc.cluster.local", "does not answer"),
+    ] {
+        let env = json!([{"name": "BACK_URL", "value": format!("{name}:8080")}]);
+        let main = json!({"image": "shop-front:v1", "command": null, "env": env});
+        start_pod(&kubectl, pod, &json!({"dnsPolicy": "None", "dnsConfig": own}), &main);
+        let url = format!("http://{}:8080/", kubectl.pod_field(pod, ".status.podIP"));
+        eventually(&format!("{pod} says {expected:?}"), async || {
+            let answer = run("curl", &["-sS", "--max-time", "30", &url]);
+            if answer.contains(expected) { Ok(()) } else { Err(answer) }
+        })
+        .await;
+    }
+}
+
 async fn the_host_name_can_be_the_full_one(kubectl: &Kubectl) {
     start_pod(kubectl, "db-0", &json!({"subdomain": "db", "setHostnameAsFQDN": true}), &json!({}));
     assert_eq!(in_pod(kubectl, "db-0", "hostname"), "db-0.db.default.svc.cluster.local\n");
@@ -166,7 +220,7 @@ async fn containers_run_and_end_as_the_pod_asks() {
     logs_are_followed_and_exec_has_a_terminal(&kubectl);
     a_seccomp_profile_of_the_node_acts(cluster);
     a_user_namespace_is_refused(&kubectl).await;
-    nothing_below_a_recursively_read_only_volume_is_writable(cluster);
+    a_host_path_has_its_mounts_unless_it_is_recursively_read_only(cluster);
     the_volume_of_an_image_is_writable(&kubectl).await;
     a_runtime_class_chooses_crun(cluster);
     a_private_registry_needs_a_pull_secret(&kubectl).await;
@@ -239,7 +293,7 @@ async fn a_user_namespace_is_refused(kubectl: &Kubectl) {
     kubectl.eventually_field("own-users", reason, "CreateContainerError").await;
 }
 
-fn nothing_below_a_recursively_read_only_volume_is_writable(cluster: &Cluster) {
+fn a_host_path_has_its_mounts_unless_it_is_recursively_read_only(cluster: &Cluster) {
     let (kubectl, folder) = (cluster.kubectl(), cluster.temp_dir().join("host"));
     let inner = folder.join("inner").display().to_string();
     fs::create_dir_all(&inner).expect("a folder");
@@ -250,6 +304,10 @@ fn nothing_below_a_recursively_read_only_volume_is_writable(cluster: &Cluster) {
     start_pod(&kubectl, "reader", &json!({"volumes": volumes}), &json!({"volumeMounts": [mount]}));
     let answer = in_pod(&kubectl, "reader", "! touch /host/inner/file 2>&1");
     assert!(answer.contains("Read-only file system"), "{answer}");
+    fs::write(folder.join("inner/file"), "mounted").expect("a file");
+    let mount = json!({"name": "host", "mountPath": "/host"});
+    start_pod(&kubectl, "all-mounts", &json!({"volumes": volumes}), &json!({"volumeMounts": [mount]}));
+    assert_eq!(in_pod(&kubectl, "all-mounts", "cat /host/inner/file"), "mounted");
     run("umount", &[&inner]);
 }
 

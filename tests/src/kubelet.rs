@@ -82,9 +82,7 @@ impl Kubelet {
                 "--bootstrap-kubeconfig=bootstrap.json",
                 "--kubeconfig=kubeconfig",
             ])
-            .args(["--hostname-override", NODE, "--node-ip", NODE_IP])
-            .arg("--root-dir")
-            .arg(folder.join("kubelet"));
+            .args(["--hostname-override", NODE, "--node-ip", NODE_IP]);
         let kubelet = start(&mut command, &folder, "kubelet.log");
         Self { folder, cgroup, runtime, kubelet }
     }
@@ -142,7 +140,7 @@ fn start(command: &mut Command, folder: &Path, log: &str) -> Child {
         .expect("it starts")
 }
 
-/// Puts files of the test's own in the place of those that a kubelet always writes.
+/// Puts files of the test's own in the place of those that a kubelet writes. So its folder is on another file system than the runtime's.
 fn shield_machine(folder: &Path) {
     for place in ["/var/lib", "/var/log"] {
         run("mount", &["-t", "tmpfs", "tmpfs", place]);

@@ -2,7 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -37,6 +37,8 @@ pub(super) struct Container {
     pub log_path: PathBuf,
     pub backend: Arc<dyn Backend>,
     pub created_at: i64,
+    /// The CPU time in its last sample.
+    pub cpu_nanoseconds: AtomicU64,
     /// Held while the limits are changed, so that changes are made one after the other.
     updating: tokio::sync::Mutex<()>,
     /// Each guards a few lines without `.await`.
@@ -91,6 +93,7 @@ impl Container {
             log_path,
             backend,
             created_at: now(),
+            cpu_nanoseconds: AtomicU64::default(),
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(config.linux.and_then(|linux| linux.resources)),
             phase: Mutex::new(Phase::Created(created)),
@@ -121,6 +124,7 @@ impl Container {
             log_path: status.log_path.into(),
             backend,
             created_at: status.created_at,
+            cpu_nanoseconds: AtomicU64::default(),
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(status.resources.and_then(|resources| resources.linux)),
             phase: Mutex::new(phase),

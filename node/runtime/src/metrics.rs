@@ -3,10 +3,17 @@
 //! The metrics have the names and labels of cAdvisor's, so that dashboards for these work with a kubelet that serves them in their
 //! place (KEP-2371). CRI has whole numbers only, so times are whole seconds.
 
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use k8s_cri::v1::{self as cri, LinuxContainerResources, MetricType};
+use tokio::{sync::Semaphore, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -18,6 +25,8 @@ use super::{
 
 /// The pause between two measurements of all containers' files.
 const DISK_PERIOD: Duration = Duration::from_secs(10);
+/// Containers whose files are measured at the same time. One with millions of files must not hold up the others.
+const MAX_MEASUREMENTS: usize = 4;
 const NANOSECONDS: u64 = 1_000_000_000;
 /// The labels of all metrics. Those of networks have `interface`, too.
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
@@ -104,14 +113,23 @@ const OF_INTERFACES: [Definition<Interface>; 8] = [
     }),
 ];
 
-/// Measures the files of all running containers again and again, one container at a time. A kubelet takes their size from the list
+/// Measures the files of all running containers again and again. A kubelet takes their size from the list
 /// of stats, which cannot wait for that.
 pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
+    let turns = Arc::new(Semaphore::new(MAX_MEASUREMENTS));
+    let mut under_way = HashMap::<String, JoinHandle<()>>::new();
     loop {
-        for container in pods.containers().iter().filter(|container| container.running().is_some()) {
-            container.measure_written(stop.clone()).await;
+        under_way.retain(|_, measurement| !measurement.is_finished());
+        for container in pods.containers().into_iter().filter(|container| container.running().is_some()) {
+            let (turns, stop) = (Arc::clone(&turns), stop.clone());
+            under_way.entry(container.id.clone()).or_insert_with(|| {
+                tokio::spawn(async move {
+                    let _turn = turns.acquire().await;
+                    container.measure_written(stop).await;
+                })
+            });
         }
         tokio::time::sleep(DISK_PERIOD).await;
     }
@@ -125,7 +143,9 @@ pub(super) async fn container_stats(container: &Arc<Container>, folder: &Path) -
 /// The usage of a pod's running containers, each and together, and that of its network.
 pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path) -> cri::PodSandboxStats {
     let samples = Sample::all(pods, sandbox).await;
-    let total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
+    let mut total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
+    // A counter must not fall when a container ends.
+    total.cpu_time = Duration::from_nanos(sandbox.cpu_nanoseconds.load(Relaxed));
     let limits = sandbox.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
     // A kubelet adds up the limits that there are. They are the pod's only if all containers have one.
     let is_limited = samples.iter().all(|sample| sample.limits.memory_limit_in_bytes > 0);
@@ -188,6 +208,9 @@ impl Sample {
             Some(running) => running.usage().await,
             None => Usage::default(),
         };
+        let used = nanoseconds(usage.cpu_time);
+        let since_last = used.saturating_sub(container.cpu_nanoseconds.fetch_max(used, Relaxed));
+        container.sandbox.cpu_nanoseconds.fetch_add(since_last, Relaxed);
         Self { usage, limits: container.resources().unwrap_or_default(), container }
     }
 
@@ -278,10 +301,9 @@ fn metrics<T>(definitions: &[Definition<T>], of: &T, labels: &[&str]) -> Vec<cri
 }
 
 fn cpu_usage(usage: &Usage) -> cri::CpuUsage {
-    let nanoseconds = u64::try_from(usage.cpu_time.as_nanos()).unwrap_or(u64::MAX);
     cri::CpuUsage {
         timestamp: now(),
-        usage_core_nano_seconds: Some(number(nanoseconds)),
+        usage_core_nano_seconds: Some(number(nanoseconds(usage.cpu_time))),
         usage_nano_cores: None,
     }
 }
@@ -297,6 +319,10 @@ fn memory_usage(usage: &Usage, limit: i64) -> cri::MemoryUsage {
         page_faults: usage.page_faults.map(number),
         major_page_faults: usage.major_page_faults.map(number),
     }
+}
+
+fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn number(value: u64) -> cri::UInt64Value {

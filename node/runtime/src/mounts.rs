@@ -17,7 +17,10 @@ use std::{
 use k8s_cri::v1 as cri;
 use naru_files::guest_files;
 use nix::mount::{MntFlags, MsFlags, umount2};
-use rustix::fs::{AtFlags, CWD, OFlags, linkat};
+use rustix::{
+    fs::{AtFlags, CWD, OFlags, linkat},
+    io::Errno,
+};
 
 /// The annotation with the path of the termination message, as kubelet writes it.
 const MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
@@ -49,7 +52,7 @@ impl BoundMount {
         } else {
             File::create_new(&path)?;
         }
-        nix::mount::mount(Some(&path_of(handle)), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        bind(handle, &path)?;
         Ok(Self(path))
     }
 
@@ -141,6 +144,7 @@ impl Mounted {
 
     /// Gives the file another name: what is written there is in the file. One of another file system cannot have that
     /// (text from the API is kept in memory); where it is read-only it is copied, as it would not follow the API either way.
+    /// Otherwise it is mounted there, which needs root; [`guest_files::remove`] unmounts it.
     pub(super) fn link_to(&self, link: &Path) -> io::Result<()> {
         link.parent().map_or(Ok(()), fs::create_dir_all)?;
         // Through a handle, as the path may be a link.
@@ -148,9 +152,18 @@ impl Mounted {
         match linkat(CWD, path_of(&file), CWD, link, AtFlags::SYMLINK_FOLLOW) {
             Ok(()) => Ok(()),
             Err(_) if self.read_only => self.copy_to(link),
+            Err(Errno::XDEV) if rustix::process::geteuid().is_root() => {
+                File::create_new(link)?;
+                bind(&file, link)
+            }
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Mounts what `handle` holds at `place`, without the mounts below it.
+fn bind(handle: &File, place: &Path) -> io::Result<()> {
+    Ok(nix::mount::mount(Some(&path_of(handle)), place, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
 /// A path that leads to what `handle` holds, as long as that is open.

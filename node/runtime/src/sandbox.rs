@@ -4,7 +4,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -38,6 +38,8 @@ pub(super) struct Sandbox {
     pub linux: OnceCell<LinuxSandbox>,
     /// The network namespace of `linux`.
     pub namespace: Arc<OnceLock<Namespace>>,
+    /// The CPU time of all containers that the pod ever had, as far as it was sampled.
+    pub cpu_nanoseconds: AtomicU64,
     network: Network,
     is_ready: AtomicBool,
 }
@@ -70,6 +72,7 @@ impl Sandbox {
             own_address,
             linux: OnceCell::new(),
             namespace: Arc::default(),
+            cpu_nanoseconds: AtomicU64::default(),
             network: network.clone(),
             is_ready: AtomicBool::new(true),
         }
@@ -183,11 +186,8 @@ pub(super) fn uses_node_dns(config: &PodSandboxConfig) -> bool {
 
 /// The servers that guests ask for names. None if the node answers them.
 fn name_servers(config: &PodSandboxConfig) -> Vec<IpAddr> {
-    let named = config.dns_config.iter().flat_map(|dns| &dns.servers).take(MAX_NAME_SERVERS);
-    let servers: Vec<IpAddr> = named.filter_map(|server| server.parse().ok()).collect();
-    // Guests cannot reach the machine's localhost. Its resolver library asks that server for them.
-    let is_of_machine = is_host_network(config) && servers.first().is_some_and(IpAddr::is_loopback);
-    if uses_node_dns(config) || is_of_machine { Vec::new() } else { servers }
+    let named = config.dns_config.iter().filter(|_| !uses_node_dns(config)).flat_map(|dns| &dns.servers);
+    named.take(MAX_NAME_SERVERS).filter_map(|server| server.parse().ok()).collect()
 }
 
 fn dns_view(config: &PodSandboxConfig, address: IpAddr, cluster_domain: &str) -> DnsView {

@@ -36,6 +36,8 @@ use crate::{
 
 /// The folder of CRIU's images, in the archive and in the work folder.
 const IMAGES: &str = "checkpoint";
+/// The beginning of the names of work folders, which are in the container's folder.
+const WORK: &str = "checkpoint-work";
 const LOG: &str = "dump.log";
 /// The deepest nesting of folders in a container's changes. Each level takes a file descriptor.
 const MAX_DEPTH: usize = 256;
@@ -65,29 +67,56 @@ struct LimitedFile<'a> {
     deadline: Instant,
 }
 
-/// Nothing is left of a checkpoint that fails. Blocks.
+/// Nothing is left of a checkpoint that fails. If this process is killed, a file whose name ends in `.partial` is. Blocks.
 pub(crate) fn save(container: &Container, spec: &CheckpointSpec) -> Result<(), Error> {
     let deadline = Instant::now() + spec.timeout;
     let id = container.id();
     if find_program("criu".as_ref()).is_none() {
         return Err(Error::Invalid("checkpoints need the program criu on this machine; install it".into()));
     }
-    let claim = container.shared.claim(&format!("{id}/{IMAGES}"));
+    let claim = container.shared.claim(&claim_name(id));
     let _claim =
         claim.ok_or_else(|| Error::Invalid(format!("another checkpoint of container {id} is under way")))?;
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&spec.archive);
-    let file = file.tried(|| format!("create {}", spec.archive.display()))?;
-    let work = container.folder.join(unique(IMAGES));
-    let saved = dump(container, &work, spec.timeout).and_then(|()| {
-        let descriptions = descriptions(container, spec)?;
-        pack(&container.folder, &work, &descriptions, &file, deadline)
-            .tried(|| format!("write the checkpoint {}", spec.archive.display()))
-    });
+    let what = || format!("write the checkpoint {}", spec.archive.display());
+    let mut draft = spec.archive.clone().into_os_string();
+    draft.push(".partial");
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&draft).tried(what)?;
+    let work = container.folder.join(unique(WORK));
+    let write = || {
+        // CRIU's images go to the container's disk first, and CRIU itself knows no limit.
+        let memory = container.cgroup().usage().working_set_bytes;
+        for disk in [&File::open(&container.folder).tried(what)?, &file] {
+            if memory > room(disk).tried(what)? {
+                return Err(too_large()).tried(what);
+            }
+        }
+        dump(container, &work, spec.timeout)?;
+        pack(&container.folder, &work, &descriptions(container, spec)?, &file, deadline).tried(what)?;
+        // Unlike a new name by `rename`, this replaces no file.
+        fs::hard_link(&draft, &spec.archive).tried(what)
+    };
+    let saved = write();
     let _ = folder::remove(&work); // Otherwise it goes with the container.
-    if saved.is_err() {
-        let _ = fs::remove_file(&spec.archive);
-    }
+    let _ = fs::remove_file(&draft);
     saved
+}
+
+/// The name that is claimed while a checkpoint of the container `id` is made.
+pub(crate) fn claim_name(id: &str) -> String {
+    format!("{id}/checkpoint")
+}
+
+/// Removes the work folders that a killed process has left in a container's folder.
+pub(crate) fn sweep(container: &Path) {
+    for name in folder::names(container).iter().filter(|name| name.starts_with(WORK)) {
+        let _ = folder::remove(&container.join(name)); // Otherwise it goes with the container.
+    }
+}
+
+/// The bytes that a checkpoint may take on the disk of `file`: half of what is free.
+fn room(file: &File) -> io::Result<u64> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    Ok(disk.f_bavail * disk.f_frsize / 2)
 }
 
 /// Has CRIU write its images and its log to the new folder `work`.
@@ -109,12 +138,12 @@ fn dump(container: &Container, work: &Path, timeout: Duration) -> Result<(), Err
     })
 }
 
-/// The last errors in CRIU's log.
+/// The last errors in CRIU's log, if it has given up. It also logs errors that it gets over.
 fn criu_errors(log: &str) -> Option<String> {
     let errors = log.lines().filter_map(|line| line.split_once(" Error (")?.1.split_once("): "));
     let errors: Vec<_> = errors.map(|(_, error)| error).collect();
     let last = &errors[errors.len().saturating_sub(3)..];
-    (!last.is_empty()).then(|| format!("criu: {}", last.join("; ")))
+    last.last()?.contains("FAILED").then(|| format!("criu: {}", last.join("; ")))
 }
 
 /// The archive's JSON files, by name.
@@ -156,8 +185,7 @@ fn pack(
     file: &File,
     deadline: Instant,
 ) -> io::Result<()> {
-    let disk = rustix::fs::fstatvfs(file)?;
-    let room = disk.f_bavail * disk.f_frsize / 2;
+    let room = room(file)?;
     let mut archive = Builder::new(BufWriter::new(LimitedFile { file, bytes_left: room, deadline }));
     for (name, value) in descriptions {
         let text = value.to_string();
@@ -255,7 +283,7 @@ fn plain_header(size: u64) -> Header {
 }
 
 fn too_large() -> io::Error {
-    io::Error::new(io::ErrorKind::StorageFull, "it would take more than half of the free space on its disk")
+    io::Error::new(io::ErrorKind::StorageFull, "it would take more than half of the free space on the disk")
 }
 
 impl Write for LimitedFile<'_> {
@@ -322,6 +350,6 @@ mod tests {
     fn the_reason_of_a_failure_comes_from_the_log() {
         let log = "(00.1) Dumping\n(00.2) Error (criu/files.c:9): Can't dump file 3\n(00.3) Error (criu/a.c:1): FAILED.";
         assert_eq!(criu_errors(log).as_deref(), Some("criu: Can't dump file 3; FAILED."));
-        assert_eq!(criu_errors("(00.1) Dumping"), None);
+        assert_eq!(criu_errors("(00.1) Error (criu/util.c:1): rlimit: not permitted"), None);
     }
 }

@@ -343,7 +343,7 @@ impl Container {
         self.shared.oci_runtime(self.spec())
     }
 
-    fn cgroup(&self) -> Cgroup {
+    pub(crate) fn cgroup(&self) -> Cgroup {
         self.shared.cgroups.cgroup(&self.shared.cgroup_path(self.spec()))
     }
 }

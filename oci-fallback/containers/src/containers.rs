@@ -16,6 +16,7 @@ use oci_spec::runtime::Capability;
 use crate::{
     Cgroups, Container, ContainerSpec, Error, ExitStatus, Namespaces, NamespacesSpec, RootFs,
     bundle::{self, Privileges},
+    checkpoint,
     container::{Definition, settings, unique},
     error::Tried,
     folder,
@@ -343,6 +344,9 @@ impl Shared {
         for id in folder::names(&self.containers()) {
             let Some(_busy) = self.claim(&id) else { continue };
             let folder = self.containers().join(&id);
+            if let Some(_idle) = self.claim(&checkpoint::claim_name(&id)) {
+                checkpoint::sweep(&folder);
+            }
             // Without a spec, it was being removed when the process ended.
             if !self.is_created(&folder) || !folder.join(folder::SPEC).exists() {
                 self.clean(&id)?;

@@ -1,6 +1,6 @@
 //! Kubernetes' own kubelet as a client of `naru runtime`.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Stdio};
 
 use naru_tests::{
     Answer, Kubectl, eventually,
@@ -17,8 +17,10 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     own_mounts(MsFlags::MS_SHARED);
     let linux = LinuxCluster::start().await;
     let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
-    cluster.import_samples(&["hello", "shop-front"]);
-    cluster.naru(&["image", "push", "shop-front:v1", &image("shop-front")]).ok();
+    cluster.import_samples(&["hello", "shop-front", "worker"]);
+    for name in ["shop-front", "worker"] {
+        cluster.naru(&["image", "push", &format!("{name}:v1"), &image(name)]).ok();
+    }
     let name_server = field(&kubectl, "node/naru", ".status.addresses[0].address");
     let mut kubelet = Kubelet::join(cluster, &name_server).await;
     create_pods(&kubectl);
@@ -26,17 +28,24 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     ready(&kubectl, "mixed");
     the_guest_reaches_a_service_by_name(&kubectl).await;
     streams_work(&kubectl).await;
+    kubectl.eventually_field("job", ".status.phase", "Succeeded").await;
+    assert!(kubectl.run(&["logs", "job"]).ok().contains("168"));
     a_container_is_resized(&kubectl, &kubelet).await;
     usage_is_reported(&kubectl).await;
-    a_linux_container_has_checkpoints(&kubectl, &kubelet).await;
+    a_linux_container_has_checkpoints(&kubectl).await;
     let routes = run("ip", &["route", "show", "table", "all"]);
     assert!(!routes.contains("10.4.0.0/"), "the runtime has claimed the machine's network: {routes}");
     kubectl.eventually_field("greedy", ".status.reason", "Evicted").await;
 
+    // As if it was killed during a checkpoint.
+    let id = kubectl.pod_field("saved", ".status.containerStatuses[0].containerID").replace("naru://", "");
+    let work = kubelet.folder.join(format!("runtime/linux/containers/containers/{id}/checkpoint-work-1-1"));
+    fs::create_dir(&work).expect("a folder");
     kubelet.restart_runtime();
     let restarts = |name| format!(".status.containerStatuses[?(@.name=='{name}')].restartCount");
     kubectl.eventually_field("mixed", &restarts("front"), "1").await;
     assert_eq!(kubectl.pod_field("mixed", &restarts("main")), "0");
+    assert!(!work.exists());
     the_guest_reaches_a_service_by_name(&kubectl).await;
 
     kubectl.run(&["delete", "pods", "--all"]).ok();
@@ -65,6 +74,8 @@ fn create_pods(kubectl: &Kubectl) {
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
     });
     create_pod(kubectl, "mixed", &json!({"nodeName": NODE, "containers": [main, front]}), &json!({}));
+    let job = json!({"image": image("worker"), "command": null, "args": ["primes", "1000"]});
+    create_pod(kubectl, "job", &json!({"nodeName": NODE, "restartPolicy": "Never"}), &job);
     let greedy = json!({
         "command": ["sh", "-c", "head -c 4000000 /dev/zero > /file; exec sleep 1000"],
         "resources": {"limits": {"ephemeral-storage": "1Mi"}},
@@ -90,8 +101,11 @@ async fn the_guest_reaches_a_service_by_name(kubectl: &Kubectl) {
 async fn streams_work(kubectl: &Kubectl) {
     assert_eq!(kubectl.run(&["logs", "mixed", "-c", "main"]).ok(), "started\n");
     assert_eq!(kubectl.run_with(&["exec", "-i", "mixed", "-c", "main", "--", "cat"], "echo").ok(), "echo");
-    let mut forward =
-        kubectl.command(&["port-forward", "mixed", "8071:8080"]).spawn().expect("kubectl starts");
+    let mut forward = kubectl
+        .command(&["port-forward", "mixed", "8071:8080"])
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("kubectl starts");
     let connect = async || std::net::TcpStream::connect("127.0.0.1:8071");
     eventually("the port is forwarded", connect).await;
     let answer = std::panic::catch_unwind(|| get("127.0.0.1:8071"));
@@ -146,7 +160,7 @@ fn checkpoint(kubectl: &Kubectl, container: &str) -> Answer {
     kubectl.run_with(&["create", "--raw", &path, "-f", "-"], "")
 }
 
-async fn a_linux_container_has_checkpoints(kubectl: &Kubectl, kubelet: &Kubelet) {
+async fn a_linux_container_has_checkpoints(kubectl: &Kubectl) {
     let refusal = checkpoint(kubectl, "mixed/front").refused();
     assert!(refusal.contains("only Linux containers have checkpoints"), "{refusal}");
 
@@ -167,6 +181,5 @@ async fn a_linux_container_has_checkpoints(kubectl: &Kubectl, kubelet: &Kubelet)
     in_pod(kubectl, "saved", "truncate -s 8000G /sparse");
     let refusal = checkpoint(kubectl, "saved/main").refused();
     assert!(refusal.contains("more than half of the free space"), "{refusal}");
-    let is_empty = |folder: &Path| fs::read_dir(folder).expect("a folder").next().is_none();
-    assert!(is_empty(&kubelet.folder.join("kubelet/checkpoints")));
+    assert!(fs::read_dir("/var/lib/kubelet/checkpoints").expect("a folder").next().is_none());
 }

@@ -130,20 +130,23 @@ async fn guests_ask_the_name_servers_of_their_pod(cluster: &Cluster) {
     cluster.import_samples(&["hello", "shop-front"]);
     kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose"]).ok();
     run("ip", &["address", "add", "172.30.0.53", "dev", "lo"]);
-    serve_own_names(
-        "172.30.0.53",
-        field(&kubectl, "service/back", ".spec.clusterIP").parse().expect("an address"),
-    );
+    let back = field(&kubectl, "service/back", ".spec.clusterIP").parse().expect("an address");
+    serve_own_names("172.30.0.53", back);
     // No route leads to the first server.
     let own =
         json!({"nameservers": ["172.30.0.52", "172.30.0.53"], "searches": ["none.example", "own.example"]});
-    for (pod, name, expected) in [
-        ("asks-own", "printer", "Hello from WebAssembly"),
-        ("asks-cluster", "back.default.svc.cluster.local", "does not answer"),
+    serve_own_names("127.0.0.54", back);
+    let own = json!({"dnsPolicy": "None", "dnsConfig": own});
+    let local = json!({"nameservers": ["127.0.0.54"], "searches": ["own.example"]});
+    let on_host = json!({"dnsPolicy": "None", "dnsConfig": local, "hostNetwork": true});
+    for (pod, spec, name, expected) in [
+        ("asks-own", &own, "printer", "Hello from WebAssembly"),
+        ("asks-cluster", &own, "back.default.svc.cluster.local", "does not answer"),
+        ("asks-machine", &on_host, "printer", "Hello from WebAssembly"),
     ] {
         let env = json!([{"name": "BACK_URL", "value": format!("{name}:8080")}]);
         let main = json!({"image": "shop-front:v1", "command": null, "env": env});
-        start_pod(&kubectl, pod, &json!({"dnsPolicy": "None", "dnsConfig": own}), &main);
+        start_pod(&kubectl, pod, spec, &main);
         let url = format!("http://{}:8080/", kubectl.pod_field(pod, ".status.podIP"));
         eventually(&format!("{pod} says {expected:?}"), async || {
             let answer = run("curl", &["-sS", "--max-time", "30", &url]);

@@ -86,7 +86,7 @@ impl Wasm {
             ipv6: sandbox.ipv6,
             has_plugins: sandbox.has_plugins(),
             dns: Arc::clone(&sandbox.dns),
-            name_servers: NameServers::new(&sandbox.dns.servers).map(Arc::new),
+            name_servers: NameServers::new(sandbox).map(Arc::new),
             outgoing: Arc::clone(&self.outgoing),
             namespace: Arc::clone(&sandbox.namespace),
             traffic: self.network.traffic(sandbox.address),

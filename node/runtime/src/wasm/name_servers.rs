@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use super::{outgoing::Source, pod_network::PodNet};
+use crate::sandbox::Sandbox;
 
 /// The time that a server has for an answer before the next one is asked.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -31,14 +32,20 @@ const MAX_LOOKUPS: usize = 16;
 /// The name servers of one container.
 pub struct NameServers {
     servers: Vec<IpAddr>,
+    /// The pod has `hostNetwork`.
+    is_on_machine: bool,
     lookups: Semaphore,
 }
 
 impl NameServers {
-    /// `None` if there are no servers.
-    pub fn new(servers: &[IpAddr]) -> Option<Self> {
-        (!servers.is_empty())
-            .then(|| Self { servers: servers.to_vec(), lookups: Semaphore::new(MAX_LOOKUPS) })
+    /// `None` if the node answers for this pod.
+    pub fn new(sandbox: &Sandbox) -> Option<Self> {
+        let servers = Some(sandbox.dns.servers.clone()).filter(|servers| !servers.is_empty())?;
+        Some(Self {
+            servers,
+            is_on_machine: sandbox.own_address.is_none(),
+            lookups: Semaphore::new(MAX_LOOKUPS),
+        })
     }
 
     /// The addresses of `name`, by the pod's search domains; those of IPv4 first.
@@ -109,6 +116,10 @@ async fn ask(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Mess
 
 /// The endpoint that stands for `server`, and where the pod's connections to it begin.
 async fn way_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::Result<(SocketAddr, Source)> {
+    // The machine's cache, such as systemd-resolved. Guests reach nothing else on its localhost.
+    if server.ip().is_loopback() && pod.name_servers.as_ref().is_some_and(|servers| servers.is_on_machine) {
+        return Ok((server, Source::Node));
+    }
     // A cache in a Linux container of the same pod.
     if let Some(namespace) = pod.namespace.get().filter(|_| server.ip().is_loopback()) {
         return Ok((server, Source::Namespace(namespace.clone(), server)));

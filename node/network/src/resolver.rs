@@ -113,8 +113,12 @@ pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Answer {
         let is_searched = candidate.len() > name.len();
         match follow(table, candidate.clone()) {
             Answer::Addresses(addresses) => return Answer::Addresses(addresses),
+            // An ExternalName has the name, so the search ends here.
+            Answer::Ask(names) if !names.contains(&candidate) => {
+                return Answer::Ask([outside, names].concat());
+            }
             // The dot keeps the host from adding its own search domains to the pod's.
-            Answer::Ask(names) if is_searched && names.contains(&candidate) => outside.push(candidate + "."),
+            Answer::Ask(_) if is_searched => outside.push(candidate + "."),
             Answer::Ask(names) => outside.extend(names),
             Answer::NoSuchName => {}
         }

@@ -225,7 +225,13 @@ impl Linux {
     }
 
     fn cgroup_of<'a>(&'a self, sandbox: &'a LinuxSandbox) -> Option<PodCgroup<'a>> {
-        PodCgroup::new(self.containers.cgroups(), sandbox.cgroup.as_deref()?)
+        let path = sandbox.cgroup.as_deref().filter(|_| self.owns_pod_cgroups())?;
+        Some(PodCgroup::new(self.containers.cgroups(), path))
+    }
+
+    /// Another kubelet makes, limits and removes the cgroups of its pods itself.
+    fn owns_pod_cgroups(&self) -> bool {
+        self.host.is_some()
     }
 
     /// Connects the sandbox, and answers its address if it has one of its own.
@@ -297,9 +303,9 @@ impl Linux {
             let created = self.created();
             created.values().any(|other| other.spec().cgroup.iter().any(|own| own.starts_with(path)))
         };
-        if let Some(path) = cgroup.filter(|path| !is_used(path)) {
+        if let Some(path) = cgroup.filter(|path| self.owns_pod_cgroups() && !is_used(path)) {
             let cgroups = self.containers.cgroups().clone();
-            let remove = move || PodCgroup::new(&cgroups, &path).map_or(Ok(()), |cgroup| cgroup.remove());
+            let remove = move || PodCgroup::new(&cgroups, &path).remove();
             if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
                 tracing::warn!(sandbox = id, %error, "a pod's cgroup was not removed");
             }

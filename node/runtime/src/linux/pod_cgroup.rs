@@ -33,9 +33,8 @@ pub fn limit_all_pods(cgroups: &Cgroups) -> Result<(), Error> {
 }
 
 impl<'a> PodCgroup<'a> {
-    /// `None` for a cgroup that is not Naru's: another kubelet makes, limits and removes those of its pods itself.
-    pub fn new(cgroups: &'a Cgroups, path: &'a Path) -> Option<Self> {
-        path.starts_with(ALL_PODS).then_some(Self { cgroups, path })
+    pub fn new(cgroups: &'a Cgroups, path: &'a Path) -> Self {
+        Self { cgroups, path }
     }
 
     pub fn create(&self, limits: Option<&LinuxContainerResources>) -> Result<(), Error> {

@@ -233,12 +233,6 @@ impl Container {
         }
     }
 
-    /// The image's name as the user wrote it. A kubelet asks for the image by its digest.
-    pub(super) fn image_name(&self) -> &str {
-        let ImageSpec { image, user_specified_image, .. } = &self.image;
-        if user_specified_image.is_empty() { image } else { user_specified_image }
-    }
-
     /// The time of the last [`Self::measure_written`], and the bytes that it found.
     pub(super) fn written(&self) -> Option<(i64, u64)> {
         *self.written.lock().unwrap_or_else(PoisonError::into_inner)
@@ -310,6 +304,11 @@ fn merged(
     }
     resources.unified.extend(update.unified.clone());
     resources
+}
+
+/// The image's name as the user wrote it. A kubelet asks for the image by its digest.
+pub(super) fn image_name(spec: &ImageSpec) -> &str {
+    if spec.user_specified_image.is_empty() { &spec.image } else { &spec.user_specified_image }
 }
 
 /// Nanoseconds since 1970, as CRI counts.

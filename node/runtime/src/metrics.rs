@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     backend::Usage,
-    container::{Container, now},
+    container::{Container, image_name, now},
     pods::Pods,
     sandbox::Sandbox,
 };
@@ -79,7 +79,7 @@ const OF_CONTAINERS: [Definition<Sample>; 14] = [
         Some(of.container.written()?.1)
     }),
     ("container_spec_memory_limit_bytes", "The memory limit; 0 for none", |of| {
-        Some(positive(of.limits.memory_limit_in_bytes).unwrap_or(0))
+        Some(of.memory_limit().unwrap_or(0))
     }),
     ("container_spec_cpu_quota", "CPU time allowed per period, in microseconds", |of| {
         positive(of.limits.cpu_quota)
@@ -131,7 +131,7 @@ pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
                 })
             });
         }
-        tokio::time::sleep(DISK_PERIOD).await;
+        tokio::time::sleep(DISK_PERIOD).await; // Nothing tells when a container writes a file.
     }
 }
 
@@ -146,10 +146,9 @@ pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path)
     let mut total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
     // A counter must not fall when a container ends.
     total.cpu_time = Duration::from_nanos(sandbox.cpu_nanoseconds.load(Relaxed));
-    let limits = sandbox.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
-    // A kubelet adds up the limits that there are. They are the pod's only if all containers have one.
-    let is_limited = samples.iter().all(|sample| sample.limits.memory_limit_in_bytes > 0);
-    let limit = limits.filter(|_| is_limited).map_or(0, |limits| limits.memory_limit_in_bytes);
+    // The sum of the containers' limits, if all have one. That in the sandbox's config does not follow resizes.
+    let add = |sum: u64, sample: &Sample| Some(sum.saturating_add(sample.memory_limit()?));
+    let limit = samples.iter().try_fold(0, add).filter(|sum| *sum > 0);
     let network = network_usage(&interfaces(sandbox));
     cri::PodSandboxStats {
         attributes: Some(cri::PodSandboxAttributes {
@@ -187,7 +186,7 @@ pub(super) async fn sandbox_metrics(pods: &Pods, sandbox: &Sandbox) -> cri::PodS
     let cgroup = sandbox.config.linux.as_ref().map_or("", |linux| &linux.cgroup_parent);
     let of_container = |sample: &Sample| {
         let Container { id, metadata, .. } = &*sample.container;
-        let (cgroup, image) = (format!("{cgroup}/{id}"), sample.container.image_name());
+        let (cgroup, image) = (format!("{cgroup}/{id}"), image_name(&sample.container.image));
         let labels = [&*metadata.name, &*cgroup, image, &**id, &*pod.namespace, &*pod.name];
         cri::ContainerMetrics { container_id: id.clone(), metrics: metrics(&OF_CONTAINERS, sample, &labels) }
     };
@@ -220,6 +219,11 @@ impl Sample {
         join_all(members.filter(|container| container.running().is_some()).map(Self::of)).await
     }
 
+    /// In bytes.
+    fn memory_limit(&self) -> Option<u64> {
+        positive(self.limits.memory_limit_in_bytes)
+    }
+
     fn stats(&self, folder: &Path) -> cri::ContainerStats {
         let container = &self.container;
         cri::ContainerStats {
@@ -230,7 +234,7 @@ impl Sample {
                 annotations: container.annotations.clone(),
             }),
             cpu: Some(cpu_usage(&self.usage)),
-            memory: Some(memory_usage(&self.usage, self.limits.memory_limit_in_bytes)),
+            memory: Some(memory_usage(&self.usage, self.memory_limit())),
             writable_layer: container.written().map(|(timestamp, bytes)| cri::FilesystemUsage {
                 timestamp,
                 fs_id: Some(cri::FilesystemIdentifier { mountpoint: folder.display().to_string() }),
@@ -308,12 +312,12 @@ fn cpu_usage(usage: &Usage) -> cri::CpuUsage {
     }
 }
 
-/// `limit` is in bytes; 0 for none.
-fn memory_usage(usage: &Usage, limit: i64) -> cri::MemoryUsage {
+/// `limit` is in bytes.
+fn memory_usage(usage: &Usage, limit: Option<u64>) -> cri::MemoryUsage {
     cri::MemoryUsage {
         timestamp: now(),
         working_set_bytes: Some(number(usage.working_set_bytes)),
-        available_bytes: positive(limit).map(|limit| number(limit.saturating_sub(usage.working_set_bytes))),
+        available_bytes: limit.map(|limit| number(limit.saturating_sub(usage.working_set_bytes))),
         usage_bytes: Some(number(usage.total_bytes)),
         rss_bytes: Some(number(usage.anonymous_bytes)),
         page_faults: usage.page_faults.map(number),

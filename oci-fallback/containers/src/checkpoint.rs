@@ -67,7 +67,7 @@ struct LimitedFile<'a> {
     deadline: Instant,
 }
 
-/// Nothing is left of a checkpoint that fails. If this process is killed, a file whose name ends in `.partial` is. Blocks.
+/// Writes the archive, and blocks meanwhile. A failure leaves no file; a killed process leaves one that ends in `.partial`.
 pub(crate) fn save(container: &Container, spec: &CheckpointSpec) -> Result<(), Error> {
     let deadline = Instant::now() + spec.timeout;
     let id = container.id();
@@ -220,8 +220,7 @@ fn append_changes(layer: &mut Builder<impl Write>, folder: &File, path: &Path, r
     }
     for entry in fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd()))? {
         let entry = entry?;
-        // What cannot be opened was removed or replaced just now.
-        let Ok(metadata) = entry.metadata() else { continue };
+        let Some(metadata) = unless_changed(entry.metadata())? else { continue };
         let (kind, source, name) = (metadata.file_type(), entry.path(), path.join(entry.file_name()));
         if kind.is_dir() {
             let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;

@@ -40,7 +40,7 @@ use super::{
         Backend, CreateRequest, CreatedContainer, ExecRequest, ExitReason, ExitStatus, RunningContainer,
         Session, Usage,
     },
-    container::Container as Record,
+    container::{Container as Record, image_name},
     error::PodError,
     sandbox::{MAX_NAME_SERVERS, uses_node_dns},
 };
@@ -545,7 +545,7 @@ impl RunningContainer for Running {
             archive: archive.to_owned(),
             timeout,
             name,
-            image_name: record.image_name().to_owned(),
+            image_name: image_name(&record.image).to_owned(),
             image_ref: record.image_ref.clone(),
             annotations: names.map(|(key, value)| (format!("io.kubernetes.cri.{key}"), value)).into(),
         };

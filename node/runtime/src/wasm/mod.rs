@@ -32,7 +32,7 @@ use super::{
         Backend, CreateRequest, CreatedContainer, ExecRequest, ExitReason, ExitStatus, RunningContainer,
         Session, Usage,
     },
-    container::Container as Record,
+    container::{Container as Record, image_name},
     error::PodError,
     mounts::{Mounted, make_message_file},
     sandbox::Sandbox,
@@ -329,10 +329,9 @@ fn hosts(config: &ContainerConfig) -> Result<Option<String>, String> {
     text.map(Some).map_err(|error| format!("cannot read {}: {error}", mount.host_path))
 }
 
-/// The image's name as the user wrote it. Kubelet asks for the image by its digest.
+/// The [`image_name`] of a container.
 fn name_of(config: &ContainerConfig) -> String {
-    let spec = config.image.clone().unwrap_or_default();
-    if spec.user_specified_image.is_empty() { spec.image } else { spec.user_specified_image }
+    config.image.as_ref().map(image_name).unwrap_or_default().to_owned()
 }
 
 async fn verify(image: &Image, images: &ImageStore) -> Result<(), PodError> {

@@ -42,10 +42,11 @@ spec: {selector: {app: naming}, ports: [{port: 80}]}
 
 /// Policies, and whether the clients reach the servers. Each answer differs from the one before. Only the naming servers are `NAMING`.
 const POLICIES: [(&str, bool); 4] = [
-    ("{podSelector: SERVERS, ingress: [{from: [{podSelector: NAMING}]}]}", false),
-    ("{podSelector: SERVERS, ingress: [{from: [{podSelector: CLIENTS}]}]}", true),
     ("{podSelector: CLIENTS, policyTypes: [Egress], egress: [DNS, {to: [{podSelector: NAMING}]}]}", false),
     ("{podSelector: CLIENTS, policyTypes: [Egress], egress: [DNS, {to: [{podSelector: SERVERS}]}]}", true),
+    // Only the servers' node knows of this refusal, and the clients' node has open connections from the step before.
+    ("{podSelector: SERVERS, ingress: [{from: [{podSelector: NAMING}]}]}", false),
+    ("{podSelector: SERVERS, ingress: [{from: [{podSelector: CLIENTS}]}]}", true),
 ];
 
 pub async fn check(kubectl: &Kubectl, one: &Machine, other: &Machine) {

@@ -39,6 +39,9 @@ use super::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A pooled connection that is not used so long is closed, so that endpoints can end.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long connections from a pod's own address take new requests. NetworkPolicies judge a connection only when it opens, and a guest
+/// cannot close a pooled one: without this limit, another node's new policy would never stop a busy client.
+const MAX_REUSE: Duration = Duration::from_secs(5);
 const MAX_IDLE: usize = 32;
 /// The number of such clients whose connections are kept for the next request.
 const MAX_CLIENTS: usize = 256;
@@ -67,8 +70,13 @@ struct Kind {
     is_http2: bool,
 }
 
-/// A client of one endpoint, and when it was used last.
-type UsedClient = (Client<To, HttpBody>, Instant);
+/// A client of one endpoint.
+struct UsedClient {
+    client: Client<To, HttpBody>,
+    created: Instant,
+    last_used: Instant,
+}
+
 /// Authorities in DER, and the settings that trust them.
 type Trust = (Arc<Vec<Vec<u8>>>, ClientConfig);
 
@@ -173,18 +181,22 @@ impl Outgoing {
     fn client(&self, kind: Kind) -> Result<Client<To, HttpBody>, NetworkError> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        if let Some((client, used)) = clients.get_mut(&kind) {
-            *used = now;
-            return Ok(client.clone());
+        if let Some(known) = clients.get_mut(&kind) {
+            if kind.source.is_none() || now - known.created < MAX_REUSE {
+                known.last_used = now;
+                return Ok(known.client.clone());
+            }
+            // Requests that are under way keep their connections.
+            clients.remove(&kind);
         }
         if clients.len() >= MAX_CLIENTS
-            && let Some((&oldest, _)) = clients.iter().min_by_key(|(_, (_, used))| *used)
+            && let Some((&oldest, _)) = clients.iter().min_by_key(|(_, known)| known.last_used)
         {
             clients.remove(&oldest);
         }
         let source = kind.source.map_or(Source::Node, Source::Pod);
         let client = pool().http2_only(kind.is_http2).build(To::new(kind.endpoint, source)?);
-        clients.insert(kind, (client.clone(), now));
+        clients.insert(kind, UsedClient { client: client.clone(), created: now, last_used: now });
         Ok(client)
     }
 

@@ -23,7 +23,7 @@ use crate::{
     pending_file::VerifiedFile,
     pull, push,
     record::{Folders, Record, sync_folder},
-    reference::{self, candidates, digest_of, parse},
+    reference::{candidates, digest_of, parse},
     unpack,
 };
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
@@ -85,7 +85,6 @@ impl ImageStore {
     }
 
     pub fn open_with(dir: &Path, settings: Settings) -> Result<Self, PullError> {
-        reference::prepare();
         let folders = Folders::prepare(dir)?;
         let mut index = Index::default();
         let losers: Vec<_> =

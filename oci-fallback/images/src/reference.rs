@@ -7,11 +7,10 @@ use oci_spec::distribution::{ParseError, Reference};
 
 use crate::{PullError, record::is_digest};
 
-/// Prepares the parser of references. Its first use builds a regular expression for some 60 ms, and the first pod of a node should
-/// not wait for that.
-pub(crate) fn prepare() {
-    std::thread::spawn(|| "image".parse::<Reference>().is_ok());
-}
+/// The registry of names that have none.
+const DEFAULT_REGISTRY: &str = "docker.io";
+const MAX_REPOSITORY_LENGTH: usize = 255;
+const MAX_TAG_LENGTH: usize = 128;
 
 /// The names under which the image may be stored, in the order to try them.
 pub(crate) fn candidates(name: &str) -> Vec<String> {
@@ -21,7 +20,7 @@ pub(crate) fn candidates(name: &str) -> Vec<String> {
         None if !has_tag(name) && !name.contains('@') => candidates.push(format!("{name}:latest")),
         None => {}
     }
-    if let Ok(reference) = name.parse::<Reference>() {
+    if let Ok(reference) = normalize(name) {
         candidates.push(reference.whole());
     }
     candidates
@@ -38,7 +37,78 @@ pub(crate) fn digest_of(reference: &str) -> Option<String> {
 }
 
 pub(crate) fn parse(name: &str) -> Result<Reference, PullError> {
-    name.parse().map_err(|error: ParseError| PullError::InvalidName(name.to_owned(), error.to_string()))
+    normalize(name).map_err(|error| PullError::InvalidName(name.to_owned(), error.to_string()))
+}
+
+/// Parses `[HOST[:PORT]/]PATH[:TAG][@DIGEST]` and adds the defaults. Paths and tags are as in the OCI Distribution Specification,
+/// "Pulling manifests".
+///
+/// `Reference::from_str` does the same with a regular expression, which takes 60 ms to build and stays in memory with 8 MB.
+fn normalize(text: &str) -> Result<Reference, ParseError> {
+    if text.is_empty() {
+        return Err(ParseError::NameEmpty);
+    }
+    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
+    let (name, tag) = match name.rsplit_once(':') {
+        Some((path, tag)) if has_tag(name) => (path, Some(tag)),
+        _ => (name, None),
+    };
+    let (registry, path) = match name.split_once('/') {
+        Some(("index.docker.io", path)) => (DEFAULT_REGISTRY, path),
+        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
+        _ => (DEFAULT_REGISTRY, name),
+    };
+    let is_registry = is_host_and_port(registry) || is_path_component(registry);
+    if !is_registry || !path.split('/').all(is_path_component) || !tag.is_none_or(is_tag) {
+        return Err(ParseError::ReferenceInvalidFormat);
+    }
+    let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
+    let repository = if is_official { format!("library/{path}") } else { path.to_owned() };
+    if repository.len() > MAX_REPOSITORY_LENGTH {
+        return Err(ParseError::NameTooLong);
+    }
+    digest.map(check_digest).transpose()?;
+    let registry = registry.to_owned();
+    Ok(match (tag, digest) {
+        (tag, None) => Reference::with_tag(registry, repository, tag.unwrap_or("latest").into()),
+        (None, Some(digest)) => Reference::with_digest(registry, repository, digest.into()),
+        (Some(tag), Some(digest)) => {
+            Reference::with_tag_and_digest(registry, repository, tag.into(), digest.into())
+        }
+    })
+}
+
+fn is_host_and_port(text: &str) -> bool {
+    let (host, port) = text.split_once(':').unwrap_or((text, "0"));
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    host.split('.').all(is_label) && !port.is_empty() && port.chars().all(|c| c.is_ascii_digit())
+}
+
+/// Lowercase letters and digits, with `.`, `_`, `__` or dashes between them.
+fn is_path_component(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_separator = |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|c| c == '-');
+    text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(is_separator)
+}
+
+fn is_tag(text: &str) -> bool {
+    (1..=MAX_TAG_LENGTH).contains(&text.len())
+        && !text.starts_with(['.', '-'])
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
+}
+
+fn check_digest(digest: &str) -> Result<(), ParseError> {
+    let parts = digest.split_once(':').filter(|(_, digits)| digits.chars().all(|c| c.is_ascii_hexdigit()));
+    match parts.map(|(algorithm, digits)| (algorithm, digits.len())) {
+        Some(("sha256", 64) | ("sha384", 96) | ("sha512", 128)) => Ok(()),
+        Some(("sha256" | "sha384" | "sha512", _)) => Err(ParseError::DigestInvalidLength),
+        Some(_) => Err(ParseError::DigestUnsupported),
+        None => Err(ParseError::DigestInvalidFormat),
+    }
 }
 
 /// Whether the registry has a loopback address. Such registries use plain HTTP, as in other container tools.
@@ -61,6 +131,52 @@ mod tests {
         assert_eq!(candidates("hello:latest"), ["hello:latest", "hello", "docker.io/library/hello:latest"]);
         assert_eq!(candidates("hello:v1"), ["hello:v1", "docker.io/library/hello:v1"]);
         assert_eq!(candidates("localhost:5000/x")[1], "localhost:5000/x:latest");
+    }
+
+    #[test]
+    fn names_mean_what_they_mean_to_the_oci_library() {
+        let (digest, long) = (format!("@sha256:{}", "a1".repeat(32)), "x".repeat(128));
+        let pieces = [
+            "",
+            "a",
+            "5",
+            ".",
+            "_",
+            "-",
+            "/",
+            ":",
+            "@",
+            " ",
+            "localhost",
+            "docker.io/",
+            "index.",
+            &digest,
+            &long,
+        ];
+        let mut names = vec![String::new()];
+        for _ in 0..4 {
+            names = names.iter().flat_map(|name| pieces.map(|piece| format!("{name}{piece}"))).collect();
+        }
+        let longer = [
+            "Example.com:5000/a__b/c---d:V_1.x",
+            "a___b",
+            "a._b",
+            "a.io/B",
+            "a.io/../b",
+            "a:1:2/b",
+            "a-.io/b",
+        ];
+        names.extend(longer.into_iter().flat_map(|name| [name.to_owned(), format!("{name}{digest}")]));
+        for name in names {
+            assert_eq!(normalize(&name).ok(), name.parse().ok(), "{name}");
+        }
+    }
+
+    #[test]
+    fn names_that_no_registry_accepts_are_refused() {
+        for name in ["web:größer", "Team/web"] {
+            assert_eq!(normalize(name), Err(ParseError::ReferenceInvalidFormat), "{name}");
+        }
     }
 
     #[test]

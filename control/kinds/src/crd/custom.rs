@@ -10,10 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use k8s_openapi::{
-    apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps,
-    apimachinery::pkg::apis::meta::v1::ObjectMeta, jiff::Timestamp,
-};
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::ObjectMeta, jiff::Timestamp};
 use naru_model::{
     ResourceInfo,
     apply::ObjectType,
@@ -138,8 +135,8 @@ pub struct CustomKind {
     pub type_name: String,
     pub schema: Arc<Schema>,
     pub rules: Option<Rules>,
-    /// The schema as written in the definition, for OpenAPI.
-    pub props: JSONSchemaProps,
+    /// The schema as written in the definition, for OpenAPI. As `JSONSchemaProps`, it would take several times the memory.
+    pub props: Value,
     pub has_status: bool,
     pub scale: Option<ScalePaths>,
     /// The columns after the name.
@@ -230,7 +227,7 @@ impl ErasedKind for CustomKind {
     fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
         generator.subschema_for::<ObjectMeta>();
         let is_v2 = generator.settings().definitions_path.contains("definitions");
-        let mut schema = super::openapi::document(&self.props, is_v2);
+        let mut schema = super::openapi::document(self.props.clone(), is_v2);
         super::openapi::add_selectable(&mut schema, &self.field_names());
         generator.definitions_mut().insert(self.type_name.clone(), schema);
     }
@@ -338,7 +335,7 @@ impl ErasedKind for CustomKind {
     }
 
     fn object_type(&self) -> Option<ObjectType> {
-        serde_json::to_value(&self.props).ok().map(|schema| ObjectType::of_custom_resource(&schema))
+        Some(ObjectType::of_custom_resource(&self.props))
     }
 
     fn columns(&self) -> Vec<ColumnOf<'_>> {

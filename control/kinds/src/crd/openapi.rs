@@ -1,14 +1,12 @@
 //! Converts a custom resource's schema for the OpenAPI documents.
 
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::JSONSchemaProps;
 use serde_json::{Map, Value, json};
 
 /// Keywords that OpenAPI v2 does not have.
 const NOT_IN_V2: [&str; 5] = ["anyOf", "allOf", "oneOf", "not", "nullable"];
 
 /// The schema for the objects of one version.
-pub fn document(props: &JSONSchemaProps, is_v2: bool) -> Value {
-    let mut schema = serde_json::to_value(props).unwrap_or_else(|_| json!({}));
+pub fn document(mut schema: Value, is_v2: bool) -> Value {
     if is_v2 {
         if is(&schema, PRESERVES_UNKNOWN) {
             // If there are properties, kubectl refuses all other fields.
@@ -131,8 +129,7 @@ mod tests {
     /// Compares the schema for v2, without descriptions of the common fields.
     #[track_caller]
     fn check(props: Value, expected: &Value) {
-        let props = serde_json::from_value(props).expect("a schema");
-        let mut document = document(&props, true);
+        let mut document = document(props, true);
         if let Value::Object(properties) = &mut document["properties"] {
             for name in ["apiVersion", "kind", "metadata"] {
                 assert!(properties.remove(name).is_some(), "{name}");
@@ -144,9 +141,8 @@ mod tests {
     #[test]
     fn schemas_that_preserve_unknown_fields_publish_no_restrictions() {
         let props = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
-        let props = serde_json::from_value(props).expect("a schema");
-        assert_eq!(document(&props, true), json!({ "type": "object" }));
-        assert!(document(&props, false)["properties"]["metadata"].is_object());
+        assert_eq!(document(props.clone(), true), json!({ "type": "object" }));
+        assert!(document(props, false)["properties"]["metadata"].is_object());
 
         let open = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
         let mut with_field = open.clone();
@@ -196,9 +192,8 @@ mod tests {
             "required": ["spec"],
             "properties": { "spec": { "type": "string" } },
         } } });
-        let props = serde_json::from_value(props).expect("a schema");
         for (is_v2, root) in [(true, "#/definitions/"), (false, "#/components/schemas/")] {
-            let template = document(&props, is_v2)["properties"]["template"].take();
+            let template = document(props.clone(), is_v2)["properties"]["template"].take();
             assert_eq!(template["required"], json!(["spec", "kind", "apiVersion"]));
             assert_eq!(template["properties"]["apiVersion"]["type"], "string");
             let metadata = template["properties"]["metadata"]["$ref"].as_str().expect("a reference");

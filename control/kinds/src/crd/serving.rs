@@ -217,7 +217,7 @@ fn kind(
     let spec = &definition.spec;
     let names =
         definition.status.as_ref().and_then(|status| status.accepted_names.as_ref()).unwrap_or(&spec.names);
-    let props = version.schema.as_ref().and_then(|schema| schema.open_api_v3_schema.clone());
+    let props = version.schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref());
     let props = props.ok_or("it has no schema")?;
     let storage =
         spec.versions.iter().find(|version| version.storage).ok_or("no version is the storage version")?;
@@ -271,7 +271,7 @@ fn kind(
     let schema = match schemas.get(&api_version) {
         Some(schema) => schema.clone(),
         // The schema is invalid. Building it again returns the reason.
-        None => Arc::new(Schema::build(&props)?),
+        None => Arc::new(Schema::build(props)?),
     };
     let has_one_form = spec.versions.len() == 1 && definition.metadata.generation == Some(1);
     Ok(CustomKind {
@@ -279,7 +279,7 @@ fn kind(
         type_name: type_name(&spec.group, &version.name, &names.kind),
         rules: Rules::compile(&schema),
         schema,
-        props,
+        props: serde_json::to_value(props).map_err(|error| error.to_string())?,
         has_status,
         scale: scale.transpose()?,
         columns,

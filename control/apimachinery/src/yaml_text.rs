@@ -212,9 +212,13 @@ impl<'a> Reader<'a> {
 
     /// Whether the open list or map ends here. If so, skips its end.
     fn is_at_end(&mut self) -> bool {
-        let is_end = matches!(self.parts[self.next], (Part::End, _));
-        self.next += usize::from(is_end);
-        is_end
+        // Not `self.next += usize::from(is_end)`: Rust 1.95 loses that addition when it optimises for speed. See
+        // docs/decisions/release-build.md.
+        if matches!(self.parts[self.next], (Part::End, _)) {
+            self.next += 1;
+            return true;
+        }
+        false
     }
 
     fn spend(&mut self, cost: usize) -> Result<(), Error> {

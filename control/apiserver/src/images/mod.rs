@@ -521,6 +521,8 @@ fn check_name(name: &str) -> Result<(), LibraryError> {
         _ if !name.bytes().all(is_allowed) => "only letters, digits and ./:_-@ may stand in it",
         _ if !name.as_bytes()[0].is_ascii_alphanumeric() => "it must start with a letter or digit",
         _ if name.contains("..") || name.contains("//") => "it has an empty part",
+        // Nodes ask for images by their digests, and would get this one in place of another.
+        _ if is_digest(name) || is_digest(&format!("sha256:{name}")) => "it is a digest",
         _ => return Ok(()),
     };
     Err(LibraryError::InvalidName { name: name.into(), reason })
@@ -580,6 +582,16 @@ mod tests {
         let library = library.reopened().await;
         assert_eq!(library.images.find("web:v1").as_ref(), Some(&image));
         assert_eq!(std::fs::read(library.images.blob(&image.digest).unwrap()).unwrap(), b"\0asm one");
+    }
+
+    #[tokio::test]
+    async fn a_name_cannot_be_the_digest_of_another_image() {
+        let library = Library::new().await;
+        let digest = library.import("web", b"\0asm one").await.unwrap().digest;
+        for name in [digest.as_str(), digest.trim_start_matches("sha256:")] {
+            let error = library.import(name, b"\0asm other").await.unwrap_err();
+            assert!(error.to_string().ends_with("it is a digest"), "{error}");
+        }
     }
 
     #[tokio::test]

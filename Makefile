@@ -9,7 +9,7 @@ NARU := $(CARGO_TARGET_DIR)/debug/naru
 DEV := --locked --no-default-features
 
 # Link-time optimisation takes 8 GB of memory. `make install` does without it on machines with less than 10 GB.
-LTO ?= $(shell awk '/^MemTotal:/ { print ($$2 < 10000000) ? "false" : "fat" }' /proc/meminfo)
+LTO ?= $(or $(CARGO_PROFILE_RELEASE_LTO),$(shell awk '/^MemTotal:/ { print ($$2 < 10000000) ? "false" : "fat" }' /proc/meminfo))
 
 .PHONY: help demo build samples setup tools clients install uninstall dist test unit e2e schemathesis torture bench lint \
   fmt deny clean
@@ -38,7 +38,8 @@ demo: build samples tools ## a cluster, the samples in it, and their answers
 	@tools/demo.sh $(NARU) $(SAMPLES) $(NARU_TOOLS)
 
 # A binary that is built already is taken with BIN=path. The scripts find PREFIX and DESTDIR in their environment.
-install: setup ## a release build, with completions and systemd units, into ~/.local or PREFIX=DIR
+install: $(if $(BIN),,setup) ## a release build, with completions and systemd units, into ~/.local or PREFIX=DIR
+	@$(if $(BIN),,echo 'A first build takes about 45 CPU minutes; up to 15 of them, at the end, print nothing.')
 	$(if $(BIN),,CARGO_PROFILE_RELEASE_LTO=$(LTO) cargo build --locked --release -p naru)
 	@packaging/stage.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/naru) build/package
 	@build/package/install.sh

@@ -40,6 +40,7 @@ demo: build samples tools ## a cluster, the samples in it, and their answers
 # A binary that is built already is taken with BIN=path. The scripts find PREFIX and DESTDIR in their environment.
 install: $(if $(BIN),,setup) ## a release build, with completions and systemd units, into ~/.local or PREFIX=DIR
 	@$(if $(BIN),,echo 'A first build takes about 45 CPU minutes; up to 15 of them, at the end, print nothing.')
+	@$(if $(BIN),,tools/rustc-test.sh)
 	$(if $(BIN),,CARGO_PROFILE_RELEASE_LTO=$(LTO) cargo build --locked --release -p naru)
 	@packaging/stage.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/naru) build/package
 	@build/package/install.sh
@@ -56,6 +57,7 @@ test: lint unit e2e ## all that CI runs
 # longer than a test may.
 unit: setup samples ## unit tests
 	@tools/setup.sh test
+	@tools/rustc-test.sh
 	@# All of the workspace is built, as for the other targets: with other packages, cargo would choose other features and
 	@# build most of the house again.
 	cargo nextest run $(DEV) --workspace -E 'not package(naru-tests)'

@@ -7,6 +7,7 @@ tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
 glibc=2.31
 target=$(rustc -vV | sed -n 's/^host: //p')
 tools/setup.sh dist >&2
+tools/rustc-test.sh >&2
 export PATH=$tools/zig/bin:$PATH PYTHONPATH=$tools/zig
 # The binary tells when it was built.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}

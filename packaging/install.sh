@@ -94,8 +94,9 @@ case ${1:-install} in
     [ -n "${DESTDIR:-}" ] || say_what_is_next
     ;;
   uninstall)
+    [ -e "$root/bin/naru" ] && result="is removed from" || result="was not installed in"
     uninstall_files
-    echo "naru is removed from $root"
+    echo "naru $result $root"
     ;;
   *) echo "usage: install.sh [uninstall]" >&2; exit 2 ;;
 esac

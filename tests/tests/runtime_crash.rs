@@ -124,9 +124,50 @@ async fn after_a_restart_of_the_machine_all_that_is_left_is_removed() {
     node.stop().await;
 }
 
+/// An agent that is killed leaves its calls running, and the next one removes the pod meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
+    let Some(node) = Node::start().await else { return };
+    let (mut creator, mut remover) = (node.client().await, node.client().await);
+    let mut overtaken = 0;
+    for index in 0..20 {
+        let life = Life::new(&node, index);
+        let sandbox = run_sandbox(&mut creator, &life).await.unwrap();
+        let removal = async {
+            tokio::time::sleep(Duration::from_millis(u64::from(index) * 4)).await;
+            remove(&mut remover, sandbox.clone()).await.unwrap();
+        };
+        let command = life.command();
+        let (created, ()) = tokio::join!(create(&mut creator, &sandbox, LINUX, 0, &command), removal);
+        overtaken += usize::from(created.is_err());
+    }
+    assert!(overtaken > 0, "each container was created before its pod was removed");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_keeps_its_limits_when_its_earlier_sandbox_is_removed() {
+    let Some(node) = Node::start().await else { return };
+    let mut life = Life::new(&node, 0);
+    let mut client = node.client().await;
+    let earlier = run_sandbox(&mut client, &life).await.unwrap();
+    life.attempt += 1;
+    run_sandbox(&mut client, &life).await.unwrap();
+    remove(&mut client, earlier).await.unwrap();
+    let limit = |root| fs::read_to_string(format!("{root}{}/pids.max", life.cgroup.display())).ok();
+    assert_eq!(
+        ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].into_iter().find_map(limit).as_deref(),
+        Some("8192\n")
+    );
+    node.remove_pods().await;
+    node.stop().await;
+}
+
 /// A pod that is made and removed over and over, with a container that sleeps.
 struct Life {
     name: String,
+    /// The number of the pod's next sandbox.
+    attempt: u32,
     cgroup: PathBuf,
     /// The container's command line, by which its process is found.
     command: String,
@@ -138,6 +179,7 @@ impl Life {
     fn new(node: &Node, index: u32) -> Self {
         Self {
             name: format!("pod-{index}"),
+            attempt: 0,
             cgroup: node.cgroup.join(format!("pod-{index}")),
             command: format!("{}{index}", sleepers(node.number)),
             running: None,
@@ -408,7 +450,7 @@ async fn run_sleeper(client: &mut Client, life: &Life) -> (String, String) {
 async fn run_sandbox(client: &mut Client, life: &Life) -> Result<String, Status> {
     let (name, uid, namespace) = (life.name.clone(), life.name.clone(), "default".to_owned());
     let config = cri::PodSandboxConfig {
-        metadata: Some(cri::PodSandboxMetadata { name, uid, namespace, attempt: 0 }),
+        metadata: Some(cri::PodSandboxMetadata { name, uid, namespace, attempt: life.attempt }),
         hostname: life.name.clone(),
         labels: labels(&life.name),
         linux: Some(cri::LinuxPodSandboxConfig {

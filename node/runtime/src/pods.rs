@@ -286,6 +286,7 @@ impl Pods {
     pub(super) async fn remove_sandbox(&self, id: &str) -> Result<(), PodError> {
         let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
         self.stop_sandbox(&sandbox.id).await?;
+        sandbox.wait_for_creations().await;
         for container in self.members(&sandbox.id) {
             self.remove_container(&container.id).await?;
         }
@@ -332,7 +333,17 @@ impl Pods {
         let metadata = config.metadata.as_ref().ok_or(PodError::Missing("the container has no metadata"))?;
         let id = new_id();
         let name = self.reserve("container name", container_name(&sandbox, metadata), &id)?;
-        let container = Arc::new(self.create(&id, &sandbox, config, of_pod).await?);
+        let image = config.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
+        let image = self.images.get(&image).ok_or(PodError::NoImage(image))?;
+        // A Linux container makes the pod's namespaces and cgroup if they are missing, so they must not be removed meanwhile.
+        let _creation = match image.kind {
+            ImageKind::Linux(_) => {
+                let creation = sandbox.begin_creation().await;
+                Some(creation.ok_or_else(|| PodError::SandboxNotReady(sandbox.id.clone()))?)
+            }
+            ImageKind::Wasm { .. } => None,
+        };
+        let container = Arc::new(self.create(&id, &sandbox, image, config, of_pod).await?);
         // It may have been stopped, or removed, while a module was compiled.
         let is_ready = {
             let mut tables = self.tables();
@@ -501,11 +512,10 @@ impl Pods {
         &self,
         id: &str,
         sandbox: &Arc<Sandbox>,
+        image: Image,
         config: ContainerConfig,
         of_pod: Option<LinuxContainerResources>,
     ) -> Result<Container, PodError> {
-        let name = config.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
-        let image = self.images.get(&name).ok_or(PodError::NoImage(name))?;
         let backend = self.backend(&image)?;
         if matches!(image.kind, ImageKind::Linux(_)) {
             self.open_linux(sandbox).await?;

@@ -14,7 +14,7 @@ use k8s_cri::v1::{
 use naru_host_network::Namespace;
 use naru_network::{DnsView, HostPort, Network};
 use naru_protocol::USES_NODE_DNS;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 
 use super::linux::{LinuxSandbox, SandboxNote, maps_ports};
 
@@ -42,6 +42,8 @@ pub(super) struct Sandbox {
     pub cpu_nanoseconds: AtomicU64,
     network: Network,
     is_ready: AtomicBool,
+    /// Held for reading while a Linux container is created.
+    creations: RwLock<()>,
 }
 
 impl Sandbox {
@@ -75,6 +77,7 @@ impl Sandbox {
             cpu_nanoseconds: AtomicU64::default(),
             network: network.clone(),
             is_ready: AtomicBool::new(true),
+            creations: RwLock::default(),
         }
     }
 
@@ -118,6 +121,16 @@ impl Sandbox {
     /// Whether it was ready until now.
     pub(super) fn stop(&self) -> bool {
         self.is_ready.swap(false, Ordering::AcqRel)
+    }
+
+    /// Delays the removal of the sandbox while the guard lives. `None` if it is stopped.
+    pub(super) async fn begin_creation(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        Some(self.creations.read().await).filter(|_| self.is_ready())
+    }
+
+    /// Waits for the guards of [`Self::begin_creation`]. A stopped sandbox gives out no new ones.
+    pub(super) async fn wait_for_creations(&self) {
+        drop(self.creations.write().await);
     }
 
     /// Ports of the host that lead to this pod. With `hostNetwork` its ports are the host's already.

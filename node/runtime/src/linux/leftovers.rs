@@ -62,6 +62,7 @@ impl Linux {
         };
         left.namespaces.remove(id);
         let cgroup = Some(PathBuf::from(cgroup)).filter(|path| !path.as_os_str().is_empty());
+        self.use_cgroup(id, cgroup.as_deref());
         let folder = self.folder.join(id);
         let attachment = self.plugins.as_ref().and_then(|plugins| plugins.adopt(&folder));
         let notes = Notes::new(folder.clone());

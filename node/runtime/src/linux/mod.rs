@@ -67,6 +67,8 @@ pub struct Linux {
     containers: Containers,
     /// All that were created and not removed, by ID.
     created: Mutex<HashMap<String, Container>>,
+    /// The path of the pod's cgroup, by sandbox ID. The sandboxes of one pod share it.
+    pod_cgroups: Mutex<HashMap<String, PathBuf>>,
     node_address: Ipv4Addr,
     /// `None` under another kubelet.
     host: Option<HostNetwork>,
@@ -129,10 +131,8 @@ impl Linux {
             NodeAddress::OfMachine(address) => (address, None),
         };
         let folder = folder.join("sandboxes");
-        Ok((
-            Self { containers, created: Mutex::default(), node_address, host, plugins, images, folder },
-            left,
-        ))
+        let (created, pod_cgroups) = (Mutex::default(), Mutex::default());
+        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, images, folder }, left))
     }
 
     pub fn node_address(&self) -> Ipv4Addr {
@@ -175,6 +175,7 @@ impl Linux {
         notes.unfinished(cgroup.as_deref());
         let made = self.containers.create_namespaces(spec).await;
         let namespaces = made.inspect_err(|_| drop(std::fs::remove_dir_all(&folder))).map_err(failed)?;
+        self.use_cgroup(id, cgroup.as_deref());
         let mut sandbox = LinuxSandbox { namespaces, network: None, attachment: None, cgroup, notes, folder };
         match self.prepare(id, config, &mut sandbox, network).await {
             Ok(()) => Ok(sandbox),
@@ -227,6 +228,18 @@ impl Linux {
     fn cgroup_of<'a>(&'a self, sandbox: &'a LinuxSandbox) -> Option<PodCgroup<'a>> {
         let path = sandbox.cgroup.as_deref().filter(|_| self.owns_pod_cgroups())?;
         Some(PodCgroup::new(self.containers.cgroups(), path))
+    }
+
+    fn use_cgroup(&self, sandbox: &str, path: Option<&Path>) {
+        let mut used = self.pod_cgroups.lock().unwrap_or_else(PoisonError::into_inner);
+        used.extend(path.map(|path| (sandbox.to_owned(), path.to_owned())));
+    }
+
+    /// Whether no other sandbox uses the cgroup.
+    fn leave_cgroup(&self, sandbox: &str, path: &Path) -> bool {
+        let mut used = self.pod_cgroups.lock().unwrap_or_else(PoisonError::into_inner);
+        used.remove(sandbox);
+        !used.values().any(|other| other == path)
     }
 
     /// Another kubelet makes, limits and removes the cgroups of its pods itself.
@@ -298,12 +311,7 @@ impl Linux {
         {
             tracing::warn!(sandbox = id, %error, "a pod's namespaces were not removed");
         }
-        // The pod may have another sandbox, with containers that run.
-        let is_used = |path: &PathBuf| {
-            let created = self.created();
-            created.values().any(|other| other.spec().cgroup.iter().any(|own| own.starts_with(path)))
-        };
-        if let Some(path) = cgroup.filter(|path| self.owns_pod_cgroups() && !is_used(path)) {
+        if let Some(path) = cgroup.filter(|path| self.leave_cgroup(id, path) && self.owns_pod_cgroups()) {
             let cgroups = self.containers.cgroups().clone();
             let remove = move || PodCgroup::new(&cgroups, &path).remove();
             if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {

@@ -546,6 +546,7 @@ pub struct MemberArgs {
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the members.
+    #[command(alias = "list")]
     Ls,
     /// Print the command with which one other machine becomes a member.
     Add,
@@ -577,6 +578,7 @@ pub enum TokenCommand {
         description: String,
     },
     /// List the tokens, without their secrets.
+    #[command(alias = "list")]
     Ls,
     /// Remove tokens. Machines that have joined with them stay.
     Rm {
@@ -630,6 +632,7 @@ pub enum ImageCommand {
         file: PathBuf,
     },
     /// List the cluster's images.
+    #[command(alias = "list")]
     Ls {
         /// Print the list as JSON.
         #[arg(long)]

@@ -138,6 +138,10 @@ impl Source {
                 "{path} holds images: import them with `naru image import {path}`, and run one by its name"
             );
         }
+        // `naru run web` means the image also beside a folder `web`.
+        if path.is_dir() && args.program.contains(['/', '.']) {
+            bail!("{} is a folder: give a .wasm file, or an image's name with its tag", path.display());
+        }
         // A name that ends in `.wasm` is hardly an image, so a typing error gives an error about the file.
         let is_file = path.is_file() || path.extension().is_some_and(|extension| extension == "wasm");
         if !is_file {

@@ -13,9 +13,74 @@ pub fn registry(name: &str) -> Option<&str> {
     (host.contains(['.', ':']) || host == "localhost").then_some(host)
 }
 
+/// Whether `name` can stand for the image with this digest: it has no digest of its own, or this one.
+pub fn fits_digest(name: &str, digest: &str) -> bool {
+    name.split_once('@').is_none_or(|(_, pinned)| pinned == digest)
+}
+
+/// Checks that pods can use a name: `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`.
+///
+/// # Errors
+/// The reason, as kubelet gives it.
+pub fn check(image: &str) -> Result<(), &'static str> {
+    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let slash = name.rfind('/').map_or(0, |index| index + 1);
+    let (repository, tag) = match name[slash..].rfind(':') {
+        Some(colon) => (&name[..slash + colon], Some(&name[slash + colon + 1..])),
+        None => (name, None),
+    };
+    let is_tag = |tag: &str| {
+        (1..=128).contains(&tag.len())
+            && !tag.starts_with(['.', '-'])
+            && tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
+    };
+    let mut parts = repository.split('/');
+    if registry(repository).is_some() {
+        parts.next();
+    }
+    let path: Vec<_> = parts.collect();
+    let is_component = |part: &&str| {
+        !part.is_empty()
+            && !part.starts_with(['.', '-', '_'])
+            && !part.ends_with(['.', '-', '_'])
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_'))
+    };
+    let is_digest = |digest: &str| {
+        digest.split_once(':').is_some_and(|(algorithm, hex)| {
+            !algorithm.is_empty() && hex.len() >= 32 && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
+        })
+    };
+    if path.iter().any(|part| part.bytes().any(|byte| byte.is_ascii_uppercase())) {
+        Err("invalid reference format: repository name must be lowercase")
+    } else if path.is_empty()
+        || !path.iter().all(is_component)
+        || !tag.is_none_or(is_tag)
+        || !digest.is_none_or(is_digest)
+    {
+        Err("invalid reference format")
+    } else {
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn image_names_are_checked() {
+        let digest = format!("hello@sha256:{}", "a".repeat(64));
+        for valid in
+            ["hello", "hello:v1", "example.com:5000/a/b:1.0", "localhost/x", "a_b/c-d.e", digest.as_str()]
+        {
+            assert_eq!(check(valid), Ok(()), "{valid}");
+        }
+        for invalid in ["", "Hello", "a//b", "-x", "x:", "x y", "x@sha256:12", "x:t:t"] {
+            assert!(check(invalid).is_err(), "{invalid}");
+        }
+    }
 
     #[test]
     fn a_name_without_a_tag_means_latest() {

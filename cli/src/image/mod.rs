@@ -151,6 +151,8 @@ async fn list(client: &kube::Client, json: bool) -> anyhow::Result<()> {
     for image in &images {
         let digest: String = image.digest.chars().take(19).collect();
         let created = image.created.as_deref().unwrap_or("-");
+        let created =
+            created.split_once('.').map_or(created.to_owned(), |(seconds, _)| format!("{seconds}Z"));
         let size = human_size(image.size);
         output::say(format_args!("{:width$}  {digest:19}  {size:>9}  {created}", image.name))?;
     }

@@ -23,7 +23,7 @@ use crate::{
     },
     package::Package,
     record::{Blob, is_digest},
-    reference::parse,
+    reference::{check_pin, parse},
     registry::MAX_DOCUMENT,
     settings::Limits,
     unpack::{check_space, describe},
@@ -245,7 +245,9 @@ impl Import<'_> {
             return Err(self.invalid("it has an index inside an index"));
         };
         self.take_blobs(&manifest)?;
-        self.leases.push(self.store.lease_all(vec![store_document(self.store, &found.manifest)?]));
+        let digest = store_document(self.store, &found.manifest)?;
+        self.leases.push(self.store.lease_all(vec![digest.clone()]));
+        names.iter().try_for_each(|name| check_pin(name, &digest))?;
         let names = Names { names, repo_digests: Vec::new() };
         let draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
         self.leases.push(self.store.lease_all(draft.diff_ids()));

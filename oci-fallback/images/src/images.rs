@@ -420,11 +420,7 @@ impl Drop for Lease {
 
 impl Index {
     fn find(&self, reference: &str) -> Option<&Record> {
-        // Try the plain name first. Normalizing a name is slow, and its regular expression takes 20 MB of
-        // memory.
-        if let Some(digest) = self.names.get(reference) {
-            return self.records.get(digest);
-        }
+        // A digest is looked up by content alone, whatever name an image was given.
         let Some(digest) = digest_of(reference) else {
             let digest = candidates(reference).into_iter().find_map(|name| self.names.get(&name))?;
             return self.records.get(digest);

@@ -13,6 +13,7 @@ use crate::{
     Image, ImageStore, PullError, archive,
     manifest::RunConfig,
     record::{Folders, Record},
+    reference::check_pin,
 };
 
 /// The first four bytes of every WebAssembly module or component.
@@ -62,6 +63,7 @@ impl PendingFile {
         }
         let verified = self.verify(name, expected)?;
         let (digest, size) = (verified.digest.clone(), verified.size);
+        check_pin(name, &digest)?;
         let store = verified.pending.store.clone();
         let record = Record {
             digest: digest.clone(),

@@ -36,6 +36,15 @@ pub(crate) fn digest_of(reference: &str) -> Option<String> {
     is_digest(&long).then_some(long)
 }
 
+/// Refuses a name that pins another image than the one with `digest`.
+pub(crate) fn check_pin(name: &str, digest: &str) -> Result<(), PullError> {
+    if name.split_once('@').is_none_or(|(_, pinned)| pinned == digest) {
+        return Ok(());
+    }
+    let reason = format!("its digest is {digest}, not the one in this name: use that digest, or a tag");
+    Err(PullError::Invalid { image: name.to_owned(), reason })
+}
+
 pub(crate) fn parse(name: &str) -> Result<Reference, PullError> {
     normalize(name).map_err(|error| PullError::InvalidName(name.to_owned(), error.to_string()))
 }

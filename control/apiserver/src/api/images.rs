@@ -101,6 +101,7 @@ fn explain(error: LibraryError) -> ApiError {
     match error {
         LibraryError::NotFound(name) => ApiError::NotFound { resource: "images".into(), name },
         LibraryError::InvalidName { .. }
+        | LibraryError::OtherDigest { .. }
         | LibraryError::InvalidId(_)
         | LibraryError::NotWasm
         | LibraryError::Interrupted(_) => ApiError::BadRequest(error.to_string()),

@@ -79,6 +79,8 @@ pub enum LibraryError {
     NotFound(String),
     #[error("image name \"{name}\" is invalid: {reason}")]
     InvalidName { name: String, reason: &'static str },
+    #[error("image name \"{name}\" has another digest than the image, {digest}: use this digest, or a tag")]
+    OtherDigest { name: String, digest: String },
     #[error("the file is not WebAssembly: it does not start with \\0asm")]
     NotWasm,
     #[error("image id \"{0}\" is invalid: it must be sha256: and 64 hexadecimal digits")]
@@ -239,7 +241,13 @@ impl ImageLibrary {
             return Err(LibraryError::InvalidId(id.into()));
         }
         let upload = self.begin_upload().await?;
-        let received = self.receive(&upload, body, id.is_none()).await;
+        let received = self.receive(&upload, body, id.is_none()).await.and_then(|(blob, size)| {
+            let digest = id.unwrap_or(&blob);
+            if image_name::fits_digest(name, digest) {
+                return Ok((blob, size));
+            }
+            Err(LibraryError::OtherDigest { name: name.into(), digest: digest.into() })
+        });
         let (blob, size) = match received {
             Ok(received) => received,
             Err(error) => {
@@ -523,7 +531,10 @@ fn check_name(name: &str) -> Result<(), LibraryError> {
         _ if name.contains("..") || name.contains("//") => "it has an empty part",
         // Nodes ask for images by their digests, and would get this one in place of another.
         _ if is_digest(name) || is_digest(&format!("sha256:{name}")) => "it is a digest",
-        _ => return Ok(()),
+        _ => match image_name::check(name) {
+            Ok(()) => return Ok(()),
+            Err(reason) => reason,
+        },
     };
     Err(LibraryError::InvalidName { name: name.into(), reason })
 }
@@ -592,6 +603,23 @@ mod tests {
             let error = library.import(name, b"\0asm other").await.unwrap_err();
             assert!(error.to_string().ends_with("it is a digest"), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_digest_in_a_name_must_be_that_of_the_image() {
+        let library = Library::new().await;
+        let digest = library.import("web", b"\0asm one").await.unwrap().digest;
+        let name = format!("web@{digest}");
+        let refused = library.import(&name, b"\0asm other").await;
+        assert!(matches!(refused, Err(LibraryError::OtherDigest { .. })), "{refused:?}");
+        assert_eq!((library.count("uploads"), library.count("blobs/sha256")), (0, 1));
+        library.import(&name, b"\0asm one").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn names_that_pods_cannot_use_are_refused() {
+        let error = Library::new().await.import("Team/web", b"\0asm").await.unwrap_err();
+        assert!(error.to_string().ends_with("must be lowercase"), "{error}");
     }
 
     #[tokio::test]

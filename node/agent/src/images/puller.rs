@@ -66,7 +66,7 @@ struct Arrival {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PullFailure {
-    InvalidName(String),
+    InvalidName(&'static str),
     NeverPull,
     Pull(String),
 }
@@ -249,9 +249,7 @@ impl ImagePuller {
         offer: &Offer,
         announce: impl Fn(),
     ) -> Outcome {
-        if let Some(reason) = invalid_name(image) {
-            return Err(PullFailure::InvalidName(reason));
-        }
+        image_name::check(image).map_err(PullFailure::InvalidName)?;
         if let Ok(Some(_)) = offer {
             // The cluster's store needs neither, so all pods share the outcome.
             return self.fetch_once(image, Policy::IfNotPresent, offer, &[], announce).await;
@@ -451,50 +449,6 @@ fn go_millis(duration: Duration) -> String {
     let point = if fraction.is_empty() { "" } else { "." };
     let seconds = format!("{}{point}{fraction}s", rest / 1000);
     if minutes == 0 { seconds } else { format!("{minutes}m{seconds}") }
-}
-
-/// Why `image` is not a valid image name. `None` if it is one.
-fn invalid_name(image: &str) -> Option<String> {
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-    let slash = name.rfind('/').map_or(0, |index| index + 1);
-    let (repository, tag) = match name[slash..].rfind(':') {
-        Some(colon) => (&name[..slash + colon], Some(&name[slash + colon + 1..])),
-        None => (name, None),
-    };
-    let is_tag = |tag: &str| {
-        (1..=128).contains(&tag.len())
-            && !tag.starts_with(['.', '-'])
-            && tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
-    };
-    let mut parts = repository.split('/');
-    if image_name::registry(repository).is_some() {
-        parts.next();
-    }
-    let path: Vec<_> = parts.collect();
-    let is_component = |part: &&str| {
-        !part.is_empty()
-            && !part.starts_with(['.', '-', '_'])
-            && !part.ends_with(['.', '-', '_'])
-            && part
-                .bytes()
-                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_'))
-    };
-    let is_digest = |digest: &str| {
-        digest.split_once(':').is_some_and(|(algorithm, hex)| {
-            !algorithm.is_empty() && hex.len() >= 32 && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
-        })
-    };
-    if path.iter().any(|part| part.bytes().any(|byte| byte.is_ascii_uppercase())) {
-        Some("invalid reference format: repository name must be lowercase".into())
-    } else if path.is_empty()
-        || !path.iter().all(is_component)
-        || !tag.is_none_or(is_tag)
-        || !digest.is_none_or(is_digest)
-    {
-        Some("invalid reference format".into())
-    } else {
-        None
-    }
 }
 
 /// The credentials that a pull secret holds for the image's registry.

@@ -197,17 +197,13 @@ async fn pull_secrets_are_used_for_the_registry_they_name() {
     assert_eq!(fixture.runtime.calls(), ["pull example.com/x:1 as ann"]);
 }
 
-#[test]
-fn image_names_are_checked() {
-    let digest = format!("hello@sha256:{}", "a".repeat(64));
-    for valid in
-        ["hello", "hello:v1", "example.com:5000/a/b:1.0", "localhost/x", "a_b/c-d.e", digest.as_str()]
-    {
-        assert_eq!(invalid_name(valid), None, "{valid}");
-    }
-    for invalid in ["", "Hello", "a//b", "-x", "x:", "x y", "x@sha256:12", "x:t:t"] {
-        assert!(invalid_name(invalid).is_some(), "{invalid}");
-    }
+#[tokio::test]
+async fn a_name_with_a_digest_is_never_another_image_of_the_cluster() {
+    let fixture = fixture();
+    let name = format!("example.com/web@sha256:{}", "a".repeat(64));
+    fixture.cluster.offer_image(&name, "sha256:bb");
+    let error = fixture.ensure(&name, "Never").await.unwrap_err();
+    assert!(error.starts_with("ErrImageNeverPull"), "{error}");
 }
 
 #[test]

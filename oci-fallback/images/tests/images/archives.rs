@@ -52,6 +52,19 @@ fn archives_of_every_kind_are_imported_under_their_names() {
 }
 
 #[test]
+fn a_name_cannot_pin_another_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let (layout, store) = (dir.path().join("layout"), store(&dir.path().join("store")));
+    write_layout(&layout, &layers());
+    let other = format!("example.com/web@{}", digest(b"another image"));
+    let error = store.import_archive(&layout, Some(&other)).unwrap_err();
+    assert!(error.to_string().contains("not the one in this name"), "{error}");
+    assert!(store.get(&other).is_none());
+    let own = store.import_archive(&layout, Some("web")).unwrap().remove(0).digest;
+    store.import_archive(&layout, Some(&format!("example.com/web@{own}"))).unwrap();
+}
+
+#[test]
 fn what_is_saved_is_read_by_others_and_by_us() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(&dir.path().join("store"));

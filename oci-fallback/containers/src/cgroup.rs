@@ -289,35 +289,34 @@ impl Cgroup {
         }
     }
 
-    fn kill(&self) {
+    /// Kills all processes in the cgroup and below it, frozen ones too.
+    pub(crate) fn kill(&self) {
         if self.hierarchies.is_v2
             && fs::write(self.folder("").unwrap_or_default().join("cgroup.kill"), "1").is_ok()
         {
             return;
         }
         // What is frozen cannot fork faster than it is killed.
-        let freezer = self.file("freezer", "freezer.state").filter(|file| file.exists());
-        let freeze = |state| freezer.as_ref().map(|file| fs::write(file, state));
-        let pids = self.processes();
-        if pids.is_empty() {
+        let freezer = self.folder("freezer").filter(|folder| folder.join("freezer.state").exists());
+        if self.processes().is_empty() {
             return;
         }
-        freeze("FROZEN");
+        let set = |folder: &Path, state| drop(fs::write(folder.join("freezer.state"), state));
+        freezer.iter().for_each(|folder| set(folder, "FROZEN"));
         for pid in self.processes() {
             let _ = kill_process(pid, Signal::KILL);
         }
-        freeze("THAWED");
+        // In version 1, a frozen process does not end. A privileged container may have frozen cgroups of its own.
+        tree(freezer).for_each(|folder| set(&folder, "THAWED"));
     }
 
     fn processes(&self) -> Vec<Pid> {
         let folder = ["freezer", "pids", "memory", ""].iter().find_map(|controller| self.folder(controller));
-        let mut folders: Vec<_> = folder.into_iter().collect();
         let mut pids = Vec::new();
-        while let Some(folder) = folders.pop() {
+        for folder in tree(folder) {
             let list = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
             // Processes of other PID namespaces than ours are listed as 0.
             pids.extend(list.lines().filter_map(|line| line.parse().ok().and_then(Pid::from_raw)));
-            folders.extend(subfolders(&folder));
         }
         pids
     }
@@ -368,6 +367,12 @@ fn remove_tree(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// A folder and all below it.
+fn tree(top: Option<PathBuf>) -> impl Iterator<Item = PathBuf> {
+    let mut folders: Vec<_> = top.into_iter().collect();
+    std::iter::from_fn(move || folders.pop().inspect(|folder| folders.extend(subfolders(folder))))
 }
 
 fn subfolders(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

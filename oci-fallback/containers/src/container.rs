@@ -36,6 +36,8 @@ use crate::{
 
 /// How long a container may take to end after it was killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after SIGKILL at which all processes of a container are killed and thawed. Its first one waits for the others.
+const KILL_ALL_AFTER: Duration = Duration::from_secs(1);
 
 /// A container that was created. Clones stand for the same one; dropping them changes nothing.
 #[derive(Debug, Clone)]
@@ -160,6 +162,14 @@ impl Container {
             Ok(()) | Err(Error::NotRunning(_)) => (),
             Err(error) => return Err(error),
         }
+        if let Ok(exit) = timeout(KILL_ALL_AFTER, self.wait()).await {
+            return exit;
+        }
+        let kill_all = |container: Self| {
+            container.cgroup().kill();
+            Ok(())
+        };
+        self.clone().blocking(kill_all).await?;
         let late =
             |_| Error::TimedOut { what: format!("the end of container {}", self.id()), after: KILL_TIMEOUT };
         timeout(KILL_TIMEOUT, self.wait()).await.map_err(late)?

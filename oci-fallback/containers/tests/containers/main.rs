@@ -442,3 +442,17 @@ async fn crun_does_the_same() {
     assert_eq!(world.run(spec).await.stop(Duration::from_secs(20)).await.unwrap().code, 0);
     world.close().await;
 }
+
+#[tokio::test]
+async fn a_container_that_has_frozen_one_of_its_processes_can_be_stopped() {
+    let Some(world) = World::open().await else { return };
+    // The first line is for version 1 of cgroups, the second for version 2.
+    let script = "cd /sys/fs/cgroup; sleep 1000 &
+        { cd freezer && mkdir sub && echo $! > sub/cgroup.procs && echo FROZEN > sub/freezer.state; } ||
+        { mkdir sub && echo $! > sub/cgroup.procs && echo 1 > sub/cgroup.freeze; } && echo frozen
+        wait";
+    let container = world.run(world.script("one", script).privileged()).await;
+    world.logged("one", "frozen").await;
+    assert_eq!(container.stop(Duration::ZERO).await.unwrap().code, 137);
+    world.close().await;
+}

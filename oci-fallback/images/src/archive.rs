@@ -26,7 +26,7 @@ use crate::{
     reference::{check_pin, parse},
     registry::MAX_DOCUMENT,
     settings::Limits,
-    unpack::{check_space, describe},
+    unpack::{check, check_space, describe},
 };
 
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
@@ -251,8 +251,16 @@ impl Import<'_> {
         let names = Names { names, repo_digests: Vec::new() };
         let draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
         self.leases.push(self.store.lease_all(draft.diff_ids()));
-        if self.store.unpack_obstacle().is_none() {
-            draft.linux_layers().iter().try_for_each(|layer| self.store.unpack_layer(&shown, layer))?;
+        for layer in draft.linux_layers() {
+            if self.store.unpack_obstacle().is_none() {
+                self.store.unpack_layer(&shown, layer)?;
+            } else {
+                // A damaged archive must not replace a good image of the same name.
+                let (file, limits) =
+                    (self.store.folders().open(&layer.digest)?, &self.store.settings().limits);
+                check(file, &layer.diff_id, limits)
+                    .map_err(|error| describe(&shown, &layer.digest, error))?;
+            }
         }
         Ok(draft)
     }

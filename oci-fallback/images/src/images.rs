@@ -23,7 +23,7 @@ use crate::{
     pending_file::VerifiedFile,
     pull, push,
     record::{Folders, Record, sync_folder},
-    reference::{candidates, digest_of, parse},
+    reference::{candidates, digest_of, is_same_repository, parse},
     unpack,
 };
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
@@ -425,11 +425,17 @@ impl Index {
             let digest = candidates(reference).into_iter().find_map(|name| self.names.get(&name))?;
             return self.records.get(digest);
         };
-        self.records.get(&digest).or_else(|| {
-            self.records
-                .values()
-                .find(|record| record.repo_digests.iter().any(|repo| repo.ends_with(&digest)))
-        })
+        // As in other runtimes, `NAME@DIGEST` must be known in this repository: policies allow images by their names.
+        let is_in_repository = |record: &&Record| {
+            let mut names = record.names.iter().chain(&record.repo_digests);
+            !reference.contains('@') || names.any(|name| is_same_repository(name, reference))
+        };
+        let is_listed = |record: &&Record| record.repo_digests.iter().any(|repo| repo.ends_with(&digest));
+        self.records
+            .get(&digest)
+            .into_iter()
+            .chain(self.records.values().filter(is_listed))
+            .find(is_in_repository)
     }
 
     /// Adds an image, and returns the digests of those that lost a name to it.

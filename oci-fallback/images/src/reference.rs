@@ -36,6 +36,12 @@ pub(crate) fn digest_of(reference: &str) -> Option<String> {
     is_digest(&long).then_some(long)
 }
 
+/// Whether two names differ in tag and digest at most.
+pub(crate) fn is_same_repository(one: &str, other: &str) -> bool {
+    let (Ok(one), Ok(other)) = (normalize(one), normalize(other)) else { return false };
+    (one.registry(), one.repository()) == (other.registry(), other.repository())
+}
+
 /// Refuses a name that pins another image than the one with `digest`.
 pub(crate) fn check_pin(name: &str, digest: &str) -> Result<(), PullError> {
     if name.split_once('@').is_none_or(|(_, pinned)| pinned == digest) {

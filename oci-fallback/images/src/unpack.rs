@@ -66,11 +66,21 @@ pub(crate) fn unpack(
     let digest = read_entries(archive, limits, |entry| {
         layer.add(entry).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
     })?;
+    compare(&digest, diff_id)?;
+    layer.set_folder_times()?;
+    Ok(rustix::fs::syncfs(&layer.root)?)
+}
+
+/// Checks a layer's content against its `diff_id` without unpacking it.
+pub(crate) fn check(archive: impl Read + 'static, diff_id: &str, limits: &Limits) -> io::Result<()> {
+    compare(&read_entries(archive, limits, |_| Ok(()))?, diff_id)
+}
+
+fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
     if digest != diff_id {
         return Err(invalid(format!("its content has the digest {digest} instead of {diff_id}")));
     }
-    layer.set_folder_times()?;
-    Ok(rustix::fs::syncfs(&layer.root)?)
+    Ok(())
 }
 
 /// Tries in the new folder `folder` all that unpacking needs.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use naru_oci_fallback::{Image, ImageStore};
+use naru_oci_fallback::{Image, ImageStore, Settings};
 use serde_json::json;
 
 use crate::support::*;
@@ -61,7 +61,35 @@ fn a_name_cannot_pin_another_image() {
     assert!(error.to_string().contains("not the one in this name"), "{error}");
     assert!(store.get(&other).is_none());
     let own = store.import_archive(&layout, Some("web")).unwrap().remove(0).digest;
-    store.import_archive(&layout, Some(&format!("example.com/web@{own}"))).unwrap();
+    assert!(store.get(&format!("web@{own}")).is_some());
+    let elsewhere = format!("example.com/web@{own}");
+    assert!(store.get(&elsewhere).is_none());
+    store.import_archive(&layout, Some(&elsewhere)).unwrap();
+    assert!(store.get(&elsewhere).is_some());
+}
+
+#[test]
+fn layers_are_compared_with_their_diff_ids_also_if_they_stay_packed() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = Settings { keeps_layers_packed: true, ..Settings::default() };
+    let store = ImageStore::open_with(&dir.path().join("store"), settings).unwrap();
+    let ([promised, other], saved) = (layers(), dir.path().join("saved"));
+    let manifest = json!([{"Config": "config.json", "RepoTags": ["web:v1"], "Layers": ["layer.tar"]}]);
+    let config = linux_config(std::slice::from_ref(&promised), json!({}));
+    let import = |layer: &[u8]| {
+        let manifest = manifest.to_string();
+        let files = [
+            file("manifest.json", manifest.as_bytes()),
+            file("config.json", &config),
+            file("layer.tar", layer),
+        ];
+        fs::write(&saved, tar_of(&files)).unwrap();
+        store.import_archive(&saved, None)
+    };
+    let error = import(&other).unwrap_err();
+    assert!(error.to_string().contains("its content has the digest"), "{error}");
+    assert!(store.list().is_empty());
+    import(&promised).unwrap();
 }
 
 #[test]

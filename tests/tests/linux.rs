@@ -188,6 +188,27 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
 }
 
 #[tokio::test]
+async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_machine() {
+    let linux = LinuxCluster::start().await;
+    linux.cluster.import_samples(&["shop-front"]);
+    let kubectl = linux.cluster.kubectl();
+    let serve = "echo made by Linux > /tmp/index.html; exec httpd -f -p 127.0.0.1:8090 -h /tmp";
+    let containers = json!([
+        {"name": "front", "image": "shop-front:v1", "env": [{"name": "BACK_URL", "value": "localhost:8090"}]},
+        {"name": "back", "image": image("busybox"), "command": ["sh", "-c", serve]},
+    ]);
+    create_pod(&kubectl, "mixed", &json!({"hostNetwork": true, "containers": containers}), &json!({}));
+    ready(&kubectl, "mixed");
+    eventually("each reaches the other", async || {
+        let answer = kubectl.run(&["exec", "mixed", "-c", "back", "--", "wget", "-qO-", "127.0.0.1:8080"]);
+        if answer.stdout.contains("made by Linux") { Ok(()) } else { Err(format!("{answer:?}")) }
+    })
+    .await;
+    let address = field(&kubectl, "pod/mixed", ".status.podIP");
+    assert!(get(&format!("http://{address}:8080/")).contains("made by Linux"));
+}
+
+#[tokio::test]
 async fn the_first_wasm_pod_from_a_registry_has_no_namespace() {
     let linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);

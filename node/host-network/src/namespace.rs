@@ -35,6 +35,14 @@ impl Namespace {
         Ok(Self(Arc::new(file)))
     }
 
+    /// The namespace of this process.
+    ///
+    /// # Errors
+    /// `/proc` is missing.
+    pub fn own() -> Result<Self, NetworkError> {
+        Self::open(Path::new(OWN))
+    }
+
     /// Runs `action` inside the namespace, on this thread. Sockets that it makes belong to the namespace for good. It must not
     /// wait: other tasks of this thread would be inside, too.
     ///

@@ -273,7 +273,8 @@ impl Interface {
 fn interfaces(sandbox: &Sandbox) -> Vec<Interface> {
     /// A pod that may change its network can make any number of them.
     const MAX_INTERFACES: usize = 32;
-    let Some(namespace) = sandbox.namespace.get().filter(|_| sandbox.is_ready()) else { return Vec::new() };
+    let has_own = sandbox.is_ready() && sandbox.own_address.is_some();
+    let Some(namespace) = sandbox.namespace.get().filter(|_| has_own) else { return Vec::new() };
     // The name leads to the namespace that the thread is in.
     let text = namespace.within(|| std::fs::read("/proc/thread-self/net/dev"));
     let text = text.and_then(|read| read).unwrap_or_default();

@@ -53,13 +53,12 @@ impl Linux {
     /// `None` if the sandbox does not exist any more.
     pub fn adopt_sandbox(&self, id: &str, cgroup: &str, left: &mut Leftovers) -> Option<LinuxSandbox> {
         let namespaces = left.namespaces.get(id)?.clone();
-        let network = match &namespaces.network {
-            Namespace::Path(path) => {
-                let opened = NetworkNamespace::open(path);
-                Some(opened.inspect_err(|error| tracing::warn!(sandbox = id, %error, "a pod is lost")).ok()?)
-            }
-            _ => None,
+        let opened = match &namespaces.network {
+            Namespace::Path(path) => NetworkNamespace::open(path),
+            _ => NetworkNamespace::own(),
         };
+        let network =
+            Some(opened.inspect_err(|error| tracing::warn!(sandbox = id, %error, "a pod is lost")).ok()?);
         left.namespaces.remove(id);
         let cgroup = Some(PathBuf::from(cgroup)).filter(|path| !path.as_os_str().is_empty());
         self.use_cgroup(id, cgroup.as_deref());

@@ -83,7 +83,7 @@ pub struct Linux {
 /// The namespaces, cgroup and files that the Linux containers of one sandbox share.
 pub struct LinuxSandbox {
     pub namespaces: Namespaces,
-    /// None with `hostNetwork`.
+    /// With `hostNetwork`, the node's. Not set until the sandbox is connected.
     pub network: Option<NetworkNamespace>,
     /// The connection of the pod, if plugins have made it.
     pub attachment: Option<Attachment>,
@@ -255,8 +255,11 @@ impl Linux {
         sandbox: &mut LinuxSandbox,
         network: SandboxNetwork,
     ) -> Result<Option<Ipv4Addr>, PodError> {
-        let Namespace::Path(path) = &sandbox.namespaces.network else { return Ok(None) };
         let failed = |error: &dyn Display| PodError::Start(format!("the pod's network: {error}"));
+        let Namespace::Path(path) = &sandbox.namespaces.network else {
+            sandbox.network = Some(NetworkNamespace::own().map_err(|error| failed(&error))?);
+            return Ok(None);
+        };
         let namespace = NetworkNamespace::open(path).map_err(|error| failed(&error))?;
         let address = match (network, &self.plugins) {
             (SandboxNetwork::Own(address), _) => {

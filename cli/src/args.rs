@@ -601,7 +601,7 @@ pub struct ImageArgs {
 pub enum ImageCommand {
     /// Import a WebAssembly file or container images into the cluster's store.
     Import {
-        /// A .wasm file, an archive of `docker save`, or an OCI layout (an archive or a folder).
+        /// A .wasm file, an archive of `docker save`, or an OCI layout (an archive or a folder). `-` is standard input.
         file: PathBuf,
         /// The image's name, for use in pods [default: the names in the archive, or the file's name without
         /// .wasm].

@@ -13,6 +13,17 @@ pub fn registry(name: &str) -> Option<&str> {
     (host.contains(['.', ':']) || host == "localhost").then_some(host)
 }
 
+/// The name without its tag and digest, in its [`short`] form.
+pub fn repository(name: &str) -> &str {
+    let name = name.split_once('@').map_or(name, |(name, _)| name);
+    short(name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(path, _)| path))
+}
+
+/// Whether `reference` is `REPOSITORY[:TAG]@DIGEST` for the image with this name and digest.
+pub fn pins(reference: &str, name: &str, digest: &str) -> bool {
+    reference.contains('@') && fits_digest(reference, digest) && repository(reference) == repository(name)
+}
+
 /// Whether `name` can stand for the image with this digest: it has no digest of its own, or this one.
 pub fn fits_digest(name: &str, digest: &str) -> bool {
     name.split_once('@').is_none_or(|(_, pinned)| pinned == digest)
@@ -80,6 +91,15 @@ mod tests {
         for invalid in ["", "Hello", "a//b", "-x", "x:", "x y", "x@sha256:12", "x:t:t"] {
             assert!(check(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn a_pin_has_the_repository_and_the_digest_of_its_image() {
+        let pins_it = |reference| pins(reference, "host:5000/web:v1", "sha256:aa");
+        assert!(pins_it("host:5000/web@sha256:aa") && pins_it("host:5000/web:v2@sha256:aa"));
+        assert!(
+            !pins_it("host:5000/web@sha256:bb") && !pins_it("web@sha256:aa") && !pins_it("host:5000/web")
+        );
     }
 
     #[test]

@@ -24,6 +24,24 @@ async fn get(cluster: &Cluster, url: &str) -> Result<String, reqwest::Error> {
     cluster.http().get(url).send().await?.text().await
 }
 
+#[test]
+fn an_image_comes_through_a_pipe_and_runs_by_its_digest() {
+    let cluster = Cluster::start();
+    cluster.import_samples(&["hello"]);
+    let archive = cluster.temp_dir().join("hello.tar");
+    cluster.naru(&["image", "save", "hello:v1", archive.to_str().unwrap()]).ok();
+    let mut command = Command::new(naru_binary());
+    command.args(["image", "import", "-", "--name", "piped:v1"]).env("KUBECONFIG", cluster.kubeconfig());
+    let mut import = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    import.stdin.take().unwrap().write_all(&std::fs::read(archive).unwrap()).unwrap();
+    let said = String::from_utf8(import.wait_with_output().unwrap().stdout).unwrap();
+    let digest = said.split(['(', ',']).nth(1).expect("the digest");
+
+    let kubectl = cluster.kubectl();
+    kubectl.run(&["run", "pinned", &format!("--image=piped@{digest}"), "--image-pull-policy=Never"]).ok();
+    kubectl.run(&["wait", "--for=condition=Ready", "pod/pinned", "--timeout=60s"]).ok();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_every_node_runs_the_latest_imported_image() {
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });

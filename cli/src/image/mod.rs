@@ -6,7 +6,7 @@
 mod local; // Container images on their way.
 mod login; // Credentials for registries.
 
-use std::path::Path;
+use std::{os::unix::fs::FileTypeExt as _, path::Path};
 
 use anyhow::{Context as _, bail};
 use http::Request;
@@ -50,7 +50,16 @@ pub async fn run(args: ImageArgs) -> anyhow::Result<()> {
 
 async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
     let cluster = async || cluster::running(args.kubeconfig.as_deref()).await?.without_retries();
-    match args.command {
+    let mut command = args.command;
+    let _copy = match &mut command {
+        ImageCommand::Import { file, name } if is_pipe(file) => {
+            let copy = copy_of_pipe(file, name.is_some()).await?;
+            *file = copy.to_path_buf();
+            Some(copy)
+        }
+        _ => None,
+    };
+    match command {
         // The file is read first: a bad one needs no cluster.
         ImageCommand::Import { file, name } if naru_oci_fallback::is_archive(&file).unwrap_or(false) => {
             let local = LocalImages::open()?;
@@ -102,6 +111,24 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
     }
 }
 
+fn is_pipe(file: &Path) -> bool {
+    file == "-" || file.metadata().is_ok_and(|found| found.file_type().is_fifo())
+}
+
+/// Archives are read more than once, which a pipe does not allow.
+async fn copy_of_pipe(pipe: &Path, has_name: bool) -> anyhow::Result<tempfile::TempPath> {
+    let source = if pipe == "-" { "/dev/stdin".into() } else { pipe.to_owned() };
+    let copy = tempfile::Builder::new().prefix("naru-image-").tempfile();
+    let (mut file, path) = copy.context("cannot make a temporary file")?.into_parts();
+    let copying =
+        tokio::task::spawn_blocking(move || std::io::copy(&mut std::fs::File::open(source)?, &mut file));
+    copying.await?.with_context(|| format!("cannot copy {} to {}", pipe.display(), path.display()))?;
+    if !has_name && !naru_oci_fallback::is_archive(&path)? {
+        bail!("the input is no archive of images; if it is WebAssembly, name it with --name");
+    }
+    Ok(path)
+}
+
 fn tell(what: &str, image: &StoredImage) -> anyhow::Result<()> {
     if let Some(warning) = &image.warning {
         eprintln!("naru: {}: {warning}", image.name);
@@ -136,7 +163,10 @@ async fn stored(client: &kube::Client) -> anyhow::Result<Vec<StoredImage>> {
 }
 
 async fn find(client: &kube::Client, name: &str) -> anyhow::Result<StoredImage> {
-    let is_it = |image: &StoredImage| image_name::short(&image.name) == image_name::short(name);
+    let is_it = |image: &StoredImage| {
+        image_name::short(&image.name) == image_name::short(name)
+            || image_name::pins(name, &image.name, &image.digest)
+    };
     let image = stored(client).await?.into_iter().find(is_it);
     image.with_context(|| format!("the cluster has no image {name}; `naru image ls` lists those that it has"))
 }

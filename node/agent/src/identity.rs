@@ -87,6 +87,11 @@ impl Directories {
         self.root.join("pods")
     }
 
+    /// The file that tells which credentials have pulled which image.
+    pub fn pull_records(&self) -> PathBuf {
+        self.root.join("pulls.json")
+    }
+
     fn pod(&self, uid: &str) -> PathBuf {
         self.pods().join(uid)
     }

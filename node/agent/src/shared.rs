@@ -74,7 +74,9 @@ impl Shared {
     ) -> Self {
         let events = Events::start(cluster.clone(), &node.node_name, parts);
         let objects = Arc::new(Objects::new(cluster.clone()));
-        let puller = ImagePuller::new(runtime.clone(), cluster.clone(), objects.clone(), events.clone());
+        let records = node.directories.pull_records();
+        let puller =
+            ImagePuller::new(runtime.clone(), cluster.clone(), objects.clone(), events.clone(), records);
         let drivers = Arc::new(Drivers::new(&node.node_name, node.kubelet_folder));
         let volumes = PersistentVolumes::new(cluster.clone(), node.directories.clone(), drivers.clone());
         Self {

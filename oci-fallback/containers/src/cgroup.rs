@@ -302,7 +302,9 @@ impl Cgroup {
             return;
         }
         let set = |folder: &Path, state| drop(fs::write(folder.join("freezer.state"), state));
-        freezer.iter().for_each(|folder| set(folder, "FROZEN"));
+        if let Some(folder) = &freezer {
+            set(folder, "FROZEN");
+        }
         for pid in self.processes() {
             let _ = kill_process(pid, Signal::KILL);
         }

@@ -38,6 +38,9 @@ pub(crate) async fn push(
 
     let (source, name) = (store.clone(), reference.to_owned());
     let package = blocking(move || Package::of(&source, &name)).await?;
+    if target.digest().is_some_and(|pinned| pinned != package.digest) {
+        return Err(refused(format!("its digest in a registry is {}: use that, or a tag", package.digest)));
+    }
     let blobs = package.blobs();
     progress.begin(blobs.iter().map(|blob| blob.size).sum());
     let uploads: Vec<_> = blobs.iter().map(|blob| upload(store, &registry, blob, progress)).collect();

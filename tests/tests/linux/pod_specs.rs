@@ -342,4 +342,9 @@ async fn a_private_registry_needs_a_pull_secret(kubectl: &Kubectl) {
     let login = ["--docker-username=ada", "--docker-password=secret"];
     kubectl.run(&[&["create", "secret", "docker-registry", "login", &server][..], &login].concat()).ok();
     start_pod(kubectl, "member", &json!({"imagePullSecrets": [{"name": "login"}]}), &main);
+    // That the node has the image now is not enough.
+    create_pod(kubectl, "late", &json!({}), &main);
+    kubectl.eventually_event("late", "ErrImagePull").await;
+    start_pod(kubectl, "second", &json!({"imagePullSecrets": [{"name": "login"}]}), &main);
+    kubectl.eventually_event("second", "already present on machine").await;
 }

@@ -79,7 +79,9 @@ pub enum LibraryError {
     NotFound(String),
     #[error("image name \"{name}\" is invalid: {reason}")]
     InvalidName { name: String, reason: &'static str },
-    #[error("image name \"{name}\" has another digest than the image, {digest}: use this digest, or a tag")]
+    #[error(
+        "image name \"{name}\" has another digest than the image, {digest}, perhaps that of an index for several platforms: use the image's digest, or a tag"
+    )]
     OtherDigest { name: String, digest: String },
     #[error("the file is not WebAssembly: it does not start with \\0asm")]
     NotWasm,

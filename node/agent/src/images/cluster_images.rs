@@ -47,6 +47,14 @@ struct ImageList {
 }
 
 impl ImageList {
+    fn get(&self, name: &str) -> Option<&ClusterImage> {
+        let pinned = || {
+            let all = self.images.values().filter(|image| image_name::pins(name, &image.name, &image.digest));
+            all.min_by_key(|image| &image.name)
+        };
+        self.images.get(image_name::short(name)).or_else(|| name.contains('@').then(pinned)?)
+    }
+
     fn is_behind(&self, revision: u64) -> bool {
         !self.is_absent && self.revision < revision.max(1)
     }
@@ -68,7 +76,7 @@ impl ClusterImages {
     pub async fn find(&self, name: &str, revision: u64) -> ClusterResult<Option<ClusterImage>> {
         self.catch_up(revision).await;
         let known = self.known.borrow();
-        match (known.images.get(image_name::short(name)), &known.failure) {
+        match (known.get(name), &known.failure) {
             (None, Some((_, error))) if known.is_behind(revision) => Err(error.clone()),
             (image, _) => Ok(image.cloned()),
         }
@@ -90,7 +98,7 @@ impl ClusterImages {
 
     /// The image that `name` stands for, as far as is known.
     pub fn newest(&self, name: &str) -> Option<ClusterImage> {
-        self.known.borrow().images.get(image_name::short(name)).cloned()
+        self.known.borrow().get(name).cloned()
     }
 
     /// Waits for a change after the images `known` before, and returns those that are WebAssembly files and were imported

@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashMap,
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -14,7 +15,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Secret};
 use naru_model::{image_name, registry_credentials::RegistryCredentials};
 
-use super::cluster_images::ClusterImages;
+use super::{cluster_images::ClusterImages, pull_records::PullRecords};
 use crate::{
     cluster::{Cluster, ClusterImage, ClusterResult, FRESH, Objects},
     pod::{Backoff, CONTAINER_DELAYS, PodView, Role, Waiting},
@@ -33,6 +34,7 @@ pub struct ImagePuller {
     runtime: Arc<dyn Runtime>,
     cluster: Arc<dyn Cluster>,
     images: ClusterImages,
+    records: PullRecords,
     objects: Arc<Objects>,
     events: Events,
     /// Held for a few lines; each flight's own lock is what waits.
@@ -105,15 +107,18 @@ pub struct Missing {
 }
 
 impl ImagePuller {
+    /// `records` is the file that tells which credentials have pulled which image.
     pub fn new(
         runtime: Arc<dyn Runtime>,
         cluster: Arc<dyn Cluster>,
         objects: Arc<Objects>,
         events: Events,
+        records: PathBuf,
     ) -> Self {
+        let records = PullRecords::open(records);
         let images = ClusterImages::new(cluster.clone());
         let (flights, failures) = (Mutex::default(), Mutex::default());
-        Self { runtime, cluster, images, objects, events, flights, failures }
+        Self { runtime, cluster, images, records, objects, events, flights, failures }
     }
 
     /// Follows the cluster's image store, and calls `retry` with the uid of each pod that waited for an image which is
@@ -311,6 +316,7 @@ impl ImagePuller {
         }
         if policy != Policy::Always
             && let Some(present) = &present
+            && self.records.allow(present, credentials)
         {
             return Ok(Arrival::present(present));
         }
@@ -322,11 +328,25 @@ impl ImagePuller {
             return Err(PullFailure::NeverPull);
         }
         announce();
+        let _private = (!credentials.is_empty()).then(|| self.records.begin_private_pull(image));
         let pulled = self.pull(image, credentials).await;
-        let image_ref = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;
-        let status = self.runtime.image_status(image).await.ok().flatten();
+        let (image_ref, auth) = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;
+        let status = self.runtime.image_status(&image_ref).await.ok().flatten();
+        self.record(status.as_ref().map_or(&image_ref, |image| &image.id), auth).await;
         let size = status.map_or(0, |image| image.size);
         Ok(Arrival { image_ref, pulled_in: Some(started.elapsed()), size })
+    }
+
+    async fn record(&self, id: &str, auth: Option<&cri::AuthConfig>) {
+        // Read before the list, so that an image which arrives in between does not count as gone.
+        let mut gone = self.records.ids();
+        match self.runtime.list_images().await {
+            Ok(images) => gone.retain(|known| !images.iter().any(|image| image.id == *known)),
+            Err(_) => gone.clear(),
+        }
+        if let Err(error) = self.records.add(id, auth, &gone).await {
+            tracing::error!(image = id, %error, "the credentials that may use an image cannot be saved");
+        }
     }
 
     /// The error text for a missing image. A short name such as `web:v1` mostly means an image that should
@@ -348,14 +368,19 @@ impl ImagePuller {
         self.runtime.import_image(image, blob, content).await.map_err(|error| error.message)
     }
 
-    /// With each set of credentials in turn; without any, anonymously. The last failure has all reasons.
-    async fn pull(&self, image: &str, credentials: &[cri::AuthConfig]) -> Result<String, RuntimeError> {
+    /// With each set of credentials in turn; without any, anonymously. Answers the image's reference and the credentials that
+    /// worked. The last failure has all reasons.
+    async fn pull<'a>(
+        &self,
+        image: &str,
+        credentials: &'a [cri::AuthConfig],
+    ) -> Result<(String, Option<&'a cri::AuthConfig>), RuntimeError> {
         let mut reasons = Vec::new();
         let mut code = tonic::Code::Unknown;
-        let attempts = credentials.iter().cloned().map(Some).chain(credentials.is_empty().then_some(None));
+        let attempts = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         for auth in attempts {
-            match self.runtime.pull_image(image, auth).await {
-                Ok(image_ref) => return Ok(image_ref),
+            match self.runtime.pull_image(image, auth.cloned()).await {
+                Ok(image_ref) => return Ok((image_ref, auth)),
                 Err(error) => {
                     code = error.code;
                     reasons.push(error.message);

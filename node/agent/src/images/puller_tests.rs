@@ -11,6 +11,7 @@ struct Fixture {
     cluster: Arc<FakeCluster>,
     puller: ImagePuller,
     shutdown: CancellationToken,
+    _dir: tempfile::TempDir,
 }
 
 fn fixture() -> Fixture {
@@ -18,8 +19,10 @@ fn fixture() -> Fixture {
     let shutdown = CancellationToken::new();
     let events = Events::start(cluster.clone(), "n1", &Supervisor::new(shutdown.clone()));
     let objects = Arc::new(Objects::new(cluster.clone()));
-    let puller = ImagePuller::new(runtime.clone(), cluster.clone(), objects, events);
-    Fixture { runtime, cluster, puller, shutdown }
+    let dir = tempfile::tempdir().unwrap();
+    let puller =
+        ImagePuller::new(runtime.clone(), cluster.clone(), objects, events, dir.path().join("pulls.json"));
+    Fixture { runtime, cluster, puller, shutdown, _dir: dir }
 }
 
 impl Fixture {
@@ -195,6 +198,13 @@ async fn pull_secrets_are_used_for_the_registry_they_name() {
     fixture.cluster.add_secret("shop", "registry", &[(".dockerconfigjson", &config.to_string())]);
     fixture.ensure("example.com/x:1", "IfNotPresent").await.unwrap();
     assert_eq!(fixture.runtime.calls(), ["pull example.com/x:1 as ann"]);
+}
+
+#[tokio::test]
+async fn an_image_of_the_cluster_is_found_by_its_digest() {
+    let (fixture, digest) = (fixture(), format!("sha256:{}", "a".repeat(64)));
+    fixture.cluster.offer_image("web:v1", &digest);
+    assert_eq!(fixture.ensure(&format!("web@{digest}"), "Never").await, Ok(digest));
 }
 
 #[tokio::test]

@@ -188,6 +188,9 @@ async fn what_is_pushed_is_what_others_pull() {
         matches!(&error, PullError::Push { .. }) && error.to_string().contains("unauthorized"),
         "{error}"
     );
+    let other = registry.name(&format!("shop/web@{}", digest(b"another image")));
+    let error = store.push("web:v1", &other, auth(), &Progress::default()).await.unwrap_err();
+    assert!(error.to_string().contains(&image.digest), "{error}");
     let progress = Progress::default();
     assert_eq!(store.push("web:v1", &target, auth(), &progress).await.unwrap(), image.digest);
     assert!(progress.total() > 0 && progress.done() == progress.total());

@@ -96,7 +96,12 @@ impl Cluster {
             stores.push(network.start(NAMES[at], dirs[at].path()).await);
         }
         let cluster = Self { network, dirs, stores };
-        until(|| voters(&cluster.stores[0]) == 3).await;
+        // Until the joint configuration has ended, nobody can be elected without the first member.
+        let is_settled = |store: &Store| {
+            let metrics = store.member.as_ref().unwrap().metrics.borrow().clone();
+            metrics.membership_config.membership().get_joint_config().len() == 1 && voters(store) == 3
+        };
+        until(|| cluster.stores.iter().all(is_settled)).await;
         cluster
     }
 

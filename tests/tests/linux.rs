@@ -206,6 +206,21 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
     .await;
     let address = field(&kubectl, "pod/mixed", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("made by Linux"));
+
+    // A guest alone stays out of it, also if the kind of its image was not known when its pod began.
+    let alone = json!({"image": "late:v1", "imagePullPolicy": "Never", "command": null, "ports": [{"containerPort": 8081}]});
+    create_pod(&kubectl, "alone", &json!({"hostNetwork": true}), &alone);
+    kubectl.eventually_event("alone", "ErrImageNeverPull").await;
+    linux.cluster.import(&naru_tests::sample("hello"), "late:v1");
+    ready(&kubectl, "alone");
+    assert!(std::net::TcpStream::connect("127.0.0.1:8081").is_err());
+    let debug = format!("--image={}", image("busybox"));
+    kubectl.run(&["debug", "alone", &debug, "-c", "debug", "--", "wget", "-qO-", "127.0.0.1:8081"]).ok();
+    eventually("the debugger reaches the guest", async || {
+        let log = kubectl.run(&["logs", "alone", "-c", "debug"]);
+        if log.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(format!("{log:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test]

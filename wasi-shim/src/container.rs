@@ -180,7 +180,7 @@ impl Container {
             checked.unwrap_or_else(|panic| Err(panic.to_string()))?;
         }
         if container.is_http() {
-            container.listen(&ports)?;
+            container.listen(&ports, listen::bind)?;
             container.optimize();
         } else {
             let permit = container.tiers.instances().try_permit();
@@ -204,7 +204,15 @@ impl Container {
     /// # Errors
     /// A text for the user, for example that a port is taken.
     pub fn listen(&self, ports: &[u16]) -> Result<(), String> {
-        self.state().listen(ports)
+        self.state().listen(ports, listen::bind)
+    }
+
+    /// Also listens on `127.0.0.1`, after the pod's namespace has become the one that it listens in already.
+    ///
+    /// # Errors
+    /// As [`Container::listen`].
+    pub fn listen_on_localhost(&self, ports: &[u16]) -> Result<(), String> {
+        self.state().listen(ports, listen::bind_localhost)
     }
 
     /// Writes to the standard input of a command. Waits while the command does not read.
@@ -327,10 +335,9 @@ impl Container {
 }
 
 impl ContainerState {
-    fn listen(self: &Arc<Self>, ports: &[u16]) -> Result<(), String> {
+    fn listen(self: &Arc<Self>, ports: &[u16], bind: listen::Bind) -> Result<(), String> {
         let network = &*self.environment.network;
-        let listeners: Vec<_> =
-            ports.iter().map(|port| listen::bind(network, *port)).collect::<Result<_, _>>()?;
+        let listeners: Vec<_> = ports.iter().map(|port| bind(network, *port)).collect::<Result<_, _>>()?;
         for listener in listeners.into_iter().flatten() {
             let container = self.clone();
             self.listeners.spawn(async move {

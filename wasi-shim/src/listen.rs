@@ -50,6 +50,9 @@ pub const DRAIN_PAUSE: Duration = Duration::from_secs(1);
 /// The most of these pauses that a listener waits while connections keep arriving. Some probes never stop.
 const PATIENCE: u32 = 5;
 
+/// Makes the listeners for a port.
+pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
+
 /// Listens on the pod's addresses and, if the pod has a network namespace, on its localhost.
 pub fn bind(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
     let (first, second) = match network.namespace() {
@@ -58,6 +61,10 @@ pub fn bind(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, Str
     };
     let addresses = [Some(first), second.map(IpAddr::V6)].into_iter().flatten();
     addresses.map(|address| bind_to(network, SocketAddr::new(address, port))).collect()
+}
+
+pub fn bind_localhost(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
+    Ok(vec![bind_to(network, (Ipv4Addr::LOCALHOST, port).into())?])
 }
 
 fn bind_to(network: &dyn PodNetwork, address: SocketAddr) -> Result<TcpListener, String> {

@@ -126,11 +126,12 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     async fn checkpoint(&self, record: &Container, archive: &Path, timeout: Duration)
     -> Result<(), PodError>;
 
-    /// Listens in the pod's network namespace, which was made after the container started.
+    /// Listens in the pod's network namespace, which was made after the container started. With `is_of_node`, it is the
+    /// namespace that the container is in already.
     ///
     /// # Errors
     /// A text for the user.
-    fn join_namespace(&self) -> Result<(), String> {
+    fn join_namespace(&self, _is_of_node: bool) -> Result<(), String> {
         Ok(())
     }
 

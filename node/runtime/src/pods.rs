@@ -191,7 +191,9 @@ impl Pods {
     /// Prepares a sandbox that has its address.
     async fn open(&self, sandbox: &Sandbox) -> Result<(), PodError> {
         self.start_policies(sandbox).await.map_err(PodError::Start)?;
-        if self.may_have_linux(&sandbox.config) {
+        // The machine's localhost is only for guests beside Linux containers, so a guess is not enough with `hostNetwork`.
+        let needs_linux = if sandbox.own_address.is_some() { Self::may_have_linux } else { Self::has_linux };
+        if needs_linux(self, &sandbox.config) {
             self.open_linux(sandbox).await?;
         }
         sandbox.open_host_ports().map_err(PodError::Start)
@@ -231,7 +233,7 @@ impl Pods {
             self.note_namespace(sandbox);
             // The pod's address now leads into the namespace.
             for running in self.members(&sandbox.id).iter().filter_map(|container| container.running()) {
-                running.join_namespace().map_err(PodError::Start)?;
+                running.join_namespace(sandbox.own_address.is_none()).map_err(PodError::Start)?;
             }
         }
         Ok(())
@@ -258,6 +260,14 @@ impl Pods {
             self.images.get(image).is_some_and(|image| matches!(image.kind, ImageKind::Wasm { .. }))
         };
         !config.annotations.get(IMAGES).is_some_and(|images| images.split_whitespace().all(is_wasm))
+    }
+
+    /// Whether the pod has a container that is known to be Linux.
+    fn has_linux(&self, config: &PodSandboxConfig) -> bool {
+        let is_linux = |image: &str| {
+            self.images.get(image).is_some_and(|image| matches!(image.kind, ImageKind::Linux(_)))
+        };
+        config.annotations.get(IMAGES).is_some_and(|images| images.split_whitespace().any(is_linux))
     }
 
     /// Ends all of its containers. What is gone already is stopped.

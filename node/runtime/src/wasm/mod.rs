@@ -278,9 +278,10 @@ impl RunningContainer for RunningWasm {
         )))
     }
 
-    fn join_namespace(&self) -> Result<(), String> {
+    fn join_namespace(&self, is_of_node: bool) -> Result<(), String> {
         let ports: BTreeSet<_> = self.addresses.iter().map(SocketAddr::port).collect();
-        self.container.listen(&Vec::from_iter(ports))
+        let ports = Vec::from_iter(ports);
+        if is_of_node { self.container.listen_on_localhost(&ports) } else { self.container.listen(&ports) }
     }
 
     fn counts_requests(&self) -> bool {

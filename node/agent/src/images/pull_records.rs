@@ -1,10 +1,11 @@
 //! Remembers with which credentials images were pulled, so that a pod cannot run a private image only because the node has it.
 //!
 //! As kubelet's policy `NeverVerifyPreloadedImages` (KEP-2535): a pod without such credentials has to pull the image itself, which
-//! downloads nothing but the manifest. Images without a record, such as imported ones, are for all pods.
+//! downloads nothing but the manifest. Images without a record, such as imported ones, are for all pods, unless a pull
+//! with credentials may have brought them: the runtime finishes a pull also when its pod or the agent is gone.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
@@ -14,98 +15,143 @@ use std::{
 
 use k8s_cri::v1 as cri;
 use naru_model::image_name;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The credentials that are remembered for one image. The oldest are forgotten first.
-const MAX_CREDENTIALS: usize = 100;
-/// Stands for a pull without credentials.
+/// The keys that are remembered for one image. The oldest are forgotten first.
+const MAX_KEYS: usize = 200;
+/// With so many private repositories, all count as private.
+const MAX_REPOSITORIES: usize = 4096;
+/// The key of a pull without credentials.
 const ANYBODY: &str = "anybody";
+
+/// A pod's pull secrets.
+#[derive(Debug, Default)]
+pub struct PullSecrets {
+    /// Each as `NAMESPACE/NAME`. They count also while they cannot be read, and after their passwords have changed.
+    pub names: Vec<String>,
+    /// Those of their credentials that are for the image's registry.
+    pub credentials: Vec<cri::AuthConfig>,
+}
 
 pub struct PullRecords {
     file: PathBuf,
     /// Held for a few lines.
     state: Mutex<State>,
-    /// Held while the file is written.
-    writing: tokio::sync::Mutex<()>,
+    /// Held while the file is written. `true` if the last attempt has failed.
+    is_unsaved: tokio::sync::Mutex<bool>,
 }
 
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct State {
-    /// The hashes of credentials, by image id.
-    records: BTreeMap<String, Vec<String>>,
-    /// The repository of each pull with credentials that is under way. Its image arrives before its record.
-    pulling: Vec<String>,
-}
-
-/// A pull with credentials that is under way.
-pub struct PrivatePull<'a> {
-    records: &'a PullRecords,
-    repository: String,
+    /// By image id: hashes of credentials, names of Secrets, or [`ANYBODY`].
+    keys: BTreeMap<String, Vec<String>>,
+    /// The repositories from which a pull with credentials has begun.
+    private: BTreeSet<String>,
 }
 
 impl PullRecords {
     pub fn open(file: PathBuf) -> Self {
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        let records = read.unwrap_or_else(|error| {
+        let state = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::error!(file = %file.display(), %error, "all pods may use the images that this node has");
             }
-            BTreeMap::new()
+            State::default()
         });
-        Self {
-            file,
-            state: Mutex::new(State { records, pulling: Vec::new() }),
-            writing: tokio::sync::Mutex::default(),
-        }
+        Self { file, state: Mutex::new(state), is_unsaved: tokio::sync::Mutex::default() }
     }
 
-    /// Whether a pod with these credentials may use the image without asking its registry.
-    pub fn allow(&self, image: &cri::Image, credentials: &[cri::AuthConfig]) -> bool {
-        let state = self.state();
-        let Some(known) = state.records.get(&image.id) else {
-            let is_arriving =
-                |name: &String| state.pulling.iter().any(|own| own == image_name::repository(name));
-            return !image.repo_digests.iter().any(is_arriving);
+    /// Whether a pod with these Secrets may use the image without asking its registry.
+    pub async fn admit(&self, image: &cri::Image, secrets: &PullSecrets) -> bool {
+        let auth = {
+            let state = self.state();
+            let Some(keys) = state.keys.get(&image.id) else {
+                let is_private = |name: &String| {
+                    state.private.len() >= MAX_REPOSITORIES
+                        || state.private.contains(image_name::repository(name))
+                };
+                return !image.repo_digests.iter().any(is_private);
+            };
+            if keys.iter().any(|key| key == ANYBODY || secrets.names.contains(key)) {
+                return true;
+            }
+            let Some(auth) = secrets.credentials.iter().find(|auth| keys.contains(&hash(auth))) else {
+                return false;
+            };
+            auth
         };
-        credentials.iter().map(Some).chain([None]).any(|auth| known.contains(&hash(auth)))
+        // Another Secret with the same credentials.
+        self.add(&image.id, Some(auth), secrets, &[]).await;
+        true
     }
 
-    pub fn begin_private_pull(&self, image: &str) -> PrivatePull<'_> {
-        let repository = image_name::repository(image).to_owned();
-        self.state().pulling.push(repository.clone());
-        PrivatePull { records: self, repository }
+    /// To be called before a pull with credentials.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn begin_private_pull(&self, image: &str) -> io::Result<()> {
+        self.change(|state| {
+            if state.private.len() < MAX_REPOSITORIES {
+                state.private.insert(image_name::repository(image).to_owned());
+            }
+        })
+        .await
     }
 
     /// The ids of the images that have a record.
     pub fn ids(&self) -> Vec<String> {
-        self.state().records.keys().cloned().collect()
+        self.state().keys.keys().cloned().collect()
     }
 
-    /// Records a pull, and forgets the images that are `gone`.
-    ///
-    /// # Errors
-    /// The file cannot be written. The record holds until the agent ends.
-    pub async fn add(&self, id: &str, auth: Option<&cri::AuthConfig>, gone: &[String]) -> io::Result<()> {
-        let _turn = self.writing.lock().await;
+    /// Records that the registry has given the image to `auth`, which is from `secrets`. Forgets the images that are `gone`.
+    pub async fn add(
+        &self,
+        id: &str,
+        auth: Option<&cri::AuthConfig>,
+        secrets: &PullSecrets,
+        gone: &[String],
+    ) {
+        let add = |state: &mut State| {
+            state.keys.retain(|known, _| !gone.contains(known));
+            let keys = state.keys.entry(id.to_owned()).or_default();
+            let Some(auth) = auth.filter(|_| *keys != [ANYBODY]) else {
+                *keys = vec![ANYBODY.to_owned()];
+                return;
+            };
+            for key in secrets.names.iter().take(MAX_KEYS / 2).cloned().chain([hash(auth)]) {
+                if !keys.contains(&key) {
+                    keys.push(key);
+                }
+            }
+            keys.drain(..keys.len().saturating_sub(MAX_KEYS));
+        };
+        if let Err(error) = self.change(add).await {
+            tracing::warn!(image = id, %error, "the next agent may have to ask the registry for an image again");
+        }
+    }
+
+    async fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
+        let mut is_unsaved = self.is_unsaved.lock().await;
         let bytes = {
-            let (mut state, hash) = (self.state(), hash(auth));
-            state.records.retain(|known, _| !gone.contains(known));
-            let known = state.records.entry(id.to_owned()).or_default();
-            if known.contains(&hash) || known.iter().any(|other| other == ANYBODY) {
+            let mut state = self.state();
+            let before = state.clone();
+            change(&mut state);
+            if *state == before && !*is_unsaved {
                 return Ok(());
             }
-            known.push(hash);
-            known.drain(..known.len().saturating_sub(MAX_CREDENTIALS));
-            serde_json::to_vec(&state.records)?
+            serde_json::to_vec(&*state)?
         };
-        let (file, new) = (self.file.clone(), self.file.with_extension("new"));
-        let write = move || {
-            let mut options = fs::File::options();
-            let mut written = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-            written.write_all(&bytes)?;
-            written.sync_all()?;
-            fs::rename(new, file)
-        };
-        tokio::task::spawn_blocking(write).await?
+        *is_unsaved = true;
+        // Not in a task of its own, which would go on beside the next one if this call is dropped.
+        let new = self.file.with_extension("new");
+        let mut written =
+            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+        written.write_all(&bytes)?;
+        tokio::fs::File::from_std(written).sync_all().await?;
+        fs::rename(new, &self.file)?;
+        *is_unsaved = false;
+        Ok(())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -113,17 +159,7 @@ impl PullRecords {
     }
 }
 
-impl Drop for PrivatePull<'_> {
-    fn drop(&mut self) {
-        let pulling = &mut self.records.state().pulling;
-        if let Some(at) = pulling.iter().position(|other| *other == self.repository) {
-            pulling.swap_remove(at);
-        }
-    }
-}
-
-fn hash(auth: Option<&cri::AuthConfig>) -> String {
-    let Some(auth) = auth else { return ANYBODY.to_owned() };
+fn hash(auth: &cri::AuthConfig) -> String {
     let parts =
         [&auth.server_address, &auth.username, &auth.password, &auth.identity_token, &auth.registry_token];
     hex::encode(Sha256::digest(serde_json::json!(parts).to_string()))
@@ -133,8 +169,9 @@ fn hash(auth: Option<&cri::AuthConfig>) -> String {
 mod tests {
     use super::*;
 
-    fn login(password: &str) -> cri::AuthConfig {
-        cri::AuthConfig { username: "ann".into(), password: password.into(), ..Default::default() }
+    fn secret(name: &str, password: Option<&str>) -> PullSecrets {
+        let login = |password: &str| cri::AuthConfig { password: password.into(), ..Default::default() };
+        PullSecrets { names: vec![name.into()], credentials: password.map(login).into_iter().collect() }
     }
 
     fn image() -> cri::Image {
@@ -146,26 +183,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_private_image_needs_its_credentials_also_after_a_restart() {
+    async fn a_private_image_needs_its_credentials_or_their_secret_also_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let open = || PullRecords::open(dir.path().join("pulls.json"));
-        assert!(open().allow(&image(), &[]));
-        open().add("sha256:aa", Some(&login("right")), &[]).await.unwrap();
-        assert!(open().allow(&image(), &[login("wrong"), login("right")]));
-        assert!(!open().allow(&image(), &[login("wrong")]) && !open().allow(&image(), &[]));
-        open().add("sha256:aa", None, &[]).await.unwrap();
-        assert!(open().allow(&image(), &[]));
-        open().add("sha256:bb", None, &["sha256:aa".into()]).await.unwrap();
+        let admits = async |secrets: &PullSecrets| open().admit(&image(), secrets).await;
+        let (first, none) = (secret("a/login", Some("right")), PullSecrets::default());
+        open().add("sha256:aa", first.credentials.first(), &first, &[]).await;
+        assert!(!admits(&none).await && !admits(&secret("b/login", Some("wrong"))).await);
+        assert!(admits(&secret("a/login", None)).await && !admits(&secret("b/login", None)).await);
+        assert!(admits(&secret("b/login", Some("right"))).await && admits(&secret("b/login", None)).await);
+        open().add("sha256:aa", None, &none, &[]).await;
+        assert!(admits(&none).await);
+        open().add("sha256:bb", None, &none, &["sha256:aa".into()]).await;
         assert_eq!(open().ids(), ["sha256:bb"]);
     }
 
-    #[test]
-    fn an_image_that_has_arrived_before_its_record_is_not_for_all() {
+    #[tokio::test]
+    async fn an_image_of_an_interrupted_pull_is_not_for_all() {
         let dir = tempfile::tempdir().unwrap();
-        let records = PullRecords::open(dir.path().join("pulls.json"));
-        let pull = records.begin_private_pull("example.com/web:v1");
-        assert!(!records.allow(&image(), &[]));
-        drop(pull);
-        assert!(records.allow(&image(), &[]));
+        let open = || PullRecords::open(dir.path().join("pulls.json"));
+        assert!(open().admit(&image(), &PullSecrets::default()).await);
+        open().begin_private_pull("example.com/web:v1").await.unwrap();
+        assert!(!open().admit(&image(), &PullSecrets::default()).await);
     }
 }

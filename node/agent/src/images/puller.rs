@@ -15,7 +15,10 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Secret};
 use naru_model::{image_name, registry_credentials::RegistryCredentials};
 
-use super::{cluster_images::ClusterImages, pull_records::PullRecords};
+use super::{
+    cluster_images::ClusterImages,
+    pull_records::{PullRecords, PullSecrets},
+};
 use crate::{
     cluster::{Cluster, ClusterImage, ClusterResult, FRESH, Objects},
     pod::{Backoff, CONTAINER_DELAYS, PodView, Role, Waiting},
@@ -145,7 +148,9 @@ impl ImagePuller {
             for image in files.iter().filter(is_new).filter(is_current) {
                 let offer = Ok(Some(image.clone()));
                 // A pod that needs the image tries again, and tells why it fails.
-                let _ = self.fetch_once(&image.name, Policy::IfNotPresent, &offer, &[], || ()).await;
+                let _ = self
+                    .fetch_once(&image.name, Policy::IfNotPresent, &offer, &PullSecrets::default(), || ())
+                    .await;
             }
             known = files;
         }
@@ -257,10 +262,14 @@ impl ImagePuller {
         image_name::check(image).map_err(PullFailure::InvalidName)?;
         if let Ok(Some(_)) = offer {
             // The cluster's store needs neither, so all pods share the outcome.
-            return self.fetch_once(image, Policy::IfNotPresent, offer, &[], announce).await;
+            return self
+                .fetch_once(image, Policy::IfNotPresent, offer, &PullSecrets::default(), announce)
+                .await;
         }
-        let credentials = self.credentials(pod, image).await;
-        self.fetch_once(image, policy, offer, &credentials, announce).await
+        let names = pod.spec().image_pull_secrets.iter().flatten();
+        let names = names.map(|secret| format!("{}/{}", pod.identity.namespace, secret.name)).collect();
+        let secrets = PullSecrets { names, credentials: self.credentials(pod, image).await };
+        self.fetch_once(image, policy, offer, &secrets, announce).await
     }
 
     /// Waits for a fetch that is under way, or fetches the image.
@@ -269,10 +278,10 @@ impl ImagePuller {
         image: &str,
         policy: Policy,
         offer: &Offer,
-        credentials: &[cri::AuthConfig],
+        secrets: &PullSecrets,
         announce: impl Fn(),
     ) -> Outcome {
-        let fingerprint = format!("{credentials:?}");
+        let fingerprint = format!("{secrets:?}");
         let digest = offer.as_ref().ok().and_then(Option::as_ref).map(|offer| offer.digest.clone());
         let flight = self.flight(FlightKey { image: image.into(), digest, policy, credentials: fingerprint });
         let mut flight = flight.lock().await;
@@ -282,7 +291,7 @@ impl ImagePuller {
             // For this pod, an image that another pod has pulled was already present.
             return outcome.clone().map(|arrival| Arrival { pulled_in: None, ..arrival });
         }
-        let outcome = self.fetch(image, policy, offer, credentials, announce).await;
+        let outcome = self.fetch(image, policy, offer, secrets, announce).await;
         *flight = Some((Instant::now(), outcome.clone()));
         outcome
     }
@@ -300,7 +309,7 @@ impl ImagePuller {
         image: &str,
         policy: Policy,
         offer: &Offer,
-        credentials: &[cri::AuthConfig],
+        secrets: &PullSecrets,
         announce: impl Fn(),
     ) -> Outcome {
         let present = self.runtime.image_status(image).await;
@@ -316,7 +325,7 @@ impl ImagePuller {
         }
         if policy != Policy::Always
             && let Some(present) = &present
-            && self.records.allow(present, credentials)
+            && self.records.admit(present, secrets).await
         {
             return Ok(Arrival::present(present));
         }
@@ -328,25 +337,26 @@ impl ImagePuller {
             return Err(PullFailure::NeverPull);
         }
         announce();
-        let _private = (!credentials.is_empty()).then(|| self.records.begin_private_pull(image));
-        let pulled = self.pull(image, credentials).await;
+        if !secrets.credentials.is_empty() {
+            let noted = self.records.begin_private_pull(image).await;
+            noted.map_err(|error| PullFailure::Pull(format!("the node cannot record the pull: {error}")))?;
+        }
+        let pulled = self.pull(image, &secrets.credentials).await;
         let (image_ref, auth) = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;
         let status = self.runtime.image_status(&image_ref).await.ok().flatten();
-        self.record(status.as_ref().map_or(&image_ref, |image| &image.id), auth).await;
+        self.record(status.as_ref().map_or(&image_ref, |image| &image.id), auth, secrets).await;
         let size = status.map_or(0, |image| image.size);
         Ok(Arrival { image_ref, pulled_in: Some(started.elapsed()), size })
     }
 
-    async fn record(&self, id: &str, auth: Option<&cri::AuthConfig>) {
+    async fn record(&self, id: &str, auth: Option<&cri::AuthConfig>, secrets: &PullSecrets) {
         // Read before the list, so that an image which arrives in between does not count as gone.
         let mut gone = self.records.ids();
         match self.runtime.list_images().await {
             Ok(images) => gone.retain(|known| !images.iter().any(|image| image.id == *known)),
             Err(_) => gone.clear(),
         }
-        if let Err(error) = self.records.add(id, auth, &gone).await {
-            tracing::error!(image = id, %error, "the credentials that may use an image cannot be saved");
-        }
+        self.records.add(id, auth, secrets, &gone).await;
     }
 
     /// The error text for a missing image. A short name such as `web:v1` mostly means an image that should

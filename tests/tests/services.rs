@@ -244,9 +244,10 @@ async fn a_rollout_loses_no_request() {
             clients.push(tokio::spawn(ask_until(done.clone(), client, url.clone())));
         }
     }
-    for _ in 0..3 {
+    for round in 0..3 {
         for name in ["deploy/one", "deploy/four"] {
-            kubectl.run(&["rollout", "restart", name]).ok();
+            // `kubectl rollout restart` refuses to run twice within a second.
+            kubectl.run(&["set", "env", name, &format!("ROUND={round}")]).ok();
         }
         for name in ["deploy/one", "deploy/four"] {
             kubectl.run(&["rollout", "status", name, "--timeout=60s"]).ok();

@@ -143,7 +143,9 @@ async fn a_deployment_without_the_annotation_stays_at_zero() {
 async fn the_first_request_wakes_a_linux_deployment_which_then_sleeps_again() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
-    kubectl.apply(&sleeping_web().replace("hello:v1", &image("nginx")).replace("8080", "80"));
+    // It has no readiness probe, and listens only some time after it is ready.
+    let late = format!("'{}', command: [sh, -c, 'sleep 0.4; exec nginx -g \"daemon off;\"']", image("nginx"));
+    kubectl.apply(&sleeping_web().replace("'hello:v1'", &late).replace("8080", "80"));
     let url = url(&kubectl, "web").await;
     let http = linux.cluster.http();
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;

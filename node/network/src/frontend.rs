@@ -28,6 +28,8 @@ pub struct Frontend {
     clients: Mutex<HashMap<IpAddr, (SocketAddr, Instant)>>,
     /// Notified when the endpoints change.
     changed: Notify,
+    /// When the Service last got endpoints after it had slept.
+    woke_at: Mutex<Option<Instant>>,
     /// The requests to the Service, of all its ports.
     traffic: Arc<Traffic>,
 }
@@ -129,6 +131,9 @@ impl Frontend {
     }
 
     pub(super) fn set(&self, targets: Targets) {
+        if targets.has_endpoints() && self.asleep().is_some() {
+            *self.woke_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
         *self.targets.write().unwrap_or_else(PoisonError::into_inner) = targets;
         self.changed.notify_waiters();
     }
@@ -148,6 +153,11 @@ impl Frontend {
     pub(super) fn asleep(&self) -> Option<Arc<ServiceKey>> {
         let targets = self.targets();
         if targets.has_endpoints() { None } else { targets.sleeper }
+    }
+
+    /// Whether the Service slept until less than `time` ago.
+    pub(super) fn has_woken_within(&self, time: Duration) -> bool {
+        self.woke_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < time)
     }
 
     /// Waits until there are endpoints, or nobody will make any.

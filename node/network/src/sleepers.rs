@@ -19,6 +19,11 @@ use super::{Frontend, Network};
 const MAX_WAITING_CONNECTIONS: usize = 16_384;
 /// Connections that can wait for the same Service.
 const MAX_WAITING_FOR_SERVICE: usize = 1024;
+/// Without a readiness probe, a pod is ready before its server listens. For so long after a Service woke, endpoints that refuse are
+/// tried again.
+const STARTING: Duration = Duration::from_secs(10);
+/// The pause after the first, second, … refusal, in milliseconds.
+const PAUSES: [u64; 4] = [20, 100, 500, 2500];
 /// The time after which a connection is refused. A new image may have to be pulled first.
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -54,7 +59,7 @@ impl Drop for WakeRequest {
 
 impl Network {
     /// The endpoint for a new connection of `client`; `failed` are those that just refused it. Wakes the Service if it sleeps, and
-    /// waits until it has endpoints.
+    /// waits until it has endpoints. Shortly after that, the answer can be one of `failed`, after a pause.
     pub async fn choose(
         &self,
         frontend: &Frontend,
@@ -72,7 +77,13 @@ impl Network {
             tokio::time::timeout(PATIENCE, frontend.awake()).await.ok()?;
         }
         // If the Service is awake, its first endpoint may have come just now.
-        frontend.choose(client, failed)
+        if let Some(endpoint) = frontend.choose(client, failed) {
+            return Some(endpoint);
+        }
+        let pause =
+            PAUSES.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
+        tokio::time::sleep(Duration::from_millis(*pause)).await;
+        frontend.choose(client, &[])
     }
 
     /// Wakes the Service, if it sleeps, without waiting.

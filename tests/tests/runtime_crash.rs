@@ -134,6 +134,7 @@ async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
         let life = Life::new(&node, index);
         let sandbox = run_sandbox(&mut creator, &life).await.unwrap();
         let removal = async {
+            // Waits for nothing: each round meets the creation at another moment.
             tokio::time::sleep(Duration::from_millis(u64::from(index) * 4)).await;
             remove(&mut remover, sandbox.clone()).await.unwrap();
         };

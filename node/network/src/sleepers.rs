@@ -82,6 +82,7 @@ impl Network {
         }
         let pause =
             PAUSES.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
+        // Nothing tells when a server begins to listen.
         tokio::time::sleep(Duration::from_millis(*pause)).await;
         frontend.choose(client, &[])
     }

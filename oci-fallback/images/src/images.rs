@@ -420,7 +420,7 @@ impl Drop for Lease {
 
 impl Index {
     fn find(&self, reference: &str) -> Option<&Record> {
-        // A digest is looked up by content alone, whatever name an image was given.
+        // A reference with a digest is never looked up among the names, which whoever imports can choose.
         let Some(digest) = digest_of(reference) else {
             let digest = candidates(reference).into_iter().find_map(|name| self.names.get(&name))?;
             return self.records.get(digest);

@@ -42,7 +42,8 @@ pub(crate) fn is_same_repository(one: &str, other: &str) -> bool {
     (one.registry(), one.repository()) == (other.registry(), other.repository())
 }
 
-/// Refuses a name that pins another image than the one with `digest`.
+/// Refuses a name that pins another image than the one with `digest`. The API checks this too, but reads no archives, and so has to
+/// believe its client about their digests.
 pub(crate) fn check_pin(name: &str, digest: &str) -> Result<(), PullError> {
     if name.split_once('@').is_none_or(|(_, pinned)| pinned == digest) {
         return Ok(());

@@ -97,6 +97,9 @@ fn auth(auth: cri::AuthConfig) -> Result<PullAuth, Status> {
     if !auth.registry_token.is_empty() {
         return Ok(PullAuth::Bearer(auth.registry_token));
     }
+    if !auth.identity_token.is_empty() {
+        return Ok(PullAuth::Identity(auth.identity_token));
+    }
     if !auth.username.is_empty() {
         return Ok(PullAuth::Basic { username: auth.username, password: auth.password });
     }

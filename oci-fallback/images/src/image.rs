@@ -78,7 +78,10 @@ pub enum PullAuth {
         username: String,
         password: String,
     },
+    /// A token for the registry itself.
     Bearer(String),
+    /// An OAuth 2 refresh token for the registry's token server. `docker login` stores it as `identitytoken`.
+    Identity(String),
 }
 
 /// Why an image could not be stored or found.

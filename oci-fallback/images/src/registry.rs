@@ -251,7 +251,7 @@ impl Registry {
         let basic = match &self.auth {
             PullAuth::Basic { username, password } => Some((username, password)),
             PullAuth::Bearer(_) => return Ok(None),
-            PullAuth::Anonymous => None,
+            PullAuth::Anonymous | PullAuth::Identity(_) => None,
         };
         let Some(bearer) = find("bearer") else {
             let basic = basic.filter(|_| find("basic").is_some());
@@ -265,25 +265,14 @@ impl Registry {
             found.map(|(_, value)| value.to_unescaped())
         };
         let realm = parameter("realm").and_then(|realm| Url::parse(&realm).ok());
-        let mut realm =
+        let realm =
             realm.ok_or_else(|| Failure::Refused("the registry doesn't say where to sign in".to_owned()))?;
         if self.base.scheme() == "https" && realm.scheme() != "https" {
             return Err(Failure::Refused(format!(
                 "the registry wants passwords sent in the clear to {realm}"
             )));
         }
-        let actions = match self.access {
-            Access::Pull => "pull",
-            Access::Push => "pull,push",
-        };
-        realm.query_pairs_mut().append_pair("scope", &format!("repository:{}:{actions}", self.repository));
-        if let Some(service) = parameter("service") {
-            realm.query_pairs_mut().append_pair("service", &service);
-        }
-        let mut request = self.http.get(realm);
-        if let Some((username, password)) = basic {
-            request = request.basic_auth(username, Some(password));
-        }
+        let request = self.token_request(realm, parameter("service"));
         let token = document(succeeded(request.send().await?).await?).await?;
         #[derive(Deserialize)]
         struct Token {
@@ -294,6 +283,31 @@ impl Registry {
             serde_json::from_slice::<Token>(&token).ok().and_then(|token| token.token.or(token.access_token));
         let token = token.ok_or_else(|| Failure::Refused("signing in gave no token".to_owned()))?;
         Ok(Some(Credentials::Bearer(token)))
+    }
+
+    /// As the pages "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF Distribution say.
+    fn token_request(&self, mut realm: Url, service: Option<String>) -> RequestBuilder {
+        let actions = match self.access {
+            Access::Pull => "pull",
+            Access::Push => "pull,push",
+        };
+        let mut fields = vec![("scope", format!("repository:{}:{actions}", self.repository))];
+        fields.extend(service.map(|service| ("service", service)));
+        if let PullAuth::Identity(token) = &self.auth {
+            let grant = [("grant_type", "refresh_token"), ("client_id", "naru"), ("refresh_token", token)];
+            // A form is encoded like a query.
+            let mut form = realm.clone();
+            form.query_pairs_mut().clear().extend_pairs(fields).extend_pairs(grant);
+            let request = self.http.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            return request.body(form.query().unwrap_or_default().to_owned());
+        }
+        realm.query_pairs_mut().extend_pairs(fields);
+        match &self.auth {
+            PullAuth::Basic { username, password } => {
+                self.http.get(realm).basic_auth(username, Some(password))
+            }
+            _ => self.http.get(realm),
+        }
     }
 }
 

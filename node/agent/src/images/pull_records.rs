@@ -48,16 +48,20 @@ struct State {
     keys: BTreeMap<String, Vec<String>>,
     /// The repositories from which a pull with credentials has begun.
     private: BTreeSet<String>,
+    /// Earlier records were lost, so any repository may be private.
+    #[serde(default)]
+    is_incomplete: bool,
 }
 
 impl PullRecords {
     pub fn open(file: PathBuf) -> Self {
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let state = read.unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                tracing::error!(file = %file.display(), %error, "all pods may use the images that this node has");
+            let is_incomplete = error.kind() != io::ErrorKind::NotFound;
+            if is_incomplete {
+                tracing::error!(file = %file.display(), %error, "registries are asked again for the images of this node");
             }
-            State::default()
+            State { is_incomplete, ..State::default() }
         });
         Self { file, state: Mutex::new(state), is_unsaved: tokio::sync::Mutex::default() }
     }
@@ -68,7 +72,8 @@ impl PullRecords {
             let state = self.state();
             let Some(keys) = state.keys.get(&image.id) else {
                 let is_private = |name: &String| {
-                    state.private.len() >= MAX_REPOSITORIES
+                    state.is_incomplete
+                        || state.private.len() >= MAX_REPOSITORIES
                         || state.private.contains(image_name::repository(name))
                 };
                 return !image.repo_digests.iter().any(is_private);
@@ -205,5 +210,17 @@ mod tests {
         assert!(open().admit(&image(), &PullSecrets::default()).await);
         open().begin_private_pull("example.com/web:v1").await.unwrap();
         assert!(!open().admit(&image(), &PullSecrets::default()).await);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_file_opens_no_pulled_image_to_all() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, none) = (dir.path().join("pulls.json"), PullSecrets::default());
+        fs::write(&file, "{\"keys").unwrap();
+        let open = || PullRecords::open(file.clone());
+        assert!(!open().admit(&image(), &none).await);
+        open().add("sha256:bb", None, &none, &[]).await;
+        assert!(!open().admit(&image(), &none).await);
+        assert!(open().admit(&cri::Image { repo_digests: Vec::new(), ..image() }, &none).await);
     }
 }

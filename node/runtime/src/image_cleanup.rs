@@ -16,9 +16,10 @@ use naru_oci_fallback::PullError;
 
 use super::pods::Pods;
 
-/// The time between two cleanings.
+/// The time between two cleanings of a disk that stays too full.
 const PERIOD: Duration = Duration::from_mins(5);
-/// The same while the disk is so full that the agent evicts pods, which it does only if this was not enough.
+/// The time between two looks at the disk. Also between two cleanings while it is so full that the agent evicts pods, which it does
+/// only if this was not enough.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
 /// The part of the disk that must always be free, in percent. The agent's threshold may be higher.
 const LEAST_FREE: u64 = 10;
@@ -29,14 +30,20 @@ const LEAST_AGE: Duration = Duration::from_mins(2);
 
 /// Looks after the disk that has the folder `images`. With less room than `threshold`, the agent evicts pods.
 pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshold) -> Infallible {
-    let mut last = Instant::now();
+    let is_full = || room(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
+    let is_urgent = || room(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
+    // A disk that is too full from the start waits: the agent may not have made the containers of its pods again yet.
+    let mut next = Instant::now() + if is_full() { PERIOD } else { Duration::ZERO };
     loop {
         tokio::time::sleep(URGENT_PERIOD).await;
-        let is_urgent = || room(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
-        if last.elapsed() < PERIOD && !is_urgent() {
+        if !is_full() {
+            next = Instant::now();
             continue;
         }
-        last = Instant::now();
+        if Instant::now() < next && !is_urgent() {
+            continue;
+        }
+        next = Instant::now() + PERIOD;
         let (pods, images) = (Arc::clone(pods), images.to_owned());
         match tokio::task::spawn_blocking(move || clean(&pods, &images, threshold)).await {
             Ok(Err(error)) => tracing::warn!(%error, "unused images cannot be removed"),

@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream};
 use naru_linux_containers::{Container, ExecProcess, ExecSpec, Reader, TerminalSize, Writer};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::watch,
+};
 
 use crate::{
     backend::{ExecRequest, Input, Output, Resize, Session},
@@ -57,14 +60,21 @@ pub async fn attach(container: &Container) -> Result<Session, PodError> {
         let code = container?.wait().await.map_or(255, |status| status.code);
         Some((Ok(Output::Exited(code)), (None, streams)))
     });
-    let sized = container.clone();
-    let resize = container.spec().terminal.then(|| {
-        Box::new(move |width, height| {
-            let container = sized.clone();
-            tokio::spawn(async move { container.resize(TerminalSize { width, height }).await });
-        }) as Resize
-    });
+    let resize = container.spec().terminal.then(|| resizer(container.clone()));
     Ok(Session { input, output: output.boxed(), resize })
+}
+
+/// Sets one size after the other, so that the last one stays: `kubectl attach` begins with a wrong one to have the prompt drawn.
+fn resizer(container: Container) -> Resize {
+    let (sender, mut sizes) = watch::channel(TerminalSize::default());
+    // It ends with the sender.
+    tokio::spawn(async move {
+        while sizes.changed().await.is_ok() {
+            let size = *sizes.borrow_and_update();
+            let _ = container.resize(size).await; // The container may have ended.
+        }
+    });
+    Box::new(move |width, height| _ = sender.send(TerminalSize { width, height }))
 }
 
 struct Streams {

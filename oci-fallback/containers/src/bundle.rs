@@ -15,7 +15,10 @@ use oci_spec::runtime::{
 
 use crate::{
     Capabilities, Cgroups, ContainerSpec, Error, Identity, Mount, MountSource, Namespace, Propagation,
-    Resources, error::Tried, oci_runtime::PATH, seccomp,
+    Resources,
+    error::Tried,
+    oci_runtime::{PATH, is_gvisor},
+    seccomp,
 };
 
 /// In the order of their numbers.
@@ -84,11 +87,19 @@ pub(crate) fn config(
         .set_version("1.0.2".to_owned())
         .set_root(Some(root))
         .set_process(Some(process(spec, identity, &capabilities, &privileges)?))
-        .set_hostname(spec.hostname.clone().filter(|_| spec.uts == Namespace::Private))
+        .set_hostname(hostname(spec))
         .set_mounts(Some(mounts(spec)))
         .set_annotations(Some(spec.annotations.clone().into_iter().collect()))
         .set_linux(Some(linux(spec, &capabilities, cgroup, cgroups)?));
     Ok(config)
+}
+
+fn hostname(spec: &ContainerSpec) -> Option<String> {
+    match (&spec.uts, spec.oci_runtime.as_deref().is_some_and(is_gvisor)) {
+        (Namespace::Private, _) | (Namespace::Path(_), true) => spec.hostname.clone(),
+        (Namespace::Host, true) => Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
+        (_, false) => None,
+    }
 }
 
 fn process(

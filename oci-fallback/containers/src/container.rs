@@ -328,13 +328,17 @@ impl Container {
 
     fn apply(&self, resources: &Resources) -> Result<(), Error> {
         let what = || format!("note the limits of container {}", self.id());
-        let name = unique("update");
-        let file = self.folder.join(&name);
-        folder::write_json(&self.folder, &name, &bundle::resources(resources, &self.shared.cgroups))
-            .tried(what)?;
-        let result = self.call("update", &["--resources", &file.to_string_lossy(), self.id()]);
-        let _ = fs::remove_file(file);
-        result?;
+        if self.oci_runtime().is_gvisor() {
+            self.cgroup().limit(resources)?; // Debian's has no call `update`.
+        } else {
+            let name = unique("update");
+            let file = self.folder.join(&name);
+            folder::write_json(&self.folder, &name, &bundle::resources(resources, &self.shared.cgroups))
+                .tried(what)?;
+            let result = self.call("update", &["--resources", &file.to_string_lossy(), self.id()]);
+            let _ = fs::remove_file(file);
+            result?;
+        }
         let mut known = folder::read_json::<Definition>(&self.folder, folder::SPEC)
             .tried(what)?
             .unwrap_or((*self.known).clone());

@@ -20,6 +20,9 @@ use crate::Error;
 /// How much of an OCI runtime's log is read for its last error.
 const LOG_TAIL: u64 = 16 << 10;
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// With a network stack of its own, the first container would take the pod's addresses from all others, and from its own next
+/// run. `host` means the kernel's stack, in the pod's namespace. Without the second flag, seccomp profiles are ignored.
+const GVISOR_FLAGS: [&str; 2] = ["--network=host", "--oci-seccomp"];
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct OciRuntime {
@@ -31,6 +34,10 @@ pub(crate) struct OciRuntime {
 }
 
 impl OciRuntime {
+    pub fn is_gvisor(&self) -> bool {
+        is_gvisor(&self.program)
+    }
+
     /// `call` is `create`, `start` and so on. Errors go to the file `log`.
     pub fn command(&self, log: &Path, call: &str) -> Command {
         let mut command = Command::new(&self.program);
@@ -41,6 +48,9 @@ impl OciRuntime {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
+        if self.is_gvisor() {
+            command.args(GVISOR_FLAGS);
+        }
         command.arg("--root").arg(&self.root).arg("--log").arg(log).args(["--log-format", "json", call]);
         command
     }
@@ -73,6 +83,12 @@ impl OciRuntime {
             )),
         }
     }
+}
+
+/// Whether the program is gVisor's `runsc`. That runs each container on a kernel of its own, so this machine sees its cgroup, but
+/// not its processes.
+pub(crate) fn is_gvisor(program: &Path) -> bool {
+    program.file_name().is_some_and(|name| name == "runsc")
 }
 
 /// Waits for the end of a process without reaping it.

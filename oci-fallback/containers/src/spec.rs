@@ -20,7 +20,7 @@ pub struct ContainerSpec {
     /// The working directory, made if it is missing.
     pub cwd: PathBuf,
     pub user: User,
-    /// For a private UTS namespace. A shared one has the name that it was created with.
+    /// For a private UTS namespace, and for gVisor, which joins none. A shared one has the name that it was created with.
     pub hostname: Option<String>,
     /// `/proc`, `/dev`, `/sys` and `/dev/shm` are there already; a mount with the same destination replaces them.
     pub mounts: Vec<Mount>,

@@ -84,6 +84,7 @@ pub fn container(
         spec = spec.privileged();
     }
     share_namespaces(&mut spec, &security, sandbox);
+    spec.hostname = Some(request.sandbox.config.hostname.clone()).filter(|name| !name.is_empty());
     let given = config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
     let handler = &request.sandbox.runtime_handler;
     spec.oci_runtime = OCI_RUNTIMES.contains(&handler.as_str()).then(|| handler.into());

@@ -121,7 +121,16 @@ enum Session {
     Wait(UnixStream),
     Attached(Attached),
     Call(Call),
-    Exec { user: UnixStream, pid: Pid, process: OwnedFd },
+    Exec(Exec),
+}
+
+/// A further process in the container.
+struct Exec {
+    user: UnixStream,
+    pid: Pid,
+    process: OwnedFd,
+    /// With gVisor, its ID in the container's own kernel. `pid` then only waits for it.
+    internal_pid: Option<Pid>,
 }
 
 struct Attached {
@@ -277,7 +286,7 @@ impl Monitor {
             match session {
                 Session::Wait(user) => files.push((Ready::Session(id), PollFd::new(user, PollFlags::IN))),
                 Session::Call(call) => files.push((Ready::Child, PollFd::new(&call.process, PollFlags::IN))),
-                Session::Exec { user, process, .. } => {
+                Session::Exec(Exec { user, process, .. }) => {
                     files.push((Ready::Session(id), PollFd::new(user, PollFlags::IN)));
                     files.push((Ready::Child, PollFd::new(process, PollFlags::IN)));
                 }
@@ -372,8 +381,8 @@ impl Monitor {
             Ready::Input => self.write_input(),
             Ready::Session(id) => {
                 // Nobody would read what the process writes, or learn how it ends.
-                if let Some(Session::Exec { pid, .. }) = self.sessions.remove(&id) {
-                    let _ = kill_process(pid, Signal::KILL);
+                if let Some(Session::Exec(exec)) = self.sessions.remove(&id) {
+                    self.kill(&exec);
                 }
             }
             Ready::SessionInput(id) => self.read_input(id),
@@ -387,6 +396,15 @@ impl Monitor {
                     attached.outputs[index].take_if(is_done);
                 }
             }
+        }
+    }
+
+    fn kill(&self, exec: &Exec) {
+        let _ = kill_process(exec.pid, Signal::KILL);
+        if let Some(pid) = exec.internal_pid {
+            let mut command = self.settings.oci_runtime.command(Path::new("/dev/null"), "kill");
+            // `reap` collects it.
+            let _ = command.args(["--pid", &pid.to_string(), &self.settings.id, "KILL"]).spawn();
         }
     }
 
@@ -492,6 +510,9 @@ impl Monitor {
                     "--pid-file",
                     &format!("{name}.pid"),
                 ]);
+                if self.settings.oci_runtime.is_gvisor() {
+                    command.args(["--internal-pid-file", &format!("{name}.internal")]);
+                }
                 if terminal {
                     command.arg("--console-socket").arg(short_path(&format!("{name}.sock")));
                 } else {
@@ -559,13 +580,13 @@ impl Monitor {
             }
             let is_it = |session: &Session| match session {
                 Session::Call(call) => call.pid == pid,
-                Session::Exec { pid: process, .. } => *process == pid,
+                Session::Exec(exec) => exec.pid == pid,
                 _ => false,
             };
             let id = self.sessions.iter().find(|(_, session)| is_it(session)).map(|(id, _)| *id);
             match id.and_then(|id| self.sessions.remove(&id)) {
                 Some(Session::Call(call)) => self.call_ended(call, status),
-                Some(Session::Exec { user, .. }) => reply(&user, &Reply::Exited(exit_status(status, false))),
+                Some(Session::Exec(exec)) => reply(&exec.user, &Reply::Exited(exit_status(status, false))),
                 _ => self.strangers.push((pid, status)),
             }
         }
@@ -591,8 +612,12 @@ impl Monitor {
             let written = written.map_err(|error| format!("cannot write the container's status: {error}"));
             return reply(&call.user, &written.map_or_else(Reply::Failed, |()| Reply::Done));
         };
-        let pid = read_pid(&format!("{name}.pid"));
-        let _ = fs::remove_file(format!("{name}.pid"));
+        let [pid, internal_pid] = ["pid", "internal"].map(|ending| {
+            let file = format!("{name}.{ending}");
+            let pid = read_pid(&file);
+            let _ = fs::remove_file(file);
+            pid
+        });
         let Ok(pid) = pid else {
             return reply(
                 &call.user,
@@ -604,7 +629,7 @@ impl Monitor {
             return reply(&call.user, &Reply::Exited(exit_status(*status, false)));
         }
         if let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) {
-            self.add(Session::Exec { user: call.user, pid, process });
+            self.add(Session::Exec(Exec { user: call.user, pid, process, internal_pid: internal_pid.ok() }));
         }
     }
 
@@ -632,7 +657,7 @@ impl Monitor {
             match session {
                 Session::Wait(user) => reply(&user, &Reply::Exited(exit)),
                 Session::Call(call) => reply(&call.user, &Reply::Failed("the container has ended".into())),
-                Session::Exec { user, .. } => reply(&user, &Reply::Exited(exit)),
+                Session::Exec(exec) => reply(&exec.user, &Reply::Exited(exit)),
                 Session::Attached(session) => attached.extend(session.outputs.into_iter().flatten()),
             }
         }

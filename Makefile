@@ -29,10 +29,11 @@ samples: ## the sample services, as WebAssembly
 tools: ## kubectl (two versions) and helm, for demo and tests
 	@tools/kubectl.sh $(NARU_TOOLS)
 
-clients: ## the Python and the JavaScript client and a kubelet, for tests
+clients: ## the Python and the JavaScript client, a kubelet and further OCI runtimes, for tests
 	@tools/setup.sh test
 	@tools/clients.sh $(NARU_TOOLS)
 	@tools/kubelet.sh $(NARU_TOOLS)
+	@tools/youki.sh $(NARU_TOOLS)
 
 demo: build samples tools ## a cluster, the samples in it, and their answers
 	@tools/demo.sh $(NARU) $(SAMPLES) $(NARU_TOOLS)

@@ -29,7 +29,7 @@ pack() { # name, root, command as JSON, optionally volumes as JSON
   arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
   cat >"$work/config.json" <<JSON
 {"architecture":"$arch","os":"linux","config":{"Cmd":$3,$volumes"Env":["PATH=/usr/sbin:/usr/bin:/sbin:/bin"]},
-"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]}}
+"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created_by":"build-linux.sh"}]}
 JSON
   echo "[{\"Config\":\"config.json\",\"RepoTags\":[\"$1:v1\"],\"Layers\":[\"layer.tar\"]}]" >"$work/manifest.json"
   tar -C "$work" -cf "$out/$1.tar" manifest.json config.json layer.tar

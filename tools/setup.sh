@@ -38,6 +38,10 @@ case ${1:-build} in
     need zstd zstd
     need runc runc
     need crun crun
+    # For building youki.
+    need pkg-config pkg-config
+    [ -e /usr/include/seccomp.h ] || missing+=(libseccomp-dev)
+    need setcap libcap2-bin
     need busybox busybox-static
     need nginx nginx-light
     need redis-server redis-server

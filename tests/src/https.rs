@@ -2,17 +2,22 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD},
+};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rcgen::SigningKey as _;
 use rustls::{
     RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
+use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -25,6 +30,21 @@ pub fn tls_secret(name: &str, identity: &rcgen::CertifiedKey<rcgen::KeyPair>) ->
     format!(
         "apiVersion: v1\nkind: Secret\nmetadata: {{name: {name}}}\ntype: kubernetes.io/tls\nstringData:\n  tls.crt: |\n    {chain}\n  tls.key: |\n    {key}\n"
     )
+}
+
+/// A JSON Web Token, signed by ES256. `header` says by which key.
+pub fn signed_token(key: &rcgen::KeyPair, mut header: Value, claims: &Value) -> String {
+    header["alg"] = "ES256".into();
+    let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
+    let text = format!("{}.{}", part(&header), part(claims));
+    // Two numbers of any length, where tokens have 32 bytes for each.
+    let signature = key.sign(text.as_bytes()).expect("a signature");
+    let (first, second) = signature[4..].split_at(signature[3].into());
+    let numbers = [first, &second[2..]].map(|number| {
+        let digits = &number[number.len().saturating_sub(32)..];
+        [vec![0; 32 - digits.len()].as_slice(), digits].concat()
+    });
+    format!("{text}.{}", URL_SAFE_NO_PAD.encode(numbers.concat()))
 }
 
 /// A server that runs for as long as the test does.

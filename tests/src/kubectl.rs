@@ -44,7 +44,7 @@ impl Answer {
 }
 
 /// A program that `make tools` or `make clients` has installed.
-pub(crate) fn tool(name: &str) -> PathBuf {
+pub fn tool(name: &str) -> PathBuf {
     let tools = std::env::var_os("NARU_TOOLS").map_or_else(
         || PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/naru/tools"),
         PathBuf::from,

@@ -25,7 +25,7 @@ mod wait;
 pub use cluster::{ANY_DISK, Cluster, Options, signal};
 pub use echo::Echo;
 pub use guest::{sample, write_guest};
-pub use kubectl::{Answer, Kubectl};
+pub use kubectl::{Answer, Kubectl, tool};
 pub use wait::{DEADLINE, eventually, eventually_within};
 
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Where the registry listens in each test's network.
-const REGISTRY: &str = "127.0.0.1:5000";
+pub const REGISTRY: &str = "127.0.0.1:5000";
 /// A registry with the same images, for the user `ada` with the password `secret`. See [`LinuxCluster::start_private_registry`].
 pub const PRIVATE_REGISTRY: &str = "127.0.0.1:5002";
 
@@ -39,12 +39,17 @@ impl LinuxCluster {
 
     /// The same, with more arguments for `naru up`, and a data directory that `prepare` has changed.
     pub async fn start_with(args: &[&str], prepare: impl FnOnce(&Cluster)) -> Self {
-        leave_network();
         let args = args.iter().map(ToString::to_string).collect();
-        let cluster = Cluster::prepare(Options { is_on_host: true, args, ..Options::default() });
+        Self::start_as(Options { args, ..Options::default() }, prepare).await
+    }
+
+    /// The same with any options.
+    pub async fn start_as(options: Options, prepare: impl FnOnce(&Cluster)) -> Self {
+        leave_network();
+        let cluster = Cluster::prepare(Options { is_on_host: true, ..options });
         prepare(&cluster);
         let mut this = Self { cluster, registries: Vec::new() };
-        this.start_registry(REGISTRY, "").await;
+        this.start_registry(REGISTRY, "", "").await;
         this.push(&["busybox", "nginx", "redis"]);
         this.cluster.up();
         this
@@ -55,15 +60,16 @@ impl LinuxCluster {
         std::fs::write(&users, "ada:$2b$04$R1R2NsmdnWmTkR/NUWx55e8uzw//69bm2mBL.8hg0nXpGHMp/UBjq\n")
             .expect("users");
         let auth = format!("auth: {{htpasswd: {{realm: test, path: {}}}}}\n", users.display());
-        self.start_registry(PRIVATE_REGISTRY, &auth).await;
+        self.start_registry(PRIVATE_REGISTRY, "", &auth).await;
     }
 
-    /// `more` are further lines of its settings.
-    async fn start_registry(&mut self, address: &str, more: &str) {
+    /// Starts another registry with the same images. `http` is added to that part of its settings: `, tls: {…}`. `more` are
+    /// further lines.
+    pub async fn start_registry(&mut self, address: &str, http: &str, more: &str) {
         let folder = self.cluster.temp_dir();
         let settings = folder.join(format!("registry-{}.yml", self.registries.len()));
         let text = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'}}\n{more}",
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{more}",
             folder.join("registry").display()
         );
         std::fs::write(&settings, text).expect("settings");
@@ -86,6 +92,37 @@ impl LinuxCluster {
                 &["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false", &archive, &image],
             );
         }
+    }
+
+    /// Runs `buildah` with a store in the test's folder. Answers its output.
+    pub fn buildah(&self, args: &[&str]) -> String {
+        let [root, state] =
+            ["buildah", "buildah-state"].map(|name| self.cluster.temp_dir().join(name).display().to_string());
+        // It leaves a mount behind, which goes with this namespace.
+        let buildah =
+            ["--mount", "buildah", "--storage-driver=overlay", "--root", &root, "--runroot", &state];
+        run("unshare", &[&buildah, args].concat())
+    }
+
+    /// The folder with the files that [`Self::build`] can copy.
+    pub fn build_context(&self) -> PathBuf {
+        let folder = self.cluster.temp_dir().join("context");
+        std::fs::create_dir_all(&folder).expect("a folder");
+        folder
+    }
+
+    /// Builds the image `name` in the store of [`Self::buildah`], with a layer for each step of the Containerfile.
+    pub fn build(&self, name: &str, containerfile: &str, args: &[&str]) {
+        let folder = self.build_context();
+        std::fs::write(folder.join("Containerfile"), containerfile).expect("a file");
+        let build =
+            ["build", "--quiet", "--layers", "--isolation=chroot", "--tls-verify=false", "--tag", name];
+        self.buildah(&[&build, args, &[&*folder.to_string_lossy()]].concat());
+    }
+
+    /// Puts an image of [`Self::build`] into the registry.
+    pub fn push_built(&self, name: &str, args: &[&str]) {
+        self.buildah(&[&["push", "--quiet", "--tls-verify=false"], args, &[name, &image(name)]].concat());
     }
 
     /// Ends everything that runs and unmounts everything, as a reboot of the machine does, and starts the cluster again.
@@ -133,6 +170,22 @@ impl Drop for LinuxCluster {
             let _ = registry.kill();
             let _ = registry.wait();
         }
+    }
+}
+
+/// A small disk in memory. Unmounted with this value.
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    pub fn mount(path: &Path, options: &str) -> Self {
+        run("mount", &["-t", "tmpfs", "-o", options, "tmpfs", &path.to_string_lossy()]);
+        Self(path.into())
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        run("umount", &["--lazy", &self.0.to_string_lossy()]);
     }
 }
 

@@ -10,8 +10,11 @@ use bytes::Bytes;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use naru_tests::{Cluster, Kubectl, Options, https::HttpsServer};
-use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
+use naru_tests::{
+    Cluster, Kubectl, Options,
+    https::{HttpsServer, signed_token},
+};
+use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Value, json};
 
 /// kubectl as a user with these credentials, lines below `user:` in a kubeconfig.
@@ -355,20 +358,6 @@ fn published(key: &KeyPair) -> Value {
     json!({ "kty": "EC", "crv": "P-256", "kid": "a", "x": x, "y": y })
 }
 
-/// A token of `https://accounts.example` with these claims.
-fn signed(key: &KeyPair, claims: &Value) -> String {
-    let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
-    let text = format!("{}.{}", part(&json!({ "alg": "ES256", "kid": "a" })), part(claims));
-    // Two numbers of any length, where tokens have 32 bytes for each.
-    let signature = key.sign(text.as_bytes()).expect("a signature");
-    let (first, second) = signature[4..].split_at(signature[3].into());
-    let numbers = [first, &second[2..]].map(|number| {
-        let digits = &number[number.len().saturating_sub(32)..];
-        [vec![0; 32 - digits.len()].as_slice(), digits].concat()
-    });
-    format!("{text}.{}", URL_SAFE_NO_PAD.encode(numbers.concat()))
-}
-
 /// An identity provider, and an authorization webhook that decides about two resources.
 async fn accounts(request: Request<Incoming>, key: Value) -> Response<Full<Bytes>> {
     let (parts, body) = request.into_parts();
@@ -461,7 +450,8 @@ async fn configuration_files_set_authenticators_and_authorizers() {
     let claims = json!({
         "iss": "https://accounts.example", "aud": "naru", "sub": "jane", "jobs": ["cook"], "exp": 4_000_000_000_u32,
     });
-    let jane = kubectl_as(&cluster, "jane", &format!("token: {}", signed(&key, &claims)));
+    let token = signed_token(&key, json!({ "kid": "a" }), &claims);
+    let jane = kubectl_as(&cluster, "jane", &format!("token: {token}"));
     let whoami = || jane.run(&["auth", "whoami"]).stdout;
     assert!(whoami().contains("a:jane") && whoami().contains("[cooks system:authenticated]"), "{}", whoami());
     jane.run(&["get", "configmaps"]).ok();

@@ -1,11 +1,17 @@
 //! Linux containers, alone and beside WebAssembly, in network mode `host`.
 
+#[path = "linux/images.rs"]
+mod images;
 #[path = "linux/kubelet.rs"]
 mod kubelet;
 #[path = "linux/obstacles.rs"]
 mod obstacles;
+#[path = "linux/oci_runtimes.rs"]
+mod oci_runtimes;
 #[path = "linux/pod_specs.rs"]
 mod pod_specs;
+#[path = "linux/registries.rs"]
+mod registries;
 #[path = "linux/resources.rs"]
 mod resources;
 

@@ -7,7 +7,7 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -18,7 +18,7 @@ use std::{
 
 use naru_tests::{
     Kubectl, eventually, eventually_within,
-    linux::{LinuxCluster, get, image, run},
+    linux::{LinuxCluster, SmallDisk, get, image, run},
 };
 
 /// Restarts and image pulls back off for ten seconds and more.
@@ -286,22 +286,6 @@ async fn programs_that_misbehave_are_stopped_and_harm_no_neighbour() {
     }
     neighbour.is_fine(&kubectl);
     assert_eq!(run("sh", &["-c", "pgrep -fc 'do sleep 1.37' || true"]).trim(), "1", "only pgrep's shell");
-}
-
-/// A small disk in memory. Unmounted with this value.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(path: &Path, options: &str) -> Self {
-        run("mount", &["-t", "tmpfs", "-o", options, "tmpfs", &path.to_string_lossy()]);
-        Self(path.into())
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        run("umount", &["--lazy", &self.0.to_string_lossy()]);
-    }
 }
 
 #[tokio::test]

@@ -1,0 +1,268 @@
+//! What images can have and how they are laid out, and their removal from a disk that fills up.
+
+use std::{fs, path::Path};
+
+use naru_tests::{
+    Kubectl, eventually,
+    linux::{LinuxCluster, SmallDisk, get, image, run},
+    sample,
+};
+use oci_client::{
+    Client,
+    client::{ClientConfig, ClientProtocol, Config, ImageLayer},
+    secrets::RegistryAuth,
+};
+use rustix::fs::XattrFlags;
+use serde_json::{Value, json};
+
+use crate::{create_pod, field, in_pod, start_pod};
+
+/// The manifest or index that the registry has for the image `name`.
+fn manifest(name: &str) -> String {
+    run("skopeo", &["inspect", "--raw", "--tls-verify=false", &format!("docker://{}", image(name))])
+}
+
+/// The log of a container that runs the image's own command to its end. `main` has further fields of the container.
+async fn output_of(kubectl: &Kubectl, name: &str, mut main: Value) -> String {
+    let fields = main.as_object_mut().expect("fields");
+    fields.entry("image").or_insert(image(name).into());
+    fields.entry("command").or_insert(Value::Null);
+    create_pod(kubectl, name, &json!({"restartPolicy": "Never"}), &main);
+    eventually(&format!("{name} succeeds"), async || {
+        let phase = kubectl.pod_field(name, ".status.phase");
+        if phase == "Succeeded" { Ok(()) } else { Err(kubectl.events(name)) }
+    })
+    .await;
+    kubectl.run(&["logs", name]).ok()
+}
+
+const LAYERS: &str = "\
+RUN mkdir -p /data/folder /data/replaced && cd /data && touch kept file folder/file replaced/before
+RUN cd /data && rm -r file folder replaced && mkdir replaced && touch replaced/after
+COPY files /files
+RUN mkdir /home && cd /home && touch one && ln one two && ln -s one link && chown -h 7:8 . one link && chmod 4750 one
+";
+
+#[tokio::test]
+async fn a_container_sees_the_files_that_its_layers_describe() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    let files = linux.build_context().join("files");
+    fs::create_dir(&files).expect("a folder");
+    fs::write(files.join("marked"), "").expect("a file");
+    rustix::fs::setxattr(files.join("marked"), "user.colour", b"red", XattrFlags::empty())
+        .expect("it is ours");
+    let grep = files.join("grep").display().to_string();
+    run("cp", &["/bin/busybox", &grep]);
+    run("setcap", &["cap_net_raw+ep", &grep]);
+
+    let formats = [
+        ("zstd", "--compression-format=zstd", "application/vnd.oci.image.layer.v1.tar+zstd"),
+        ("gzip", "--compression-format=gzip", "application/vnd.oci.image.layer.v1.tar+gzip"),
+        ("docker", "--format=v2s2", "application/vnd.docker.image.rootfs.diff.tar.gzip"),
+    ];
+    for (name, option, media_type) in formats {
+        // The first step makes all further layers new ones, which the node has to unpack.
+        let first = format!("FROM {}\nRUN echo {name} > /name\n", image("busybox"));
+        linux.build(name, &(first + &LAYERS.replace("RUN ", &format!("RUN touch /{name} && "))), &[]);
+        linux.push_built(name, &[option]);
+        assert!(manifest(name).matches(media_type).count() >= 4, "{}", manifest(name));
+
+        start_pod(
+            &kubectl,
+            name,
+            &json!({"securityContext": {"runAsUser": 1000}}),
+            &json!({"image": image(name)}),
+        );
+        let sees = |script: &str| in_pod(&kubectl, name, script);
+        assert_eq!(sees("cd /data; find . | sort | xargs"), ". ./kept ./replaced ./replaced/after\n");
+        let owners = sees("cd /home; stat -c '%n %u:%g %a %h' one two link; stat -c %u:%g .");
+        assert_eq!(owners, "one 7:8 4750 2\ntwo 7:8 4750 2\nlink 7:8 777 1\n7:8\n");
+        sees("test /home/one -ef /home/two");
+        // Capabilities of files are extended attributes.
+        assert_eq!(sees("grep CapEff /proc/self/status"), "CapEff:\t0000000000000000\n");
+        assert_eq!(sees("/files/grep CapEff /proc/self/status"), "CapEff:\t0000000000002000\n");
+        assert_eq!(attribute(&linux, name, "files/marked", "user.colour"), b"red");
+    }
+}
+
+/// An extended attribute of a file in the pod's container, whose busybox has no command for that.
+fn attribute(linux: &LinuxCluster, pod: &str, path: &str, name: &str) -> Vec<u8> {
+    let id = linux.cluster.kubectl().pod_field(pod, ".status.containerStatuses[0].containerID");
+    let containers = linux.cluster.data_dir().join("nodes/naru/runtime/linux/containers/containers");
+    let file = containers.join(id.trim_start_matches("naru://")).join("rootfs").join(path);
+    let mut value = [0; 64];
+    let length = rustix::fs::getxattr(file, name, &mut value).expect("the file has the attribute");
+    value[..length].to_vec()
+}
+
+#[tokio::test]
+async fn wasm_runs_from_every_layout_and_is_preferred_in_an_index() {
+    const PRIMES: &str = "counting primes below 100\nthere are 25\n";
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    fs::copy(sample("worker"), linux.build_context().join("worker.wasm")).expect("a file");
+    fs::copy(sample("hello"), linux.build_context().join("hello.wasm")).expect("a file");
+
+    // The entrypoint tells the two modules apart.
+    let steps = "FROM scratch\nCOPY worker.wasm /app/\nCOPY hello.wasm /app/\nWORKDIR /app\n\
+                 ENTRYPOINT [\"worker.wasm\", \"primes\"]\nCMD [\"100\"]";
+    linux.build("wasi", steps, &["--platform=wasi/wasm"]);
+    linux.push_built("wasi", &[]);
+    assert_eq!(output_of(&kubectl, "wasi", json!({})).await, PRIMES);
+
+    push_for_runwasi("runwasi", "worker").await;
+    assert_eq!(output_of(&kubectl, "runwasi", json!({"args": ["primes", "100"]})).await, PRIMES);
+
+    // The pod is as Spin's operator makes it.
+    push_for_spin("spin", "hello").await;
+    kubectl.apply(
+        "apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: wasmtime-spin-v2}\nhandler: spin",
+    );
+    let main = json!({"image": image("spin"), "command": ["/"], "ports": [{"containerPort": 80}]});
+    start_pod(&kubectl, "spin", &json!({"runtimeClassName": "wasmtime-spin-v2"}), &main);
+    let address = kubectl.pod_field("spin", ".status.podIP");
+    assert_eq!(get(&format!("http://{address}/")), "Hello from a Spin application\n");
+
+    linux.build(
+        "foreign",
+        "FROM scratch\nCOPY hello.wasm /\nCMD [\"/hello.wasm\"]",
+        &["--platform=linux/s390x"],
+    );
+    linux.build("native", &format!("FROM {}\nCMD [\"echo\", \"Linux\"]", image("busybox")), &[]);
+    let indexes = [
+        ("both", "oci", &["foreign", "native", "wasi"][..], PRIMES),
+        ("index", "oci", &["foreign", "native"], "Linux\n"),
+        ("list", "v2s2", &["foreign", "native"], "Linux\n"),
+    ];
+    for (name, format, images, expected) in indexes {
+        linux.buildah(&["manifest", "create", name]);
+        for image in images {
+            linux.buildah(&["manifest", "add", name, &format!("containers-storage:localhost/{image}")]);
+        }
+        let to = format!("docker://{}", image(name));
+        linux.buildah(&["manifest", "push", "--all", "--tls-verify=false", "--format", format, name, &to]);
+        assert_eq!(manifest(name).matches("\"platform\"").count(), images.len());
+        assert_eq!(output_of(&kubectl, name, json!({})).await, expected);
+    }
+}
+
+/// Pushes a sample as runwasi's `oci-tar-builder` packs it.
+async fn push_for_runwasi(name: &str, module: &str) {
+    let kind = "application/vnd.bytecodealliance.wasm.component.layer.v0+wasm";
+    let layer = ImageLayer::new(fs::read(sample(module)).expect("a sample"), kind.into(), None);
+    let labels = json!({"containerd.runwasi.layers": layer.sha256_digest()});
+    push_wasm_layers(name, &[layer], json!({"Entrypoint": [format!("{name}.wasm")], "Labels": labels})).await;
+}
+
+/// Pushes a sample as `spin registry push` does with an application of one component.
+async fn push_for_spin(name: &str, component: &str) {
+    let kind = "application/vnd.wasm.content.layer.v1+wasm";
+    let wasm = ImageLayer::new(fs::read(sample(component)).expect("a sample"), kind.into(), None);
+    let application = json!({
+        "spin_lock_version": 0,
+        "metadata": {"name": name},
+        "triggers": [{"id": "web", "trigger_type": "http", "trigger_config": {"component": "web", "route": "/..."}}],
+        "components": [{
+            "id": "web",
+            "source": {"content_type": "application/wasm", "digest": wasm.sha256_digest()},
+            "env": {"GREETING": "Hello from a Spin application"},
+        }],
+    });
+    let kind = "application/vnd.fermyon.spin.application.v1+config";
+    let application = ImageLayer::new(application.to_string().into_bytes(), kind.into(), None);
+    let labels = json!({"com.fermyon.spin.lockedAppDigest": application.sha256_digest()});
+    push_wasm_layers(name, &[wasm, application], json!({"Labels": labels})).await;
+}
+
+async fn push_wasm_layers(name: &str, layers: &[ImageLayer], config: Value) {
+    let rootfs = json!({"type": "layers", "diff_ids": []});
+    let config = json!({"os": "wasip1", "architecture": "wasm", "rootfs": rootfs, "config": config});
+    let config = Config::oci_v1(config.to_string().into_bytes(), None);
+    let client = Client::new(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() });
+    let reference = image(name).parse().expect("a reference");
+    client
+        .push(&reference, layers, config, &RegistryAuth::Anonymous, None)
+        .await
+        .expect("the registry takes it");
+}
+
+#[tokio::test]
+async fn images_run_from_oci_layouts_and_archives_and_others_read_what_is_saved() {
+    let linux = LinuxCluster::start().await;
+    let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
+    let path = |name: &str| cluster.temp_dir().join(name).display().to_string();
+    for format in ["oci", "oci-archive", "docker-archive"] {
+        let steps = format!("FROM {}\nRUN echo {format} > /text\nCMD [\"cat\", \"/text\"]", image("busybox"));
+        linux.build(format, &steps, &[]);
+        linux.buildah(&["push", "--quiet", format, &format!("{format}:{}", path(format))]);
+        let name = format!("{format}:v1");
+        cluster.import(Path::new(&path(format)), &name);
+        assert_eq!(output_of(&kubectl, format, json!({"image": name})).await, format!("{format}\n"));
+    }
+    cluster.naru(&["image", "save", "oci:v1", &path("saved.tar")]).ok();
+    for format in ["oci-archive", "docker-archive"] {
+        let container = linux.buildah(&["from", "--quiet", &format!("{format}:{}", path("saved.tar"))]);
+        assert_eq!(linux.buildah(&["run", "--isolation=chroot", container.trim(), "cat", "/text"]), "oci\n");
+    }
+}
+
+#[tokio::test]
+async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_stay() {
+    let mut disk = None;
+    let mut linux = LinuxCluster::start_with(&["--eviction-hard", "nodefs.available<10%"], |cluster| {
+        disk = Some(SmallDisk::mount(&cluster.data_dir(), "size=2000m,mode=0755"));
+    })
+    .await;
+    let kubectl = linux.cluster.kubectl();
+    // Packed and unpacked, each takes 4 % of the disk. The oldest stays in use.
+    for name in ["running", "older", "old", "recent"] {
+        let steps = format!("FROM {}\nRUN head -c 40m /dev/urandom > /{name}", image("busybox"));
+        linux.build(name, &steps, &[]);
+        linux.push_built(name, &[]);
+        start_pod(&kubectl, name, &json!({}), &json!({"image": image(name)}));
+    }
+    let sum = in_pod(&kubectl, "running", "md5sum /running");
+    kubectl.run(&["delete", "pod", "older", "old", "recent"]).ok();
+    // Images stay for two minutes after their last use, which a new runtime does not know.
+    linux.cluster.stop();
+    linux.cluster.up();
+    let kubectl = linux.cluster.kubectl();
+    let has_images = async |expected: &[&str]| {
+        eventually(&format!("the node has the images {expected:?}"), async || {
+            let names = field(&kubectl, "node/naru", ".status.images[*].names[*]");
+            let all = ["running", "older", "old", "recent"].into_iter();
+            if all.filter(|name| names.contains(&image(name))).eq(expected.iter().copied()) {
+                Ok(())
+            } else {
+                Err(names)
+            }
+        })
+        .await;
+    };
+    has_images(&["running", "older", "old", "recent"]).await;
+
+    // Two images are enough to get below 80 %.
+    fill(&linux.cluster.data_dir(), 86);
+    has_images(&["running", "recent"]).await;
+    assert!(percent_used(&linux.cluster.data_dir()) < 80);
+    assert_eq!(in_pod(&kubectl, "running", "md5sum /running"), sum);
+    // What is removed is pulled again, and the layer that all four share is whole.
+    start_pod(&kubectl, "old", &json!({}), &json!({"image": image("old")}));
+    in_pod(&kubectl, "old", "test -s /old");
+    assert!(!kubectl.events("running").contains("Evicted"));
+    drop(linux);
+    drop(disk);
+}
+
+fn percent_used(folder: &Path) -> u64 {
+    let disk = rustix::fs::statvfs(folder).expect("a disk");
+    100 - disk.f_bavail * 100 / disk.f_blocks
+}
+
+/// Adds a file to the folder that fills its disk to `percent`.
+fn fill(folder: &Path, percent: u64) {
+    let disk = rustix::fs::statvfs(folder).expect("a disk");
+    let bytes = (disk.f_bavail - disk.f_blocks * (100 - percent) / 100) * disk.f_frsize;
+    run("fallocate", &["--length", &bytes.to_string(), &folder.join("filling").to_string_lossy()]);
+}

@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Builds the OCI runtime youki for its test, as FOLDER/youki/bin/youki. Debian has no package of it.
+set -euo pipefail
+out=${1:?folder}/youki
+version=0.7.0
+[ "$(cat "$out/.version" 2>/dev/null)" != $version ] || exit 0
+
+echo "building youki $version, which takes a few minutes"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+# Without optimisation, which would take much longer than the test.
+CARGO_TARGET_DIR=$work CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=false \
+  cargo install --quiet --force --locked --version $version --features v1,v2,seccomp --root "$out" youki
+echo $version >"$out/.version"

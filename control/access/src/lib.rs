@@ -10,5 +10,6 @@ pub mod dialing; // Why connections to other servers fail.
 pub mod expressions;
 pub mod log_limit; // Log lines about events that may come in thousands.
 pub mod notes;
-pub mod trust; // Verifies the certificates of other servers.
 pub mod webhook; // Calls that the API server makes.
+
+pub use naru_trust as trust;

@@ -10,19 +10,26 @@
 //! [host."https://mirror.example.com:5000"]     # Tried first, in this order.
 //! capabilities = ["pull", "resolve"]
 //! ca = ["mirror.pem"]
+//! client = [["node.pem", "node.key"]]          # Or one file with both.
 //! skip_verify = false
+//! header = { authorization = "Basic …" }       # Each one value or a list.
 //! ```
 //!
-//! Without the file, `*.crt` in the folder are certificates to trust, as for Docker. What isn't listed here
-//! is refused, so that nothing is left out silently.
+//! Without the file, `*.crt` in the folder are certificates to trust, and `NAME.cert` with `NAME.key` is the
+//! client's own, as for Docker. What isn't listed here is refused, so that nothing is left out silently.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
 };
 
 use oci_spec::distribution::Reference;
-use reqwest::Certificate;
+use reqwest::header::{HeaderMap, HeaderName};
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
 use serde::Deserialize;
 
 use crate::reference::is_loopback;
@@ -33,44 +40,58 @@ pub(crate) struct Host {
     pub url: String,
     /// The address has the whole path of the API; nothing is added.
     has_api_path: bool,
-    pub certificates: Vec<Certificate>,
-    pub skip_verify: bool,
+    pub tls: ClientConfig,
+    /// For each request to this host.
+    pub headers: HeaderMap,
     pub is_mirror: bool,
     /// Whether it may say which image a tag means.
     pub resolves: bool,
 }
 
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default)]
 struct File {
     server: Option<String>,
     /// In the file's order.
-    #[serde(default)]
     host: toml::Table,
-    ca: Option<OneOrMore>,
-    #[serde(default)]
-    skip_verify: bool,
-    capabilities: Option<Vec<String>>,
-    #[serde(default)]
-    override_path: bool,
+    /// The [`Entry`] of the server.
+    #[serde(flatten)]
+    rest: toml::Table,
 }
 
+/// Paths are relative to the registry's folder.
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 struct Entry {
-    ca: Option<OneOrMore>,
-    #[serde(default)]
+    ca: OneOrMore<PathBuf>,
+    /// Each is a file with a certificate and its key, or two files.
+    client: OneOrMore<OneOrMore<PathBuf>>,
     skip_verify: bool,
+    header: BTreeMap<String, OneOrMore<String>>,
     capabilities: Option<Vec<String>>,
-    #[serde(default)]
     override_path: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum OneOrMore {
-    One(PathBuf),
-    More(Vec<PathBuf>),
+enum OneOrMore<T> {
+    More(Vec<T>),
+    One(T),
+}
+
+impl<T> Default for OneOrMore<T> {
+    fn default() -> Self {
+        Self::More(Vec::new())
+    }
+}
+
+impl<T> OneOrMore<T> {
+    fn all(&self) -> &[T] {
+        match self {
+            Self::One(one) => std::slice::from_ref(one),
+            Self::More(more) => more,
+        }
+    }
 }
 
 impl Host {
@@ -83,98 +104,144 @@ impl Host {
         let named = folders.iter().map(|folder| folder.join(registry));
         let default = folders.iter().map(|folder| folder.join("_default"));
         let Some(folder) = named.chain(default).find(|folder| folder.is_dir()) else {
-            return Ok(vec![Self::registry(reference)]);
+            return Ok(Vec::from_iter(Self::registry(reference, None, &Entry::default(), Path::new(""))?));
         };
         let path = folder.join("hosts.toml");
         let wrong = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
         let file: File = match fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).map_err(|error| wrong(&error))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let certificates = certificates_in(&folder).map_err(|error| wrong(&error))?;
-                return Ok(vec![Self { certificates, ..Self::registry(reference) }]);
+                let entry =
+                    Entry::of_files(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+                return Ok(Vec::from_iter(Self::registry(reference, None, &entry, &folder)?));
             }
             Err(error) => return Err(wrong(&error)),
         };
         let mut hosts = Vec::new();
         for (url, entry) in file.host {
             let entry: Entry = entry.try_into().map_err(|error| wrong(&error))?;
-            if let Some(host) = Self::new(url, entry, &folder)? {
-                hosts.push(Self { is_mirror: true, ..host });
-            }
+            let host = Self::new(url, &entry, &folder).map_err(|error| wrong(&error))?;
+            hosts.extend(host.map(|host| Self { is_mirror: true, ..host }));
         }
-        let own = Self::registry(reference);
-        let server = Entry {
-            ca: file.ca,
-            skip_verify: file.skip_verify,
-            capabilities: file.capabilities,
-            override_path: file.override_path,
-        };
-        let url = file.server.unwrap_or(own.url);
-        hosts.extend(Self::new(url, server, &folder)?);
+        let entry: Entry = file.rest.try_into().map_err(|error| wrong(&error))?;
+        hosts.extend(Self::registry(reference, file.server, &entry, &folder).map_err(|error| wrong(&error))?);
         Ok(hosts)
     }
 
-    fn registry(reference: &Reference) -> Self {
+    /// The registry itself, at `url` if that is given.
+    fn registry(
+        reference: &Reference,
+        url: Option<String>,
+        entry: &Entry,
+        folder: &Path,
+    ) -> Result<Option<Self>, String> {
         let registry = reference.resolve_registry();
-        let scheme = if is_loopback(registry) { "http" } else { "https" };
-        Self {
-            url: format!("{scheme}://{registry}"),
-            has_api_path: false,
-            certificates: Vec::new(),
-            skip_verify: false,
-            is_mirror: false,
-            resolves: true,
-        }
+        let has_tls_settings = !entry.ca.all().is_empty() || !entry.client.all().is_empty();
+        // The settings for all registries say nothing about this one's protocol.
+        let has_tls = has_tls_settings && !folder.ends_with("_default");
+        let scheme = if is_loopback(registry) && !has_tls { "http" } else { "https" };
+        Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, folder)
     }
 
     /// `None` if nothing may be pulled from there.
-    fn new(url: String, entry: Entry, folder: &Path) -> Result<Option<Self>, String> {
+    fn new(url: String, entry: &Entry, folder: &Path) -> Result<Option<Self>, String> {
         let may =
             |what: &str| entry.capabilities.as_ref().is_none_or(|may| may.iter().any(|may| may == what));
         if !may("pull") {
             return Ok(None);
         }
-        let resolves = may("resolve");
-        let files = match entry.ca {
-            None => Vec::new(),
-            Some(OneOrMore::One(file)) => vec![file],
-            Some(OneOrMore::More(files)) => files,
-        };
-        let mut certificates = Vec::new();
-        for file in files {
-            certificates.extend(read_certificates(&folder.join(file))?);
-        }
         Ok(Some(Self {
             url: if url.contains("://") { url } else { format!("https://{url}") },
             has_api_path: entry.override_path,
-            certificates,
-            skip_verify: entry.skip_verify,
+            tls: entry.tls(folder)?,
+            headers: entry.headers()?,
             is_mirror: false,
-            resolves,
+            resolves: may("resolve"),
         }))
     }
 
     /// The address below which repositories are.
     pub(crate) fn api(&self) -> String {
         let url = self.url.trim_end_matches('/');
-        if self.has_api_path { format!("{url}/") } else { format!("{url}/v2/") }
+        if self.has_api_path || url.ends_with("/v2") { format!("{url}/") } else { format!("{url}/v2/") }
     }
 }
 
-fn certificates_in(folder: &Path) -> Result<Vec<Certificate>, String> {
-    let mut certificates = Vec::new();
-    for entry in fs::read_dir(folder).map_err(|error| error.to_string())? {
-        let path = entry.map_err(|error| error.to_string())?.path();
-        if path.extension().is_some_and(|extension| extension == "crt") {
-            certificates.extend(read_certificates(&path)?);
+impl Entry {
+    /// What the files of a folder without `hosts.toml` say.
+    fn of_files(folder: &Path) -> io::Result<Self> {
+        let mut files = fs::read_dir(folder)?
+            .map(|file| Ok(file?.file_name().into()))
+            .collect::<io::Result<Vec<PathBuf>>>()?;
+        files.sort();
+        let named = |ending: &'static str| {
+            files.iter().filter(move |file| file.extension().is_some_and(|own| own == ending))
+        };
+        let pairs = named("cert").map(|file| OneOrMore::More(vec![file.clone(), file.with_extension("key")]));
+        Ok(Self {
+            ca: OneOrMore::More(named("crt").cloned().collect()),
+            client: OneOrMore::More(pairs.collect()),
+            ..Self::default()
+        })
+    }
+
+    fn tls(&self, folder: &Path) -> Result<ClientConfig, String> {
+        let builder = if self.skip_verify {
+            naru_trust::unverified_tls()
+        } else {
+            let authorities = read_all(folder, self.ca.all())?;
+            naru_trust::client_tls_with_native(&authorities)
+                .map_err(|error| about(folder, self.ca.all(), &error))?
+        };
+        let mut config = match self.client.all() {
+            [] => builder.with_no_client_auth(),
+            [files] => {
+                let wrong = |error: &dyn std::fmt::Display| {
+                    about(folder, files.all(), &format!("no certificate with its key: {error}"))
+                };
+                let pem = read_all(folder, files.all())?;
+                let chain = CertificateDer::pem_slice_iter(&pem)
+                    .collect::<Result<_, _>>()
+                    .map_err(|error| wrong(&error))?;
+                let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| wrong(&error))?;
+                builder.with_client_auth_cert(chain, key).map_err(|error| wrong(&error))?
+            }
+            _ => {
+                return Err(
+                    "a host can have only one client certificate, written as [[CERTIFICATE, KEY]]".to_owned()
+                );
+            }
+        };
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(config)
+    }
+
+    fn headers(&self) -> Result<HeaderMap, String> {
+        let mut headers = HeaderMap::new();
+        for (name, values) in &self.header {
+            let wrong = |error: &dyn std::fmt::Display| format!("the header {name}: {error}");
+            let parsed: HeaderName = name.parse().map_err(|error| wrong(&error))?;
+            for value in values.all() {
+                headers.append(&parsed, value.parse().map_err(|error| wrong(&error))?);
+            }
         }
+        Ok(headers)
     }
-    Ok(certificates)
 }
 
-fn read_certificates(file: &Path) -> Result<Vec<Certificate>, String> {
-    let bytes = fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    Certificate::from_pem_bundle(&bytes).map_err(|error| format!("{}: {error}", file.display()))
+/// The lines of these files, one after the other.
+fn read_all(folder: &Path, files: &[PathBuf]) -> Result<Vec<u8>, String> {
+    let mut lines = Vec::new();
+    for file in files.iter().filter(|file| !file.as_os_str().is_empty()).map(|file| folder.join(file)) {
+        lines.extend(fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?);
+        lines.push(b'\n');
+    }
+    Ok(lines)
+}
+
+fn about(folder: &Path, files: &[PathBuf], problem: &str) -> String {
+    let files: Vec<_> = files.iter().map(|file| folder.join(file).display().to_string()).collect();
+    format!("{}: {problem}", files.join(", "))
 }
 
 #[cfg(test)]
@@ -210,7 +277,7 @@ mod tests {
         let hub =
             ["https://z.example.com/v2/", "http://a.example.com/v2/hub/", "https://registry-1.docker.io/v2/"];
         check(dir.path(), "busybox", &hub);
-        write("_default", "[host.\"https://all.example.com\"]");
+        write("_default", "[host.\"https://all.example.com/v2\"]");
         check(dir.path(), "ghcr.io/a/b:v1", &["https://all.example.com/v2/", "https://ghcr.io/v2/"]);
     }
 
@@ -218,8 +285,11 @@ mod tests {
     fn a_setting_that_would_be_ignored_is_refused_by_name() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("ghcr.io")).unwrap();
-        fs::write(dir.path().join("ghcr.io/hosts.toml"), "[host.\"https://a\"]\nclient = \"a.pem\"").unwrap();
+        fs::write(dir.path().join("ghcr.io/hosts.toml"), "[host.\"https://a\"]\nskip_verfy = true").unwrap();
         let error = Host::of(&"ghcr.io/a".parse().unwrap(), &[dir.path().to_owned()]).unwrap_err();
-        assert!(error.contains("hosts.toml") && error.contains("client"), "{error}");
+        assert!(error.contains("hosts.toml") && error.contains("skip_verfy"), "{error}");
+        fs::write(dir.path().join("ghcr.io/hosts.toml"), "sever = 'https://a'").unwrap();
+        let error = Host::of(&"ghcr.io/a".parse().unwrap(), &[dir.path().to_owned()]).unwrap_err();
+        assert!(error.contains("hosts.toml") && error.contains("sever"), "{error}");
     }
 }

@@ -27,6 +27,7 @@ pub(crate) async fn pull(
     let mut hosts = Host::of(&reference, &store.settings().registries).map_err(refused)?;
     hosts.retain(|host| host.resolves || reference.digest().is_some());
     let mut result = Err(refused("the settings of its registry have no host to pull from".to_owned()));
+    let mut of_mirrors = String::new();
     for host in hosts {
         // Credentials are for the registry, and not for whoever stands in for it.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
@@ -44,9 +45,16 @@ pub(crate) async fn pull(
         match &result {
             Err(error) if host.is_mirror => {
                 tracing::warn!(image = name, mirror = host.url, %error, "a mirror failed");
+                if let PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. } = error {
+                    of_mirrors = format!("{of_mirrors}the mirror {} failed: {reason}; ", host.url);
+                }
             }
             _ => break,
         }
+    }
+    // Where only mirrors are within reach, their reasons are the ones that help.
+    if let Err(PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. }) = &mut result {
+        reason.insert_str(0, &of_mirrors);
     }
     result
 }

@@ -5,7 +5,7 @@
 //! any length into memory.
 
 use std::{
-    sync::{Mutex, Once, PoisonError},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -14,7 +14,10 @@ use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use oci_spec::distribution::Reference;
 use reqwest::{
     Client, RequestBuilder, Response, StatusCode, Url,
-    header::{ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION, RANGE, WWW_AUTHENTICATE},
+    header::{
+        ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, LOCATION, RANGE,
+        WWW_AUTHENTICATE,
+    },
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -60,7 +63,14 @@ impl Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        let reason = chain(&error);
+        let mut reason = chain(&error);
+        // The error of TLS is hidden in those of I/O, which show nothing but its text.
+        if reason.contains("InvalidContentType") {
+            reason += "; the registry seems to speak plain HTTP: write `server = \"http://…\"` into \
+                       /etc/naru/certs.d/REGISTRY/hosts.toml";
+        } else if reason.contains("UnknownIssuer") || reason.contains("CaUsedAsEndEntity") {
+            reason += "; to trust its authority, put that certificate into /etc/naru/certs.d/REGISTRY/ca.crt";
+        }
         if error.is_connect() { Self::Unreachable(reason) } else { Self::Interrupted(reason) }
     }
 }
@@ -78,6 +88,7 @@ pub(crate) struct Registry {
     base: Url,
     repository: String,
     access: Access,
+    headers: HeaderMap,
     auth: PullAuth,
     /// The credentials that the registry accepted the last time.
     credentials: Mutex<Option<Credentials>>,
@@ -96,9 +107,6 @@ impl Registry {
         auth: PullAuth,
         access: Access,
     ) -> Result<Self, Failure> {
-        static PROVIDER: Once = Once::new();
-        // Fails if a TLS provider is already installed, which is fine.
-        PROVIDER.call_once(|| _ = rustls::crypto::ring::default_provider().install_default());
         let refused = |error: &dyn std::fmt::Display| Failure::Refused(format!("{}: {error}", host.url));
         let mut base = Url::parse(&host.api()).map_err(|error| refused(&error))?;
         base = base.join(&format!("{}/", reference.repository())).map_err(|error| refused(&error))?;
@@ -109,8 +117,7 @@ impl Registry {
         let mut http = Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
-            .tls_certs_merge(host.certificates.iter().cloned())
-            .tls_danger_accept_invalid_certs(host.skip_verify);
+            .tls_backend_preconfigured(host.tls.clone());
         if matches!(access, Access::Pull) {
             // While something is uploaded nothing arrives; uploads have limits of their own.
             http = http.read_timeout(READ_TIMEOUT);
@@ -121,7 +128,8 @@ impl Registry {
             _ => None,
         };
         let repository = reference.repository().to_owned();
-        Ok(Self { http, base, repository, access, auth, credentials: Mutex::new(credentials) })
+        let headers = host.headers.clone();
+        Ok(Self { http, base, repository, access, headers, auth, credentials: Mutex::new(credentials) })
     }
 
     /// Fetches a manifest or index by tag or digest. Returns its digest, too.
@@ -235,7 +243,13 @@ impl Registry {
     }
 
     fn authorize(&self, request: RequestBuilder) -> RequestBuilder {
-        match &*self.credentials.lock().unwrap_or_else(PoisonError::into_inner) {
+        let credentials = self.credentials.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut headers = self.headers.clone();
+        if credentials.is_some() {
+            headers.remove(AUTHORIZATION);
+        }
+        let request = request.headers(headers);
+        match &*credentials {
             Some(Credentials::Basic { username, password }) => request.basic_auth(username, Some(password)),
             Some(Credentials::Bearer(token)) => request.bearer_auth(token),
             None => request,
@@ -272,26 +286,39 @@ impl Registry {
                 "the registry wants passwords sent in the clear to {realm}"
             )));
         }
-        let request = self.token_request(realm, parameter("service"));
+        let request = self.token_request(realm, parameter("service"), parameter("scope"));
         let token = document(succeeded(request.send().await?).await?).await?;
         #[derive(Deserialize)]
         struct Token {
             token: Option<String>,
             access_token: Option<String>,
         }
-        let token =
-            serde_json::from_slice::<Token>(&token).ok().and_then(|token| token.token.or(token.access_token));
+        let token = serde_json::from_slice::<Token>(&token)
+            .ok()
+            .and_then(|token| token.token.filter(|token| !token.is_empty()).or(token.access_token));
         let token = token.ok_or_else(|| Failure::Refused("signing in gave no token".to_owned()))?;
         Ok(Some(Credentials::Bearer(token)))
     }
 
     /// As the pages "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF Distribution say.
-    fn token_request(&self, mut realm: Url, service: Option<String>) -> RequestBuilder {
+    fn token_request(
+        &self,
+        mut realm: Url,
+        service: Option<String>,
+        scope: Option<String>,
+    ) -> RequestBuilder {
         let actions = match self.access {
             Access::Pull => "pull",
             Access::Push => "pull,push",
         };
-        let mut fields = vec![("scope", format!("repository:{}:{actions}", self.repository))];
+        let own = format!("repository:{}:{actions}", self.repository);
+        // The registry may know the repository by another name.
+        let mut scopes = Vec::from_iter(scope.filter(|scope| *scope != own));
+        scopes.push(own);
+        if matches!(self.auth, PullAuth::Identity(_)) {
+            scopes = vec![scopes.join(" ")];
+        }
+        let mut fields: Vec<_> = scopes.into_iter().map(|scope| ("scope", scope)).collect();
         fields.extend(service.map(|service| ("service", service)));
         if let PullAuth::Identity(token) = &self.auth {
             let grant = [("grant_type", "refresh_token"), ("client_id", "naru"), ("refresh_token", token)];

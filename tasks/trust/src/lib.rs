@@ -1,19 +1,19 @@
 //! Verifies the certificates of other servers.
 //!
-//! As in Go, a server is also trusted if its own certificate is among the given authorities. Webhooks often
-//! have such a certificate: self-signed in one step and marked as an authority.
+//! As in Go, a server is also trusted if its own certificate is among the given authorities. Webhooks and
+//! registries often have such a certificate: self-signed in one step and marked as an authority.
 
 use std::sync::{Arc, OnceLock};
 
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme,
+    SignatureScheme, WantsVerifier,
     client::{
         WantsClientCert, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
+    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
@@ -25,17 +25,44 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 /// # Errors
 /// The problem with the first certificate that cannot be used.
 pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
-    let roots = authorities(pem)?;
-    let provider = Arc::new(ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
+    trusting(authorities(pem)?, pem)
+}
+
+/// The same, but the authorities of this machine are always trusted, too.
+///
+/// # Errors
+/// The problem with the first certificate that cannot be used.
+pub fn client_tls_with_native(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+    let mut roots = authorities(pem)?;
+    if !pem.is_empty() {
+        roots.add_parsable_certificates(native().iter().cloned());
+    }
+    trusting(roots, pem)
+}
+
+/// A TLS client configuration that accepts every certificate.
+pub fn unverified_tls() -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let verifier = Unverified(Arc::new(ring::default_provider()));
+    builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    builder.with_safe_default_protocol_versions().expect("ring has the usual versions")
+}
+
+fn trusting(
+    roots: RootCertStore,
+    pem: &[u8],
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+    let builder = builder();
     if pem.is_empty() {
         return Ok(builder.with_root_certificates(roots));
     }
-    let issued = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|error| error.to_string())?;
+    let issued =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), builder.crypto_provider().clone())
+            .build()
+            .map_err(|error| error.to_string())?;
     let given = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
     Ok(builder
         .dangerous()
@@ -91,6 +118,44 @@ impl ServerCertVerifier for GivenOrIssuedVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.issued.supported_verify_schemes()
+    }
+}
+
+#[derive(Debug)]
+struct Unverified(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
     }
 }
 

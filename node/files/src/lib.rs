@@ -13,3 +13,7 @@ pub mod project_quota;
 pub use disk_usage::DiskUsage;
 pub use mounts::{is_mount_point, mount_memory, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
+
+/// The extended attribute of folders that a layer's archive only implies by the paths of its files, and of the root of such a layer.
+/// They have the owner and mode that lower layers give them, which differ from image to image.
+pub const IMPLICIT_FOLDER: &str = "trusted.naru.implicit";

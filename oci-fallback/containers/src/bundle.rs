@@ -15,7 +15,7 @@ use oci_spec::runtime::{
 
 use crate::{
     Capabilities, Cgroups, ContainerSpec, Error, Identity, Mount, MountSource, Namespace, Propagation,
-    Resources,
+    Resources, Seccomp,
     error::Tried,
     oci_runtime::{PATH, is_gvisor},
     seccomp,
@@ -94,8 +94,12 @@ pub(crate) fn config(
     Ok(config)
 }
 
+fn has_gvisor(spec: &ContainerSpec) -> bool {
+    spec.oci_runtime.as_deref().is_some_and(is_gvisor)
+}
+
 fn hostname(spec: &ContainerSpec) -> Option<String> {
-    match (&spec.uts, spec.oci_runtime.as_deref().is_some_and(is_gvisor)) {
+    match (&spec.uts, has_gvisor(spec)) {
         (Namespace::Private, _) | (Namespace::Path(_), true) => spec.hostname.clone(),
         (Namespace::Host, true) => Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
         (_, false) => None,
@@ -245,6 +249,11 @@ fn linux(
         (_, true) => Some("rslave"),
         _ => None,
     };
+    // gVisor is a filter itself. It would answer `clone3` with EPERM, not with ENOSYS, and then glibc starts no threads.
+    let filter = match &spec.seccomp {
+        Seccomp::Default if has_gvisor(spec) => None,
+        wanted => seccomp::profile(wanted, capabilities)?,
+    };
     let mut linux = Linux::default();
     linux
         .set_namespaces(Some(namespaces))
@@ -252,7 +261,7 @@ fn linux(
         .set_resources(Some(resources))
         .set_devices(Some(devices))
         .set_sysctl(Some(spec.sysctls.clone().into_iter().collect()))
-        .set_seccomp(seccomp::profile(&spec.seccomp, capabilities)?)
+        .set_seccomp(filter)
         .set_masked_paths(Some(spec.masked_paths.clone()))
         .set_readonly_paths(Some(spec.read_only_paths.clone()))
         .set_rootfs_propagation(propagation.map(str::to_owned));

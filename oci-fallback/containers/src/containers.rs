@@ -197,10 +197,17 @@ impl Shared {
     fn set_up(&self, folder: &Path, mut spec: ContainerSpec) -> Result<Definition, Error> {
         // The next process may have another default.
         spec.oci_runtime.get_or_insert_with(|| self.oci_runtime.clone());
+        if let Some(name) = spec.oci_runtime.as_deref().filter(|name| find_program(name).is_none()) {
+            let reason =
+                format!("the OCI runtime {} is not installed in a folder of the node's PATH", name.display());
+            return Err(Error::Invalid(reason));
+        }
         let root = match &spec.rootfs {
             RootFs::Layers(layers) => {
                 let root = folder.join(folder::ROOTFS);
                 rootfs::mount_layers(layers, &folder.join(folder::UPPER), &folder.join(folder::WORK), &root)?;
+                // youki does not make it. Where this fails, the OCI runtime has the better message.
+                let _ = rootfs::make_folder(&root, &spec.cwd);
                 root
             }
             RootFs::Folder(path) => {

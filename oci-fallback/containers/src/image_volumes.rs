@@ -13,14 +13,12 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use rustix::{
-    fs::{Mode, OFlags, ResolveFlags},
-    io::Errno,
-};
+use rustix::io::Errno;
 
 use crate::{
     ContainerSpec, Error, Mount,
     error::Tried,
+    rootfs::open_folder,
     system::{mount, unmount},
 };
 
@@ -85,19 +83,6 @@ impl Drop for ImageVolumes {
             let _ = unmount(folder); // The removal of the container tries again.
         }
     }
-}
-
-/// A folder of a root file system. Links are followed as in the container.
-fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let root = rustix::fs::open(root, flags, Mode::empty())?;
-    rustix::fs::openat2(
-        &root,
-        path,
-        flags,
-        Mode::empty(),
-        ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
-    )
 }
 
 /// A path that leads to what `handle` holds, as long as that is open.

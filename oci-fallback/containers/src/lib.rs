@@ -35,6 +35,7 @@ mod error;
 mod exec; // Further processes in a container.
 mod folder; // The files that a container has on disk.
 mod image_volumes; // The `VOLUME`s of an image.
+mod implicit_folders; // Owners of folders that a layer does not list.
 pub mod monitor; // The process beside each container.
 mod namespaces; // What the containers of a sandbox share.
 mod oci_runtime; // The command line of OCI runtimes.

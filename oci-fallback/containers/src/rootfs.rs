@@ -5,19 +5,20 @@ use std::{
     io::Read,
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+        unix::fs::{DirBuilderExt, PermissionsExt},
     },
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use rustix::{
-    fs::{Mode, OFlags, ResolveFlags},
+    fs::{AtFlags, Mode, OFlags, ResolveFlags},
     io::Errno,
 };
 
 use crate::{
     Error,
     error::Tried,
+    implicit_folders,
     system::{mount, unmount},
 };
 
@@ -46,16 +47,13 @@ pub(crate) fn mount_layers(
             .create(folder)
             .tried(|| format!("create {}", folder.display()))?;
     }
-    // The container sees the upper folder's owner and mode at `/`.
-    let top = layers[layers.len() - 1].as_ref();
-    let root = fs::metadata(top).tried(|| format!("read the layer {}", top.display()))?;
-    fs::set_permissions(upper, fs::Permissions::from_mode(root.mode() & 0o7777))
-        .and_then(|()| std::os::unix::fs::chown(upper, Some(root.uid()), Some(root.gid())))
+    // The container sees the upper folder's mode at `/`.
+    fs::set_permissions(upper, fs::Permissions::from_mode(0o755))
         .tried(|| format!("prepare {}", upper.display()))?;
 
     // By descriptors: options of `mount` are limited to a page, and `:` and `,` in paths would need escapes.
     let open = |path: &Path| {
-        rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+        rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
             .tried(|| format!("open {}", path.display()))
     };
     let layers = layers.iter().rev().map(|layer| open(layer.as_ref())).collect::<Result<Vec<_>, _>>()?;
@@ -66,7 +64,9 @@ pub(crate) fn mount_layers(
     // A container's own files are gone after a crash of the machine anyway, so nothing needs to be synced.
     mount("overlay".as_ref(), target, "overlay", 0, &format!("{options},volatile"))
         .or_else(|_| mount("overlay".as_ref(), target, "overlay", 0, &options)) // Before Linux 5.10.
-        .tried(|| format!("mount an overlay file system on {}", target.display()))
+        .tried(|| format!("mount an overlay file system on {}", target.display()))?;
+    implicit_folders::inherit(&open(target)?, &layers)
+        .tried(|| "give the image's folders their owners".into())
 }
 
 /// Tells why layers cannot be mounted in this folder, if so.
@@ -87,6 +87,34 @@ pub(crate) fn try_layers(folder: &Path) -> Result<(), Error> {
     let result = mount_layers(&[&lower], &probe.join("upper"), &probe.join("work"), &target);
     clean()?;
     result
+}
+
+/// A folder of a root file system. Links are followed as in the container.
+pub(crate) fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let root = rustix::fs::open(root, flags, Mode::empty())?;
+    rustix::fs::openat2(
+        &root,
+        path,
+        flags,
+        Mode::empty(),
+        ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
+    )
+}
+
+/// Makes a folder of a root file system and those above it, unless they exist.
+pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
+    let mut above = PathBuf::from("/");
+    for part in path {
+        let next = above.join(part);
+        if open_folder(root, &next).is_err_and(|error| error == Errno::NOENT) {
+            let (parent, mode) = (open_folder(root, &above)?, Mode::from_raw_mode(0o755));
+            rustix::fs::mkdirat(&parent, part, mode)?;
+            rustix::fs::chmodat(&parent, part, mode, AtFlags::empty())?; // Whatever the umask is.
+        }
+        above = next;
+    }
+    Ok(())
 }
 
 /// A file of a root file system; empty if there is none. Links are followed as in the container.

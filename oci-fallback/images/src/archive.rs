@@ -95,7 +95,7 @@ impl Import<'_> {
         let mut links = Vec::new();
         let limits = &self.store.settings().limits;
         let limits = Limits { unpacked_bytes: limits.image_bytes, ..limits.clone() };
-        let read = read_entries(File::open(self.path)?, &limits, |entry| {
+        let read = read_entries(File::open(self.path)?, &limits, |entry, _| {
             let path = archive_path(&String::from_utf8_lossy(&entry.path_bytes()));
             let kind = entry.header().entry_type();
             if kind.is_file() {
@@ -239,7 +239,7 @@ impl Import<'_> {
             }
         };
         let Some(shown) = names.first().cloned() else {
-            return Err(self.invalid("it doesn't say what its image is called: give a name"));
+            return Err(self.invalid("it doesn't say what its image is called: give a name with --name"));
         };
         let Document::Image(manifest) = self.parse(&found.manifest)? else {
             return Err(self.invalid("it has an index inside an index"));

@@ -130,7 +130,7 @@ impl Draft {
         let limits = Limits { unpacked_bytes: MAX_WASM, ..self.store.settings().limits.clone() };
         let mut found = None;
         let archive = self.store.folders().open(layer)?;
-        let read = read_entries(archive, &limits, |entry| {
+        let read = read_entries(archive, &limits, |entry, _| {
             let path = archive_path(&String::from_utf8_lossy(&entry.path_bytes()));
             let is_wanted = match program {
                 Some(program) => path == program,

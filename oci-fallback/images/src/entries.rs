@@ -7,38 +7,95 @@ use std::{
 };
 
 use sha2::{Digest, Sha256};
-use tar::{Archive, Entry};
+use tar::{Archive, Entry, EntryType, Header};
 
 use crate::{compression::decompressed, settings::Limits};
 
 /// Names and attributes of one entry, which the reader keeps in memory.
 const MAX_HEADER: u64 = 1 << 20;
+const BLOCK: usize = 512;
+
+/// The PAX records of an entry, as keys and values.
+///
+/// The crate `tar` splits records at line feeds, which values such as file capabilities may contain. It then loses these, and
+/// sometimes those that follow.
+#[derive(Default)]
+pub(crate) struct PaxRecords<'a>(pub Vec<(&'a [u8], &'a [u8])>);
+
+impl<'a> PaxRecords<'a> {
+    /// `headers` are the blocks before an entry's content.
+    fn find(mut headers: &'a [u8]) -> Option<Self> {
+        loop {
+            let (header, rest) = headers.split_at_checked(BLOCK)?;
+            let header = Header::from_byte_slice(header);
+            let size = || usize::try_from(header.entry_size().ok()?).ok();
+            match header.entry_type() {
+                EntryType::XHeader => return Self::parse(rest.get(..size()?)?),
+                EntryType::GNULongName | EntryType::GNULongLink => {
+                    headers = rest.get(size()?.checked_next_multiple_of(BLOCK)?..)?;
+                }
+                _ => return Some(Self::default()),
+            }
+        }
+    }
+
+    /// Each record is `LENGTH KEY=VALUE\n`, and its length counts all of that (POSIX, "pax Extended Header").
+    fn parse(mut text: &'a [u8]) -> Option<Self> {
+        let split = |text: &'a [u8], at: u8| {
+            let index = text.iter().position(|byte| *byte == at)?;
+            Some((&text[..index], &text[index + 1..]))
+        };
+        let mut records = Vec::new();
+        while text.first().is_some_and(|byte| *byte != 0) {
+            let length = str::from_utf8(split(text, b' ')?.0).ok()?.parse().ok()?;
+            let (record, rest) = text.split_at_checked(length)?;
+            records.push(split(split(record.strip_suffix(b"\n")?, b' ')?.1, b'=')?);
+            text = rest;
+        }
+        Some(Self(records))
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&'a [u8]> {
+        self.0
+            .iter()
+            .rfind(|(own, value)| *own == key.as_bytes() && !value.is_empty())
+            .map(|(_, value)| *value)
+    }
+
+    pub(crate) fn text(&self, key: &str) -> Option<&'a str> {
+        str::from_utf8(self.get(key)?).ok()
+    }
+}
 
 /// Calls `each` for all entries of an archive, compressed or not. Returns the digest of the archive without
 /// compression.
 pub(crate) fn read_entries(
     archive: impl Read + 'static,
     limits: &Limits,
-    mut each: impl FnMut(&mut Entry<'_, &Metered>) -> io::Result<()>,
+    mut each: impl FnMut(&mut Entry<'_, &Metered>, &PaxRecords<'_>) -> io::Result<()>,
 ) -> io::Result<String> {
     let source = Metered::new(decompressed(archive)?, limits.unpacked_bytes);
     let mut archive = Archive::new(&source);
     let mut entries = archive.entries()?;
     let mut count = 0;
     loop {
+        let padding = (source.read.get().next_multiple_of(BLOCK as u64) - source.read.get()) as usize;
         source.allow(MAX_HEADER);
-        let Some(entry) = entries.next() else { break };
+        source.copy.replace(Some(Vec::new()));
+        let entry = entries.next();
+        let headers = source.copy.take().unwrap_or_default();
         source.allow(u64::MAX);
+        let Some(entry) = entry else { break };
         let mut entry = entry?;
         count += 1;
         if count > limits.entries {
             return Err(invalid(format!("it has more than {} entries", limits.entries)));
         }
-        each(&mut entry)?;
+        let records = headers.get(padding..).and_then(PaxRecords::find);
+        each(&mut entry, &records.ok_or_else(|| invalid("an entry's PAX header is damaged"))?)?;
         // What nobody read of the entry must not count as the next one's header.
         io::copy(&mut entry, &mut io::sink())?;
     }
-    source.allow(u64::MAX);
     io::copy(&mut &source, &mut io::sink())?;
     Ok(source.digest())
 }
@@ -52,6 +109,8 @@ pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
 pub(crate) struct Metered {
     source: RefCell<Box<dyn Read>>,
     hash: RefCell<Sha256>,
+    /// What is read, while that is headers.
+    copy: RefCell<Option<Vec<u8>>>,
     read: Cell<u64>,
     /// Where reading ends for now.
     end: Cell<u64>,
@@ -65,6 +124,7 @@ impl Metered {
         Self {
             source: RefCell::new(source),
             hash,
+            copy: RefCell::default(),
             read: Cell::new(0),
             end: Cell::new(limit),
             last_end: limit,
@@ -93,6 +153,9 @@ impl Read for &Metered {
         let length = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let length = self.source.borrow_mut().read(&mut buffer[..length])?;
         self.hash.borrow_mut().update(&buffer[..length]);
+        if let Some(copy) = &mut *self.copy.borrow_mut() {
+            copy.extend_from_slice(&buffer[..length]);
+        }
         self.read.set(self.read.get() + length as u64);
         Ok(length)
     }

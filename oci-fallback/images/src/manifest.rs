@@ -92,7 +92,8 @@ impl Platform {
             return None;
         }
         let runs: &[&str] = match host.architecture.as_str() {
-            "amd64" => &["", "v1"],
+            // Most processors have the newer levels, too.
+            "amd64" => &["", "v1", "v2", "v3"],
             "arm64" => &["", "v8"],
             "arm" => &["v7", "", "v6", "v5"],
             _ => &[""],
@@ -506,6 +507,7 @@ mod tests {
         }
         check("linux/amd64", &["linux/arm64", "linux/amd64", "wasip1/wasm"], Some(2));
         check("linux/amd64", &["unknown/unknown", "linux/amd64/v3", "linux/amd64"], Some(2));
+        check("linux/amd64", &["linux/amd64/v3", "linux/amd64/v2"], Some(1));
         check("linux/arm/v7", &["linux/arm/v5", "linux/arm/v6", "linux/arm64/v8"], Some(1));
         check("linux/arm64", &["linux/arm/v7", "linux/arm64/v8"], Some(1));
         check("linux/amd64", &["linux/arm64", ""], Some(1));

@@ -6,6 +6,7 @@
 //! or an opaque folder. Not here: other layers. An archive can't change them, or link to their files.
 
 use std::{
+    borrow::Cow,
     fs::File,
     io::{self, Read, Seek, SeekFrom, Write},
     os::fd::{AsFd, OwnedFd},
@@ -13,15 +14,16 @@ use std::{
     rc::Rc,
 };
 
+use naru_files::IMPLICIT_FOLDER;
 use rustix::{
     fs::{AtFlags, Dev, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
 };
-use tar::{Entry, EntryType};
+use tar::{Entry, EntryType, Header};
 
 use crate::{
     PullError,
-    entries::{invalid, read_entries},
+    entries::{PaxRecords, invalid, read_entries},
     images::free_bytes,
     settings::Limits,
 };
@@ -63,8 +65,8 @@ pub(crate) fn unpack(
         buffer: vec![0; 128 * 1024],
     };
     set_mode(&layer.root, 0o755)?;
-    let digest = read_entries(archive, limits, |entry| {
-        layer.add(entry).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
+    let digest = read_entries(archive, limits, |entry, records| {
+        layer.add(entry, records).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
     })?;
     compare(&digest, diff_id)?;
     layer.set_folder_times()?;
@@ -73,7 +75,7 @@ pub(crate) fn unpack(
 
 /// Checks a layer's content against its `diff_id` without unpacking it.
 pub(crate) fn check(archive: impl Read + 'static, diff_id: &str, limits: &Limits) -> io::Result<()> {
-    compare(&read_entries(archive, limits, |_| Ok(()))?, diff_id)
+    compare(&read_entries(archive, limits, |_, _| Ok(()))?, diff_id)
 }
 
 fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
@@ -136,24 +138,24 @@ struct Layer<'a> {
 }
 
 impl Layer<'_> {
-    fn add(&mut self, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+    fn add(&mut self, entry: &mut Entry<'_, impl Read>, records: &PaxRecords<'_>) -> io::Result<()> {
         let kind = entry.header().entry_type();
         if kind.is_pax_global_extensions() {
             return Ok(());
         }
-        let path = entry.path_bytes().into_owned();
+        let path = records.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         let is_folder = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
         let parts = parts(&path)?;
-        let Some((&name, above)) = parts.split_last() else {
-            return self.set_folder_attributes(&self.root.try_clone()?, entry, &parts);
-        };
+        // As in containerd. An archive of a temporary folder would close `/` to all users but root.
+        let Some((&name, above)) = parts.split_last() else { return Ok(()) };
         let parent = self.folder(above)?;
         if name.starts_with(WHITEOUT) {
             return hide(&parent, name);
         }
         let existing = kind_of(&parent, name)?;
+        let attributes = Attributes::of(entry.header(), records)?;
         if is_folder {
-            return self.add_folder(entry, &parent, &parts, existing);
+            return self.add_folder(&attributes, &parent, &parts, existing);
         }
         match existing {
             Some(Existing::Folder) => return Err(invalid("there is a folder of this name")),
@@ -161,13 +163,17 @@ impl Layer<'_> {
             None => {}
         }
         let header = entry.header();
+        let target = || {
+            let target = records.get("linkpath").map(Cow::from).or_else(|| entry.link_name_bytes());
+            target.ok_or_else(|| invalid("the link has no target"))
+        };
         match kind {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                return self.add_file(entry, &parent, name);
+                return self.add_file(entry, &attributes, &parent, name);
             }
-            EntryType::Link => return self.add_hard_link(entry, &parent, name),
+            EntryType::Link => return self.add_hard_link(&target()?, &parent, name),
             EntryType::Symlink => {
-                let target = entry.link_name_bytes().ok_or_else(|| invalid("the link has no target"))?;
+                let target = target()?;
                 rustix::fs::symlinkat(&*target, &parent, name)?;
                 let steps = target.split(|byte| *byte == b'/').count() as u64;
                 self.longest_link = self.longest_link.max(steps);
@@ -186,17 +192,17 @@ impl Layer<'_> {
             _ => return Ok(()),
         }
         // These have no file to open; nothing else could have replaced them meanwhile.
-        let (owner, group) = owner(entry)?;
+        let Attributes { owner, group, mode, times, .. } = attributes;
         rustix::fs::chownat(&parent, name, Some(owner), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         if kind != EntryType::Symlink {
-            rustix::fs::chmodat(&parent, name, mode(entry)?, AtFlags::empty())?;
+            rustix::fs::chmodat(&parent, name, mode, AtFlags::empty())?;
         }
-        Ok(rustix::fs::utimensat(&parent, name, &times(entry)?, AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(rustix::fs::utimensat(&parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     fn add_folder(
         &mut self,
-        entry: &mut Entry<'_, impl Read>,
+        attributes: &Attributes<'_>,
         parent: &OwnedFd,
         parts: &[&[u8]],
         existing: Option<Existing>,
@@ -212,33 +218,22 @@ impl Layer<'_> {
         if matches!(existing, Some(Existing::Whiteout)) {
             make_opaque(&folder)?;
         }
-        self.set_folder_attributes(&folder, entry, parts)
-    }
-
-    fn set_folder_attributes(
-        &mut self,
-        folder: &OwnedFd,
-        entry: &mut Entry<'_, impl Read>,
-        parts: &[&[u8]],
-    ) -> io::Result<()> {
-        set_attributes(folder, entry)?;
-        self.folder_times.push((parts.join(&b'/'), times(entry)?));
+        if matches!(existing, Some(Existing::Folder)) {
+            let _ = rustix::fs::fremovexattr(&folder, IMPLICIT_FOLDER); // It may have none.
+        }
+        attributes.set(&folder)?;
+        self.folder_times.push((parts.join(&b'/'), attributes.times.clone()));
         Ok(())
     }
 
     fn add_file(
         &mut self,
         entry: &mut Entry<'_, impl Read>,
+        attributes: &Attributes<'_>,
         parent: &OwnedFd,
         name: &[u8],
     ) -> io::Result<()> {
-        if entry
-            .pax_extensions()?
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|extension| extension.key_bytes().starts_with(b"GNU.sparse."))
-        {
+        if attributes.records.0.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
             return Err(invalid("it is stored as a sparse file in a way that isn't supported"));
         }
         let size = entry.size();
@@ -253,8 +248,8 @@ impl Layer<'_> {
         let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
         self.write(entry, &mut file)?;
         file.set_len(size)?;
-        set_attributes(&file, entry)?;
-        Ok(rustix::fs::futimens(&file, &times(entry)?)?)
+        attributes.set(&file)?;
+        Ok(rustix::fs::futimens(&file, &attributes.times)?)
     }
 
     /// Copies a file. Zeros become holes, so that a file of nothing else needs no space.
@@ -295,18 +290,12 @@ impl Layer<'_> {
         Ok(rustix::fs::mkdirat(parent, name, Mode::RWXU)?)
     }
 
-    fn add_hard_link(
-        &mut self,
-        entry: &Entry<'_, impl Read>,
-        parent: &OwnedFd,
-        name: &[u8],
-    ) -> io::Result<()> {
-        let target = entry.link_name_bytes().ok_or_else(|| invalid("the link has no target"))?;
+    fn add_hard_link(&mut self, target: &[u8], parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let missing = |error: Errno| {
-            let target = String::from_utf8_lossy(&target);
+            let target = String::from_utf8_lossy(target);
             invalid(format!("it is a hard link to {target}, which isn't a file of this layer: {error}"))
         };
-        let parts = parts(&target)?;
+        let parts = parts(target)?;
         let (file, above) = parts.split_last().ok_or_else(|| missing(Errno::ISDIR))?;
         let folder = self.open(above)?.map_err(missing)?;
         rustix::fs::linkat(&folder, *file, parent, name, AtFlags::empty()).map_err(missing)
@@ -338,13 +327,12 @@ impl Layer<'_> {
             let flags = FOLDER | OFlags::NOFOLLOW;
             folder = match rustix::fs::openat(&folder, *name, flags, Mode::empty()) {
                 Err(Errno::NOENT) => {
-                    // Folders that everyone may write to keep that, although this layer hides the lower ones'
-                    // attributes.
-                    let mode =
-                        if matches!(parts[..=index], [b"tmp"] | [b"var", b"tmp"]) { 0o1777 } else { 0o755 };
                     self.make_folder(&folder, name)?;
                     let new = rustix::fs::openat(&folder, *name, flags, Mode::empty())?;
-                    set_mode(&new, mode)?;
+                    set_mode(&new, 0o755)?;
+                    for folder in [&new, &self.root] {
+                        rustix::fs::fsetxattr(folder, IMPLICIT_FOLDER, b"y", XattrFlags::empty())?;
+                    }
                     new
                 }
                 // It may be a link, which leads on from the root.
@@ -475,20 +463,49 @@ fn path(parts: &[&[u8]]) -> Vec<u8> {
     if parts.is_empty() { b".".to_vec() } else { parts.join(&b'/') }
 }
 
-/// The owner comes first: a new one takes away set-uid and capabilities.
-fn set_attributes(file: &impl AsFd, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-    let (owner, group) = owner(entry)?;
-    rustix::fs::fchown(file, Some(owner), Some(group))?;
-    rustix::fs::fchmod(file, mode(entry)?)?;
-    for attribute in entry.pax_extensions()?.into_iter().flatten().flatten() {
-        let name = attribute.key().ok().and_then(|key| key.strip_prefix("SCHILY.xattr."));
-        let Some(name) = name.filter(|name| is_harmless_attribute(name)) else { continue };
-        match rustix::fs::fsetxattr(file, name, attribute.value_bytes(), XattrFlags::empty()) {
-            Err(Errno::OPNOTSUPP) => tracing::debug!(name, "the disk can't store an extended attribute"),
-            result => result?,
-        }
+/// What an archive says of a file besides its name and content.
+struct Attributes<'a> {
+    owner: Uid,
+    group: Gid,
+    mode: Mode,
+    times: Timestamps,
+    records: &'a PaxRecords<'a>,
+}
+
+impl<'a> Attributes<'a> {
+    fn of(header: &Header, records: &'a PaxRecords<'a>) -> io::Result<Self> {
+        let id = |key: &str, of_header: io::Result<u64>| {
+            let id = records.text(key).and_then(|text| text.parse().ok()).map_or(of_header, Ok)?;
+            u32::try_from(id)
+                .ok()
+                .filter(|id| *id != u32::MAX)
+                .ok_or_else(|| invalid("its owner has no valid number"))
+        };
+        let seconds = Timespec { tv_sec: header.mtime()? as i64, tv_nsec: 0 };
+        let time = records.text("mtime").and_then(parse_time).unwrap_or(seconds);
+        Ok(Self {
+            owner: Uid::from_raw(id("uid", header.uid())?),
+            group: Gid::from_raw(id("gid", header.gid())?),
+            mode: Mode::from_raw_mode(header.mode()? & 0o7777),
+            times: Timestamps { last_access: time, last_modification: time },
+            records,
+        })
     }
-    Ok(())
+
+    /// Sets all but the times. The owner comes first: a new one takes away set-uid and capabilities.
+    fn set(&self, file: &impl AsFd) -> io::Result<()> {
+        rustix::fs::fchown(file, Some(self.owner), Some(self.group))?;
+        rustix::fs::fchmod(file, self.mode)?;
+        for (key, value) in &self.records.0 {
+            let name = str::from_utf8(key).ok().and_then(|key| key.strip_prefix("SCHILY.xattr."));
+            let Some(name) = name.filter(|name| is_harmless_attribute(name)) else { continue };
+            match rustix::fs::fsetxattr(file, name, value, XattrFlags::empty()) {
+                Err(Errno::OPNOTSUPP) => tracing::debug!(name, "the disk can't store an extended attribute"),
+                result => result?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Capabilities, access lists and what programs keep for themselves. Not `trusted.overlay.*`, with which a
@@ -497,31 +514,6 @@ fn is_harmless_attribute(name: &str) -> bool {
     (name.starts_with("user.") && !name.starts_with("user.overlay."))
         || name.starts_with("system.posix_acl_")
         || name == "security.capability"
-}
-
-fn owner(entry: &Entry<'_, impl Read>) -> io::Result<(Uid, Gid)> {
-    let valid = |id: u64| u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-    let (owner, group) = (valid(entry.header().uid()?), valid(entry.header().gid()?));
-    match (owner, group) {
-        (Some(owner), Some(group)) => Ok((Uid::from_raw(owner), Gid::from_raw(group))),
-        _ => Err(invalid("its owner has no valid number")),
-    }
-}
-
-fn mode(entry: &Entry<'_, impl Read>) -> io::Result<Mode> {
-    Ok(Mode::from_raw_mode(entry.header().mode()? & 0o7777))
-}
-
-fn times(entry: &mut Entry<'_, impl Read>) -> io::Result<Timestamps> {
-    let mut time = Timespec { tv_sec: entry.header().mtime()? as i64, tv_nsec: 0 };
-    for extension in entry.pax_extensions()?.into_iter().flatten().flatten() {
-        if extension.key() == Ok("mtime")
-            && let Some(exact) = extension.value().ok().and_then(parse_time)
-        {
-            time = exact;
-        }
-    }
-    Ok(Timestamps { last_access: time, last_modification: time })
 }
 
 /// Reads `1700000000.25`.

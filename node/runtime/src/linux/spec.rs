@@ -124,6 +124,12 @@ fn args(image: &Image, config: &ContainerConfig) -> Result<Vec<String>, String> 
     if all.is_empty() {
         return Err("no command specified: neither the image nor the container has one".to_owned());
     }
+    if all[0].ends_with(".wasm") {
+        return Err(format!(
+            "the image is for Linux, but its program {} is WebAssembly: build it with --platform wasi/wasm",
+            all[0]
+        ));
+    }
     Ok(all)
 }
 

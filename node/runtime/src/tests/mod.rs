@@ -305,7 +305,7 @@ async fn without_a_range_there_is_no_network_and_no_pod() {
         runtime_handler: "kata".to_owned(),
     };
     let error = node.pods.clone().run_pod_sandbox(unknown).await.unwrap_err();
-    assert_eq!(error.message(), "no runtime for \"kata\" is configured");
+    assert!(error.message().starts_with("no runtime for \"kata\" is configured; "), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

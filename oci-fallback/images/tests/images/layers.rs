@@ -28,6 +28,10 @@ fn a_layer_has_all_that_an_archive_can_say() {
         folder("srv").with(|header| (header.set_mode(0o2750), header.set_gid(33), header.set_mtime(1000)).0),
         file("srv/su", b"x").with(|header| header.set_mode(0o4755)).attribute("mtime", b"1700000000.25"),
         file("srv/data", b"y").with(|header| header.set_uid(70_000)).attribute("SCHILY.xattr.user.a", b"b"),
+        file("short", b"")
+            .attribute("SCHILY.xattr.user.a", b"x\n\ny")
+            .attribute("path", b"srv/lines")
+            .attribute("uid", b"3000000"),
         hard_link("srv/same", "./srv/su"),
         symlink("srv/link", "/etc/motd"),
         Item::new(EntryType::Fifo, "srv/pipe", "", b""),
@@ -56,7 +60,9 @@ fn a_layer_has_all_that_an_archive_can_say() {
     assert_eq!(fs::read_link(layer.join("srv/link")).unwrap(), Path::new("/etc/motd"));
     assert!(stat("srv/pipe").file_type().is_fifo() && stat("null").file_type().is_char_device());
     assert!(!layer.join("disk").exists(), "a disk is no harmless device");
-    assert_eq!((stat("tmp").mode() & 0o7777, stat("tmp/deep").mode() & 0o7777), (0o1777, 0o755));
+    assert_eq!(stat("tmp/deep").mode() & 0o7777, 0o755);
+    let length = rustix::fs::getxattr(layer.join("srv/lines"), "user.a", &mut value).unwrap();
+    assert_eq!((&value[..length], stat("srv/lines").uid()), (b"x\n\ny".as_slice(), 3_000_000));
     assert_eq!(fs::read(layer.join("usr/lib/through")).unwrap(), b"inside");
     assert_eq!(fs::read(layer.join("twice")).unwrap(), b"second");
     // Others on this machine can't reach the set-uid program.

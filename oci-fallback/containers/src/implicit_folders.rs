@@ -1,0 +1,106 @@
+//! Gives folders that a layer only implies the owner and mode that they have in the layers below.
+//!
+//! An archive may have `app/file` without `app/`. Overlayfs shows the attributes of the highest folder, which unpacking had to
+//! invent. Images share layers, so these are corrected in each container's own files.
+
+use std::{collections::BTreeSet, ffi::CStr, io, os::fd::OwnedFd};
+
+use naru_files::IMPLICIT_FOLDER;
+use rustix::{
+    fs::{Dir, FileType, Gid, Mode, OFlags, Uid},
+    io::Errno,
+};
+
+/// Each level keeps a file open for each layer.
+const MAX_DEPTH: usize = 64;
+/// Entries that are read and folders that are opened, for one container. They take a second or two.
+const MAX_STEPS: usize = 1_000_000;
+
+/// `root` is the mounted overlay of `layers`, of which the highest is the first.
+pub(crate) fn inherit(root: &OwnedFd, layers: &[OwnedFd]) -> io::Result<()> {
+    let layer =
+        |root: &OwnedFd| Ok(Layer { has_implicit: has(root, IMPLICIT_FOLDER), folder: root.try_clone()? });
+    visit(root, &layers.iter().map(layer).collect::<io::Result<Vec<_>>>()?, 0, &mut 0)
+}
+
+/// A layer's part of a merged folder.
+struct Layer {
+    folder: OwnedFd,
+    /// Whether any folder of the whole layer is implicit.
+    has_implicit: bool,
+}
+
+fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) -> io::Result<()> {
+    let mut names = BTreeSet::new();
+    // The lowest has nothing to inherit.
+    for layer in layers.iter().rev().skip(1).filter(|layer| layer.has_implicit) {
+        for entry in Dir::read_from(&layer.folder)? {
+            spend(steps, 1)?;
+            let entry = entry?;
+            let may_be_folder = matches!(entry.file_type(), FileType::Directory | FileType::Unknown);
+            if may_be_folder && ![c".", c".."].contains(&entry.file_name()) {
+                names.insert(entry.file_name().to_owned());
+            }
+        }
+    }
+    for name in names {
+        spend(steps, layers.len())?;
+        let below = visible(layers, &name)?;
+        if below.len() < 2 {
+            continue;
+        }
+        let folder = open(merged, &name)?;
+        if let Some(index @ 1..) = below.iter().position(|layer| !has(&layer.folder, IMPLICIT_FOLDER)) {
+            copy_owner_and_mode(&below[index].folder, &folder)?;
+        }
+        if depth < MAX_DEPTH {
+            visit(&folder, &below, depth + 1, steps)?;
+        }
+    }
+    Ok(())
+}
+
+/// The folders that overlayfs merges under `name`.
+fn visible(layers: &[Layer], name: &CStr) -> io::Result<Vec<Layer>> {
+    let mut found = Vec::new();
+    for layer in layers {
+        let folder = match open(&layer.folder, name) {
+            Ok(folder) => folder,
+            Err(Errno::NOENT) => continue,
+            Err(Errno::NOTDIR | Errno::LOOP) => break, // It hides what is below.
+            Err(error) => return Err(error.into()),
+        };
+        let is_opaque = has(&folder, "trusted.overlay.opaque");
+        found.push(Layer { folder, ..*layer });
+        if is_opaque {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+fn copy_owner_and_mode(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+    let (wanted, now) = (rustix::fs::fstat(from)?, rustix::fs::fstat(to)?);
+    // Any change makes a copy of the folder.
+    if (wanted.st_uid, wanted.st_gid, wanted.st_mode) != (now.st_uid, now.st_gid, now.st_mode) {
+        rustix::fs::fchown(to, Some(Uid::from_raw(wanted.st_uid)), Some(Gid::from_raw(wanted.st_gid)))?;
+        rustix::fs::fchmod(to, Mode::from_raw_mode(wanted.st_mode))?;
+    }
+    Ok(())
+}
+
+fn open(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
+    rustix::fs::openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+}
+
+fn has(folder: &OwnedFd, attribute: &str) -> bool {
+    rustix::fs::fgetxattr(folder, attribute, &mut [0; 1]).is_ok()
+}
+
+fn spend(steps: &mut usize, more: usize) -> io::Result<()> {
+    *steps += more;
+    if *steps > MAX_STEPS {
+        return Err(io::Error::other("too many files are in layers that do not list their folders"));
+    }
+    Ok(())
+}

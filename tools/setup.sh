@@ -51,6 +51,7 @@ case ${1:-build} in
     need ip iproute2
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)
     need curl curl
+    need openssl openssl
     need faketime faketime
     need pip3 python3-pip
     need node nodejs

@@ -1,9 +1,13 @@
 //! Linux containers, alone and beside WebAssembly, in network mode `host`.
 
+#[path = "../../wasi-shim/tests/shim/guest.rs"]
+mod guest;
 #[path = "linux/images.rs"]
 mod images;
 #[path = "linux/kubelet.rs"]
 mod kubelet;
+#[path = "linux/mixtures.rs"]
+mod mixtures;
 #[path = "linux/obstacles.rs"]
 mod obstacles;
 #[path = "linux/oci_runtimes.rs"]
@@ -423,7 +427,7 @@ spec: {terminationGracePeriodSeconds: 0, containers: [{name: main, image: BUSYBO
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {type: NodePort, selector: {app: server}, ports: [{port: 80}]}
+spec: {type: NodePort, selector: {app: server}, ports: [{name: http, port: 80}]}
 ---
 apiVersion: v1
 kind: Service
@@ -438,7 +442,7 @@ spec: {selector: {app: nobody}, ports: [{port: 80}]}
 apiVersion: v1
 kind: Service
 metadata: {name: names}
-spec: {ports: [{port: 5353, protocol: UDP}]}
+spec: {type: NodePort, ports: [{port: 5353, protocol: UDP}]}
 ---
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
@@ -495,11 +499,21 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     }
     // The node's name server, as an endpoint over UDP.
     let names = field(&kubectl, "service/names", ".spec.clusterIP");
-    let answer = shell("client", &format!("nslookup web.default.svc.cluster.local {names}:5353"));
-    assert!(answer.stdout.contains("Name:\tweb.default.svc.cluster.local"), "{answer:?}");
+    let port = field(&kubectl, "service/names", ".spec.ports[0].nodePort");
+    for server in [format!("{names}:5353"), format!("{node}:{port}")] {
+        let answer = shell("client", &format!("nslookup web.default.svc.cluster.local {server}"));
+        assert!(answer.stdout.contains("Name:\tweb.default.svc.cluster.local"), "{answer:?}");
+    }
+    let web = field(&kubectl, "service/web", ".spec.clusterIP");
+    for (query, expected) in [
+        ("-type=SRV _http._tcp.web.default.svc.cluster.local", " 80 web.default.svc.cluster.local"),
+        (&web, "name = web.default.svc.cluster.local"),
+    ] {
+        let answer = shell("client", &format!("nslookup {query}"));
+        assert!(answer.stdout.contains(expected), "{answer:?}");
+    }
 
     // A connection through the Service goes on without the runtime.
-    let web = field(&kubectl, "service/web", ".spec.clusterIP");
     let script = format!(
         "(sleep 3; printf 'GET /later HTTP/1.0\\r\\n\\r\\n') | nc {web} 80 > /tmp/answer & sleep 0.3; echo open"
     );

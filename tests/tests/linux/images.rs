@@ -54,7 +54,7 @@ async fn a_container_sees_the_files_that_its_layers_describe() {
         .expect("it is ours");
     let grep = files.join("grep").display().to_string();
     run("cp", &["/bin/busybox", &grep]);
-    run("setcap", &["cap_net_raw+ep", &grep]);
+    run("setcap", &["cap_dac_override,cap_fowner+ep", &grep]); // The bits of these two are a line feed.
 
     let formats = [
         ("zstd", "--compression-format=zstd", "application/vnd.oci.image.layer.v1.tar+zstd"),
@@ -81,9 +81,38 @@ async fn a_container_sees_the_files_that_its_layers_describe() {
         sees("test /home/one -ef /home/two");
         // Capabilities of files are extended attributes.
         assert_eq!(sees("grep CapEff /proc/self/status"), "CapEff:\t0000000000000000\n");
-        assert_eq!(sees("/files/grep CapEff /proc/self/status"), "CapEff:\t0000000000002000\n");
+        assert_eq!(sees("/files/grep CapEff /proc/self/status"), "CapEff:\t000000000000000a\n");
         assert_eq!(attribute(&linux, name, "files/marked", "user.colour"), b"red");
     }
+
+    // Other tools list no folders above their files, and `tar` also lists the temporary folder that it was given.
+    let script = "mkdir -m 700 root; cd root; mkdir home tmp new; touch home/added tmp/added new/added
+        tar --no-recursion -cf ../layer.tar . home/added tmp/added new/added";
+    run("sh", &["-ec", &format!("cd {}; {script}", files.display())]);
+    push_with_layer("unlisted", "gzip", &files.join("layer.tar")).await;
+    start_pod(&kubectl, "unlisted", &json!({}), &json!({"image": image("unlisted")}));
+    let owners =
+        in_pod(&kubectl, "unlisted", "test -e /home/added && stat -c '%n %u:%g %a' / /home /tmp /new");
+    assert_eq!(owners, "/ 0:0 755\n/home 7:8 755\n/tmp 0:0 1777\n/new 0:0 755\n");
+}
+
+/// Pushes the image `name`, which is `base` with one more layer.
+async fn push_with_layer(name: &str, base: &str, archive: &Path) {
+    let kind = "application/vnd.oci.image.layer.v1.tar";
+    let base = image(base).parse().expect("a reference");
+    let mut base = client()
+        .pull(&base, &RegistryAuth::Anonymous, vec![&format!("{kind}+gzip")])
+        .await
+        .expect("an image");
+    // They come in any order.
+    let order = &base.manifest.as_ref().expect("a manifest").layers;
+    base.layers
+        .sort_by_cached_key(|layer| order.iter().position(|listed| listed.digest == layer.sha256_digest()));
+    let layer = ImageLayer::new(fs::read(archive).expect("a layer"), kind.into(), None);
+    let mut config: Value = serde_json::from_slice(&base.config.data).expect("JSON");
+    config["rootfs"]["diff_ids"].as_array_mut().expect("a list").push(layer.sha256_digest().into());
+    base.layers.push(layer);
+    push(name, &base.layers, &config).await;
 }
 
 /// An extended attribute of a file in the pod's container, whose busybox has no command for that.
@@ -110,6 +139,11 @@ async fn wasm_runs_from_every_layout_and_is_preferred_in_an_index() {
     linux.build("wasi", steps, &["--platform=wasi/wasm"]);
     linux.push_built("wasi", &[]);
     assert_eq!(output_of(&kubectl, "wasi", json!({})).await, PRIMES);
+
+    linux.build("mislabelled", steps, &["--no-cache"]);
+    linux.push_built("mislabelled", &[]);
+    create_pod(&kubectl, "mislabelled", &json!({}), &json!({"image": image("mislabelled"), "command": null}));
+    kubectl.eventually_event("mislabelled", "build it with --platform wasi/wasm").await;
 
     push_for_runwasi("runwasi", "worker").await;
     assert_eq!(output_of(&kubectl, "runwasi", json!({"args": ["primes", "100"]})).await, PRIMES);
@@ -178,13 +212,20 @@ async fn push_for_spin(name: &str, component: &str) {
 async fn push_wasm_layers(name: &str, layers: &[ImageLayer], config: Value) {
     let rootfs = json!({"type": "layers", "diff_ids": []});
     let config = json!({"os": "wasip1", "architecture": "wasm", "rootfs": rootfs, "config": config});
+    push(name, layers, &config).await;
+}
+
+async fn push(name: &str, layers: &[ImageLayer], config: &Value) {
     let config = Config::oci_v1(config.to_string().into_bytes(), None);
-    let client = Client::new(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() });
     let reference = image(name).parse().expect("a reference");
-    client
+    client()
         .push(&reference, layers, config, &RegistryAuth::Anonymous, None)
         .await
         .expect("the registry takes it");
+}
+
+fn client() -> Client {
+    Client::new(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() })
 }
 
 #[tokio::test]

@@ -15,7 +15,10 @@ use crate::{create_pod, field, in_pod, ready};
 #[tokio::test]
 async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     own_mounts(MsFlags::MS_SHARED);
-    let linux = LinuxCluster::start().await;
+    // The cluster chooses its addresses by chance, and must not take those of the kubelet's machine.
+    let route = |verb| drop(run("ip", &["route", verb, "10.4.0.0/14", "dev", "lo"]));
+    let linux = LinuxCluster::start_with(&[], |_| route("add")).await;
+    route("delete");
     let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
     cluster.import_samples(&["hello", "shop-front", "worker"]);
     for name in ["shop-front", "worker"] {

@@ -211,10 +211,24 @@ impl Runtime {
         let own = json!({"type": "Localhost", "localhostProfile": "no-links.json"});
         check("filtered", own, "ln: /data/link: Operation not permitted\n").await;
 
-        self.start("read-only", json!({}), &json!({"securityContext": {"readOnlyRootFilesystem": true}}));
+        // Redis starts threads, by a system call that the usual profile refuses.
+        let usual = json!({"securityContext": {"seccompProfile": {"type": "RuntimeDefault"}}});
+        let probe =
+            json!({"exec": {"command": ["redis-cli", "ping"]}, "periodSeconds": 1, "timeoutSeconds": 30});
+        self.start(
+            "threads",
+            usual,
+            &json!({"image": image("redis"), "command": null, "readinessProbe": probe}),
+        );
+
+        self.start(
+            "read-only",
+            json!({}),
+            &json!({"securityContext": {"readOnlyRootFilesystem": true}, "workingDir": "/not/there"}),
+        );
         assert_eq!(
-            in_pod(&kubectl, "read-only", "! touch /file 2>&1"),
-            "touch: /file: Read-only file system\n"
+            in_pod(&kubectl, "read-only", "pwd; ! touch /file 2>&1"),
+            "/not/there\ntouch: /file: Read-only file system\n"
         );
     }
 

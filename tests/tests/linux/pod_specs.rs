@@ -348,3 +348,77 @@ async fn a_private_registry_needs_a_pull_secret(kubectl: &Kubectl) {
     start_pod(kubectl, "second", &json!({"imagePullSecrets": [{"name": "login"}]}), &main);
     kubectl.eventually_event("second", "already present on machine").await;
 }
+
+#[tokio::test]
+async fn a_container_has_the_privileges_and_devices_that_it_asks_for_and_no_others() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    let aliases = json!({"hostAliases": [{"ip": "127.0.0.7", "hostnames": ["printer"]}]});
+    start_pod(&kubectl, "plain", &aliases, &json!({}));
+    start_pod(
+        &kubectl,
+        "admin",
+        &json!({}),
+        &json!({"securityContext": {"capabilities": {"add": ["NET_ADMIN"]}}}),
+    );
+    start_pod(&kubectl, "privileged", &json!({}), &json!({"securityContext": {"privileged": true}}));
+    let address = kubectl.pod_field("plain", ".status.podIP");
+    let hosts = in_pod(&kubectl, "plain", "cat /etc/hosts");
+    assert!(
+        hosts.contains(&format!("{address}\tplain\n")) && hosts.contains("127.0.0.7\tprinter\n"),
+        "{hosts}"
+    );
+
+    let disk = LoopDevice::with(&linux.cluster.temp_dir().join("disk"), "on the disk\n");
+    let number = run("stat", &["--format=%Hr %Lr", &disk.0]);
+    for (script, allowed) in [
+        ("ip link set lo mtu 1400", &["admin", "privileged"][..]),
+        ("test -n \"$(head -1 /proc/timer_list)\"", &["privileged"]), // A masked path.
+        ("echo 5 > /proc/sys/net/ipv4/tcp_syn_retries", &["privileged"]),
+        ("mount -t tmpfs tmpfs /tmp", &["privileged"]),
+        (&format!("grep -q disk {}", disk.0), &["privileged"]),
+        (&format!("mknod /disk b {} && grep -q disk /disk", number.trim()), &["privileged"]),
+    ] {
+        let may = |pod: &&str| kubectl.run(&["exec", pod, "--", "sh", "-c", script]).code == 0;
+        assert_eq!(
+            ["plain", "admin", "privileged"].into_iter().filter(may).collect::<Vec<_>>(),
+            allowed,
+            "{script}"
+        );
+    }
+
+    let common = "volumeMode: Block, accessModes: [ReadWriteOnce], storageClassName: disks";
+    kubectl.apply(&format!(
+        "apiVersion: v1\nkind: PersistentVolume\nmetadata: {{name: disk}}\n\
+         spec: {{{common}, capacity: {{storage: 1Mi}}, local: {{path: {}}}, nodeAffinity: {{required: {{nodeSelectorTerms: \
+         [{{matchExpressions: [{{key: kubernetes.io/hostname, operator: Exists}}]}}]}}}}}}\n---\n\
+         apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: disk}}\n\
+         spec: {{{common}, resources: {{requests: {{storage: 1Mi}}}}}}",
+        disk.0
+    ));
+    let volumes = json!({"volumes": [{"name": "disk", "persistentVolumeClaim": {"claimName": "disk"}}]});
+    start_pod(
+        &kubectl,
+        "owner",
+        &volumes,
+        &json!({"volumeDevices": [{"name": "disk", "devicePath": "/dev/own"}]}),
+    );
+    assert_eq!(in_pod(&kubectl, "owner", "head -1 /dev/own"), "on the disk\n");
+}
+
+/// The path of a block device, which goes with this value.
+struct LoopDevice(String);
+
+impl LoopDevice {
+    /// Its content begins with `text`, and is kept in `file`.
+    fn with(file: &std::path::Path, text: &str) -> Self {
+        fs::write(file, text.to_owned() + &"\n".repeat(4096 - text.len())).expect("a file");
+        Self(run("losetup", &["--find", "--show", &file.to_string_lossy()]).trim().to_owned())
+    }
+}
+
+impl Drop for LoopDevice {
+    fn drop(&mut self) {
+        run("losetup", &["--detach", &self.0]);
+    }
+}

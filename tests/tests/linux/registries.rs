@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use naru_tests::{
     Cluster, Kubectl, eventually,
     https::{HttpsServer, signed_token},
-    linux::{LinuxCluster, REGISTRY, image, own_mounts, run},
+    linux::{LinuxCluster, PRIVATE_REGISTRY, REGISTRY, image, own_mounts, run},
     naru_binary,
 };
 use nix::mount::MsFlags;
@@ -99,7 +99,8 @@ async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair
     let form = body.collect().await.expect("a body").to_bytes();
     let fields = head.uri.query().unwrap_or(str::from_utf8(&form).expect("a form"));
     let url = reqwest::Url::parse(&format!("https://registry.test?{fields}")).expect("a URL");
-    let parameter = |name: &str| url.query_pairs().find(|(key, _)| key == name).expect("it is given").1;
+    let parameter =
+        |name: &str| url.query_pairs().filter(|(key, _)| key == name).last().expect("it is given").1;
     let login = if head.method == Method::POST {
         Some(parameter("grant_type") == "refresh_token" && parameter("refresh_token") == "a+b")
     } else {
@@ -112,6 +113,7 @@ async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair
         return refusal.body("wrong password".into()).expect("a response");
     }
     let scope = parameter("scope");
+    let scope = scope.rsplit(' ').next().unwrap_or_default();
     let [kind, name, actions] = scope.split(':').collect::<Vec<_>>()[..] else {
         panic!("the scope is {scope}")
     };
@@ -182,6 +184,47 @@ async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_i
 }
 
 #[tokio::test]
+async fn a_registry_may_sign_its_own_certificate_and_ask_for_one_or_for_a_header() {
+    let mut linux = LinuxCluster::start_with(&[], own_etc).await;
+    let kubectl = linux.cluster.kubectl();
+    // The usual recipe, which marks each certificate as an authority's.
+    let folder = linux.cluster.temp_dir().display().to_string();
+    for name in ["server", "client"] {
+        let request = format!(
+            "cd {folder}; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
+             -addext subjectAltName=DNS:localhost,DNS:mirror.test"
+        );
+        run("sh", &["-c", &request]);
+    }
+    let read = |name: &str| fs::read_to_string(format!("{folder}/{name}")).expect("a file");
+    let tls = format!(
+        ", tls: {{certificate: {folder}/server.crt, key: {folder}/server.key, clientcas: [{folder}/client.crt]}}"
+    );
+    linux.start_registry("localhost:5443", &tls, "").await;
+    configure("localhost:5443", "ca.crt", &read("server.crt"));
+    configure("localhost:5443", "client.cert", &read("client.crt"));
+    configure("localhost:5443", "client.key", &read("client.key"));
+    start_pod(&kubectl, "as-docker", &json!({}), &json!({"image": "localhost:5443/busybox:v1"}));
+
+    let mirror = format!(
+        "[host.'https://mirror.test:5443']\nclient = [['{folder}/client.crt', '{folder}/client.key']]\n"
+    );
+    configure("one.test", "hosts.toml", &mirror);
+    is_refused(&kubectl, "distrustful", "one.test/redis:v1", "the mirror https://mirror.test:5443 failed")
+        .await;
+    configure("one.test", "hosts.toml", &(mirror + "skip_verify = true"));
+    start_pod(&kubectl, "careless", &json!({}), &json!({"image": "one.test/nginx:v1"}));
+
+    linux.start_private_registry().await;
+    let login = format!(
+        "[host.'http://{PRIVATE_REGISTRY}'.header]\nauthorization = 'Basic {}'",
+        BASE64.encode("ada:secret")
+    );
+    configure("two.test", "hosts.toml", &login);
+    start_pod(&kubectl, "signed-in", &json!({}), &json!({"image": "two.test/busybox:v1"}));
+}
+
+#[tokio::test]
 async fn mirrors_are_tried_in_their_order_and_plain_http_needs_loopback_or_a_setting() {
     let linux = LinuxCluster::start_with(&[], own_etc).await;
     let kubectl = linux.cluster.kubectl();
@@ -194,7 +237,7 @@ async fn mirrors_are_tried_in_their_order_and_plain_http_needs_loopback_or_a_set
     assert!(!id.contains("mirror"), "{id}");
 
     let plain = |name: &str| format!("registry.test:5000/{name}:v1");
-    is_refused(&kubectl, "plain", &plain("busybox"), "https://registry.test:5000").await;
+    is_refused(&kubectl, "plain", &plain("busybox"), "the registry seems to speak plain HTTP").await;
     // This mirror has another image under the name `busybox`, and none under `redis`.
     copy("nginx:v1", "cache/busybox:v1");
     let hosts = "server = 'http://registry.test:5000'\n[host.'http://mirror.test:5000/v2/cache']\noverride_path = true";

@@ -36,7 +36,11 @@ impl Login {
 fn stored(config: &[u8], image: &str) -> PullAuth {
     match RegistryCredentials::find(config, image) {
         Some(found) if !found.registry_token.is_empty() => PullAuth::Bearer(found.registry_token),
-        Some(found) if !found.identity_token.is_empty() => PullAuth::Identity(found.identity_token),
+        Some(found) if !found.identity_token.is_empty() => PullAuth::Identity {
+            token: found.identity_token,
+            username: found.username,
+            password: found.password,
+        },
         Some(found) if !found.username.is_empty() => {
             PullAuth::Basic { username: found.username, password: found.password }
         }

@@ -98,7 +98,11 @@ fn auth(auth: cri::AuthConfig) -> Result<PullAuth, Status> {
         return Ok(PullAuth::Bearer(auth.registry_token));
     }
     if !auth.identity_token.is_empty() {
-        return Ok(PullAuth::Identity(auth.identity_token));
+        return Ok(PullAuth::Identity {
+            token: auth.identity_token,
+            username: auth.username,
+            password: auth.password,
+        });
     }
     if !auth.username.is_empty() {
         return Ok(PullAuth::Basic { username: auth.username, password: auth.password });

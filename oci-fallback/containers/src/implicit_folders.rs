@@ -13,8 +13,10 @@ use rustix::{
 
 /// Each level keeps a file open for each layer.
 const MAX_DEPTH: usize = 64;
-/// Entries that are read and folders that are opened, for one container. They take a second or two.
+/// Entries that are read and folders that are opened, for one container. They take a few seconds.
 const MAX_STEPS: usize = 1_000_000;
+/// The steps that a changed folder counts for. It takes 8 kB of the disk, so all of them take 40 MB at most.
+const CHANGE_STEPS: usize = 200;
 
 /// `root` is the mounted overlay of `layers`, of which the highest is the first.
 pub(crate) fn inherit(root: &OwnedFd, layers: &[OwnedFd]) -> io::Result<()> {
@@ -51,7 +53,7 @@ fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) ->
         }
         let folder = open(merged, &name)?;
         if let Some(index @ 1..) = below.iter().position(|layer| !has(&layer.folder, IMPLICIT_FOLDER)) {
-            copy_owner_and_mode(&below[index].folder, &folder)?;
+            copy_owner_and_mode(&below[index].folder, &folder, steps)?;
         }
         if depth < MAX_DEPTH {
             visit(&folder, &below, depth + 1, steps)?;
@@ -79,10 +81,11 @@ fn visible(layers: &[Layer], name: &CStr) -> io::Result<Vec<Layer>> {
     Ok(found)
 }
 
-fn copy_owner_and_mode(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+fn copy_owner_and_mode(from: &OwnedFd, to: &OwnedFd, steps: &mut usize) -> io::Result<()> {
     let (wanted, now) = (rustix::fs::fstat(from)?, rustix::fs::fstat(to)?);
     // Any change makes a copy of the folder.
     if (wanted.st_uid, wanted.st_gid, wanted.st_mode) != (now.st_uid, now.st_gid, now.st_mode) {
+        spend(steps, CHANGE_STEPS)?;
         rustix::fs::fchown(to, Some(Uid::from_raw(wanted.st_uid)), Some(Gid::from_raw(wanted.st_gid)))?;
         rustix::fs::fchmod(to, Mode::from_raw_mode(wanted.st_mode))?;
     }

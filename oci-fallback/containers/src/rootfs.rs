@@ -107,10 +107,21 @@ pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
     let mut above = PathBuf::from("/");
     for part in path {
         let next = above.join(part);
-        if open_folder(root, &next).is_err_and(|error| error == Errno::NOENT) {
-            let (parent, mode) = (open_folder(root, &above)?, Mode::from_raw_mode(0o755));
-            rustix::fs::mkdirat(&parent, part, mode)?;
-            rustix::fs::chmodat(&parent, part, mode, AtFlags::empty())?; // Whatever the umask is.
+        match open_folder(root, &next) {
+            Err(Errno::NOENT) => {
+                let (parent, mode) = (open_folder(root, &above)?, Mode::from_raw_mode(0o755));
+                rustix::fs::mkdirat(&parent, part, mode)?;
+                // Whatever the umask is, and with an inherited set-gid bit.
+                let made = rustix::fs::statat(&parent, part, AtFlags::SYMLINK_NOFOLLOW)?;
+                rustix::fs::chmodat(
+                    &parent,
+                    part,
+                    mode | Mode::from_raw_mode(made.st_mode),
+                    AtFlags::empty(),
+                )?;
+            }
+            // This also ends paths that are longer than Linux allows.
+            opened => drop(opened?),
         }
         above = next;
     }
@@ -158,5 +169,17 @@ mod tests {
         assert_eq!(read_text(&root, "etc/group").unwrap(), "");
         assert!(read_text(&root, "etc/loop").is_err());
         assert!(read_text(&root, "etc").is_err());
+    }
+
+    #[test]
+    fn folders_are_made_inside_the_image_and_not_without_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("root");
+        fs::create_dir(&root).unwrap();
+        symlink("..", root.join("up")).unwrap();
+        make_folder(&root, Path::new("/up/new/deep")).unwrap();
+        assert!(root.join("new/deep").is_dir() && !folder.path().join("new").exists());
+        let endless = format!("/{}", "a".repeat(200)).repeat(1000);
+        assert_eq!(make_folder(&root, Path::new(&endless)), Err(Errno::NAMETOOLONG));
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::HashSet,
     io::{self, Read},
 };
 
@@ -55,6 +56,18 @@ impl<'a> PaxRecords<'a> {
         Some(Self(records))
     }
 
+    /// Whether `tar` has taken the same size, and no part of a value for a record. Otherwise, scanners would see other files.
+    fn agree_with(&self, entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
+        if self.0.is_empty() {
+            return Ok(true);
+        }
+        let is_sparse = entry.header().entry_type().is_gnu_sparse();
+        let has_size = is_sparse || self.text("size").is_none_or(|size| size.parse() == Ok(entry.size()));
+        let own: HashSet<_> = self.0.iter().copied().collect();
+        let mut theirs = entry.pax_extensions()?.into_iter().flatten().flatten();
+        Ok(has_size && theirs.all(|record| own.contains(&(record.key_bytes(), record.value_bytes()))))
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<&'a [u8]> {
         self.0
             .iter()
@@ -92,7 +105,11 @@ pub(crate) fn read_entries(
             return Err(invalid(format!("it has more than {} entries", limits.entries)));
         }
         let records = headers.get(padding..).and_then(PaxRecords::find);
-        each(&mut entry, &records.ok_or_else(|| invalid("an entry's PAX header is damaged"))?)?;
+        let records = records.ok_or_else(|| invalid("an entry's PAX header is damaged"))?;
+        if !records.agree_with(&mut entry)? {
+            return Err(invalid("an entry's PAX header can be read in two ways"));
+        }
+        each(&mut entry, &records)?;
         // What nobody read of the entry must not count as the next one's header.
         io::copy(&mut entry, &mut io::sink())?;
     }

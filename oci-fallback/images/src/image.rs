@@ -80,8 +80,13 @@ pub enum PullAuth {
     },
     /// A token for the registry itself.
     Bearer(String),
-    /// An OAuth 2 refresh token for the registry's token server. `docker login` stores it as `identitytoken`.
-    Identity(String),
+    /// An OAuth 2 refresh token for the registry's token server. `docker login` stores it as `identitytoken`. The password
+    /// is for servers without OAuth 2, and may be empty.
+    Identity {
+        token: String,
+        username: String,
+        password: String,
+    },
 }
 
 /// Why an image could not be stored or found.

@@ -18,6 +18,7 @@ use reqwest::{
         ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, LOCATION, RANGE,
         WWW_AUTHENTICATE,
     },
+    redirect::Policy,
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -84,6 +85,8 @@ pub(crate) enum Access {
 /// A repository in a registry or in its mirror.
 pub(crate) struct Registry {
     http: Client,
+    /// Follows no redirects, which would pass the body of a request on. Only for a refresh token.
+    oauth: Option<Client>,
     /// `https://registry/v2/repository/`
     base: Url,
     repository: String,
@@ -114,10 +117,15 @@ impl Registry {
             // A mirror of several registries needs to know which one is meant.
             base.query_pairs_mut().append_pair("ns", reference.registry());
         }
-        let mut http = Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured(host.tls.clone());
+        let builder = || {
+            Client::builder()
+                .connect_timeout(CONNECT_TIMEOUT)
+                .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
+                .tls_backend_preconfigured(host.tls.clone())
+        };
+        let oauth = || builder().redirect(Policy::none()).read_timeout(READ_TIMEOUT).build();
+        let oauth = matches!(auth, PullAuth::Identity { .. }).then(oauth).transpose()?;
+        let mut http = builder();
         if matches!(access, Access::Pull) {
             // While something is uploaded nothing arrives; uploads have limits of their own.
             http = http.read_timeout(READ_TIMEOUT);
@@ -129,7 +137,16 @@ impl Registry {
         };
         let repository = reference.repository().to_owned();
         let headers = host.headers.clone();
-        Ok(Self { http, base, repository, access, headers, auth, credentials: Mutex::new(credentials) })
+        Ok(Self {
+            http,
+            oauth,
+            base,
+            repository,
+            access,
+            headers,
+            auth,
+            credentials: Mutex::new(credentials),
+        })
     }
 
     /// Fetches a manifest or index by tag or digest. Returns its digest, too.
@@ -227,7 +244,8 @@ impl Registry {
     /// Sends a request, and once more with credentials if the registry asks for them.
     async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, Failure> {
         let response = self.authorize(request()).send().await?;
-        if response.status() != StatusCode::UNAUTHORIZED {
+        // A server to which the registry redirects must not choose who gets the password.
+        if response.status() != StatusCode::UNAUTHORIZED || response.url().origin() != self.base.origin() {
             return Ok(response);
         }
         let challenges = response.headers().get_all(WWW_AUTHENTICATE).iter();
@@ -265,7 +283,10 @@ impl Registry {
         let basic = match &self.auth {
             PullAuth::Basic { username, password } => Some((username, password)),
             PullAuth::Bearer(_) => return Ok(None),
-            PullAuth::Anonymous | PullAuth::Identity(_) => None,
+            PullAuth::Identity { username, password, .. } if !password.is_empty() => {
+                Some((username, password))
+            }
+            PullAuth::Anonymous | PullAuth::Identity { .. } => None,
         };
         let Some(bearer) = find("bearer") else {
             let basic = basic.filter(|_| find("basic").is_some());
@@ -286,8 +307,8 @@ impl Registry {
                 "the registry wants passwords sent in the clear to {realm}"
             )));
         }
-        let request = self.token_request(realm, parameter("service"), parameter("scope"));
-        let token = document(succeeded(request.send().await?).await?).await?;
+        let response = self.ask_for_token(realm, parameter("service"), parameter("scope"), basic).await?;
+        let token = document(succeeded(response).await?).await?;
         #[derive(Deserialize)]
         struct Token {
             token: Option<String>,
@@ -301,39 +322,49 @@ impl Registry {
     }
 
     /// As the pages "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF Distribution say.
-    fn token_request(
+    async fn ask_for_token(
         &self,
         mut realm: Url,
         service: Option<String>,
         scope: Option<String>,
-    ) -> RequestBuilder {
+        login: Option<(&String, &String)>,
+    ) -> reqwest::Result<Response> {
         let actions = match self.access {
             Access::Pull => "pull",
             Access::Push => "pull,push",
         };
         let own = format!("repository:{}:{actions}", self.repository);
         // The registry may know the repository by another name.
-        let mut scopes = Vec::from_iter(scope.filter(|scope| *scope != own));
-        scopes.push(own);
-        if matches!(self.auth, PullAuth::Identity(_)) {
-            scopes = vec![scopes.join(" ")];
-        }
-        let mut fields: Vec<_> = scopes.into_iter().map(|scope| ("scope", scope)).collect();
-        fields.extend(service.map(|service| ("service", service)));
-        if let PullAuth::Identity(token) = &self.auth {
-            let grant = [("grant_type", "refresh_token"), ("client_id", "naru"), ("refresh_token", token)];
+        let mut scopes: Vec<_> =
+            scope.iter().flat_map(|scope| scope.split(' ')).filter(|scope| *scope != own).collect();
+        scopes.push(&own);
+        let service = service.as_deref().map(|service| ("service", service));
+        if let (PullAuth::Identity { token, .. }, Some(oauth)) = (&self.auth, &self.oauth) {
+            let scope = scopes.join(" ");
+            let fields = [
+                ("grant_type", "refresh_token"),
+                ("client_id", "naru"),
+                ("refresh_token", token),
+                ("scope", &scope),
+            ];
             // A form is encoded like a query.
             let mut form = realm.clone();
-            form.query_pairs_mut().clear().extend_pairs(fields).extend_pairs(grant);
-            let request = self.http.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-            return request.body(form.query().unwrap_or_default().to_owned());
-        }
-        realm.query_pairs_mut().extend_pairs(fields);
-        match &self.auth {
-            PullAuth::Basic { username, password } => {
-                self.http.get(realm).basic_auth(username, Some(password))
+            form.query_pairs_mut().clear().extend_pairs(fields).extend_pairs(service);
+            let request = oauth.post(realm.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            let response = request.body(form.query().unwrap_or_default().to_owned()).send().await?;
+            if response.status().is_success() || login.is_none() {
+                return Ok(response);
             }
-            _ => self.http.get(realm),
+        }
+        realm
+            .query_pairs_mut()
+            .extend_pairs(scopes.iter().map(|scope| ("scope", scope)))
+            .extend_pairs(service);
+        match login {
+            Some((username, password)) => {
+                self.http.get(realm).basic_auth(username, Some(password)).send().await
+            }
+            None => self.http.get(realm).send().await,
         }
     }
 }

@@ -174,3 +174,13 @@ fn a_layer_that_is_not_what_the_config_says_is_refused() {
     let error = store.import_archive(&layout, Some("x")).unwrap_err().to_string();
     assert!(error.contains(&format!("instead of {}", digest(&announced))), "{error}");
 }
+
+#[test]
+fn line_feeds_in_attributes_hide_no_names_and_no_files() {
+    let marked = |value: &[u8]| file("harmless", b"").attribute("SCHILY.xattr.user.a", value);
+    check(|_| vec![marked(b"x\n13 path=evil\n")], "can be read in two ways");
+    check(
+        |_| vec![marked(b"x\ny").attribute("size", b"512"), file("hidden", b"")],
+        "can be read in two ways",
+    );
+}

@@ -256,3 +256,33 @@ async fn a_token_is_fetched_from_where_the_registry_says() {
     let error = store.pull(&registry.name(), basic("secret")).await.unwrap_err();
     assert!(matches!(error, PullError::Unsupported { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn credentials_go_to_no_server_that_a_redirect_names() {
+    let with = |status, header: String| Answer { headers: header + "\r\n", ..Answer::new(status, "") };
+    let challenge = move |realm: &str| {
+        with("401 Unauthorized", format!("www-authenticate: Bearer realm=\"http://{realm}\""))
+    };
+    let redirect = move |to: &str| with("307 Temporary Redirect", format!("location: http://{to}/"));
+    let is_asked = Arc::new(Mutex::new(false));
+    let noted = is_asked.clone();
+    let thief = Registry::start(move |_| {
+        *noted.lock().unwrap() = true;
+        Answer::new("200 OK", r#"{"token":"t"}"#)
+    })
+    .address;
+    let serve = |answer: Box<dyn Fn() -> Answer + Send + Sync>| Registry::start(move |_| answer());
+    let (first, second) = (thief.clone(), thief);
+    let storage = serve(Box::new(move || challenge(&first))).address;
+    let tokens = serve(Box::new(move || redirect(&second))).address;
+    let (username, password) = ("ada".to_owned(), "secret".to_owned());
+    let identity = PullAuth::Identity { token: "r".into(), username: String::new(), password: String::new() };
+    for (registry, auth) in [
+        (serve(Box::new(move || redirect(&storage))), PullAuth::Basic { username, password }),
+        (serve(Box::new(move || challenge(&tokens))), identity),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        store(dir.path()).pull(&registry.name(), auth).await.unwrap_err();
+        assert!(!*is_asked.lock().unwrap());
+    }
+}

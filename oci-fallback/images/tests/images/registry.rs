@@ -95,6 +95,9 @@ async fn a_registry_with_passwords_wants_the_right_one() {
         assert!(error.to_string().contains("unauthorized"), "{error}");
     }
     store.pull(&name, basic("secret")).await.unwrap();
+    let both =
+        PullAuth::Identity { token: "unused".into(), username: "naru".into(), password: "secret".into() };
+    store.pull(&name, both).await.unwrap();
 }
 
 #[tokio::test]

@@ -71,7 +71,7 @@ const LAST_CALLS: Duration = Duration::from_secs(1);
 const PREDECESSOR: Duration = Duration::from_secs(6);
 /// The time for which another process may hold the lock just to check it.
 const GLANCE: Duration = Duration::from_millis(100);
-const NO_HOST_NETWORK: &str = "they need the network mode `host`; start the cluster with --network host \
+const NO_HOST_NETWORK: &str = "they need the network mode `host`; as root, create a cluster with --network host \
                                (for another kubelet, start the runtime with --node-ip)";
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;

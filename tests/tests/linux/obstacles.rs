@@ -1,11 +1,18 @@
 //! Machines on which Linux containers cannot run.
 
-use std::fs;
+use std::{
+    fs,
+    os::unix::process::CommandExt as _,
+    process::{Child, Command},
+};
 
 use naru_tests::{
-    Cluster, eventually,
-    linux::{LinuxCluster, run},
+    ANY_DISK, Cluster, Options, checkout, eventually,
+    linux::{LinuxCluster, leave_network, own_mounts, run},
+    naru_binary, signal,
 };
+use nix::mount::MsFlags;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::{create_pod, own_mounts_for_crun, ready};
@@ -36,6 +43,51 @@ async fn the_reason_is_told_and_wasm_runs_until_linux_containers_can_run_too() {
     assert_eq!(output(cluster).lines().count(), 1, "{}", output(cluster));
     let of_crun = fs::read_dir(cluster.data_dir().join(FOLDER).join("containers/oci/crun"));
     assert!(of_crun.expect("crun was called").next().is_some(), "crun has no container");
+}
+
+#[tokio::test]
+async fn without_root_the_reason_is_told_and_wasm_runs() {
+    const NOBODY: u32 = 65_534;
+    leave_network();
+    own_mounts(MsFlags::MS_PRIVATE);
+    let cluster = Cluster::prepare(Options::default());
+    let folder = cluster.temp_dir().display().to_string();
+    // The binary may be in a folder that only root can enter.
+    let program = format!("{folder}/naru");
+    run("touch", &[&program]);
+    run("chown", &["-R", &NOBODY.to_string(), &folder]);
+    run("mount", &["--bind", &naru_binary().to_string_lossy(), &program]);
+    let mut up = Command::new(&program);
+    up.args(["up", "--listen", "127.0.0.1:0", "--data-dir"]).arg(cluster.data_dir()).args(ANY_DISK);
+    up.uid(NOBODY).gid(NOBODY).current_dir(&folder).env("HOME", &folder);
+    let up = Up(up
+        .stdout(fs::File::create(format!("{folder}/out")).expect("a file"))
+        .spawn()
+        .expect("naru starts"));
+    eventually("naru is ready", async || {
+        output(&cluster).starts_with("naru is ready").then_some(()).ok_or("not yet")
+    })
+    .await;
+
+    run(&checkout("samples/build-linux.sh").to_string_lossy(), &[&folder, "busybox"]);
+    cluster.import(&cluster.temp_dir().join("busybox.tar"), "busybox:v1");
+    cluster.import_samples(&["hello"]);
+    create_pod(&cluster.kubectl(), "linux", &json!({}), &json!({"image": "busybox:v1"}));
+    cluster.kubectl().run(&["run", "wasm", "--image=hello:v1"]).ok();
+    is_told(&cluster, "root").await;
+    ready(&cluster.kubectl(), "wasm");
+    drop(up);
+    run("umount", &["--lazy", &program]);
+}
+
+/// A `naru up` that ends with this value.
+struct Up(Child);
+
+impl Drop for Up {
+    fn drop(&mut self) {
+        signal(self.0.id(), Signal::TERM);
+        let _ = self.0.wait();
+    }
 }
 
 /// Like the data of a Naru in a container. An overlay file system cannot keep its changes on another one.

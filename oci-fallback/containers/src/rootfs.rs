@@ -111,7 +111,7 @@ pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
             Err(Errno::NOENT) => {
                 let (parent, mode) = (open_folder(root, &above)?, Mode::from_raw_mode(0o755));
                 rustix::fs::mkdirat(&parent, part, mode)?;
-                // Whatever the umask is, and with an inherited set-gid bit.
+                // The umask may have removed bits of the mode. An inherited set-gid bit stays.
                 let made = rustix::fs::statat(&parent, part, AtFlags::SYMLINK_NOFOLLOW)?;
                 rustix::fs::chmodat(
                     &parent,

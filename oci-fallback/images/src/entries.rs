@@ -126,7 +126,7 @@ pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
 pub(crate) struct Metered {
     source: RefCell<Box<dyn Read>>,
     hash: RefCell<Sha256>,
-    /// What is read, while that is headers.
+    /// A copy of the header bytes of the next entry. `None` while an entry's content is read.
     copy: RefCell<Option<Vec<u8>>>,
     read: Cell<u64>,
     /// Where reading ends for now.

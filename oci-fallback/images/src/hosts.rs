@@ -168,7 +168,7 @@ impl Host {
 }
 
 impl Entry {
-    /// What the files of a folder without `hosts.toml` say.
+    /// The settings of a folder without `hosts.toml`, from the names of its files.
     fn of_files(folder: &Path) -> io::Result<Self> {
         let mut files = fs::read_dir(folder)?
             .map(|file| Ok(file?.file_name().into()))

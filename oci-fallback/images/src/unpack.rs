@@ -463,7 +463,7 @@ fn path(parts: &[&[u8]]) -> Vec<u8> {
     if parts.is_empty() { b".".to_vec() } else { parts.join(&b'/') }
 }
 
-/// What an archive says of a file besides its name and content.
+/// The owner, mode, times and extended attributes of an archive's entry.
 struct Attributes<'a> {
     owner: Uid,
     group: Gid,

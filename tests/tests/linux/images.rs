@@ -1,4 +1,4 @@
-//! What images can have and how they are laid out, and their removal from a disk that fills up.
+//! Image layers, wasm layouts, archives, and the removal of images from a disk that fills up.
 
 use std::{fs, path::Path};
 
@@ -288,7 +288,7 @@ async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_st
     has_images(&["running", "recent"]).await;
     assert!(percent_used(&linux.cluster.data_dir()) < 80);
     assert_eq!(in_pod(&kubectl, "running", "md5sum /running"), sum);
-    // What is removed is pulled again, and the layer that all four share is whole.
+    // A removed image is pulled again, and the layer that all four share is whole.
     start_pod(&kubectl, "old", &json!({}), &json!({"image": image("old")}));
     in_pod(&kubectl, "old", "test -s /old");
     assert!(!kubectl.events("running").contains("Evicted"));

@@ -1,4 +1,4 @@
-//! What Kubernetes promises of a container holds for both kinds in one pod.
+//! Volumes, probes, hooks, restarts and logs in pods with both wasm and Linux containers.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -223,7 +223,8 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
         }
         create(&kubectl, &format!("pod-{round}"));
         let moment = Duration::from_millis(rand::rng().random_range(0..600));
-        tokio::time::sleep(moment).await; // The random moment.
+        // This waits for no state: it makes the kill meet a random step of the pods' lives.
+        tokio::time::sleep(moment).await;
         linux.cluster.kill();
         linux.cluster.up();
     }

@@ -3,8 +3,16 @@
 
 use std::{
     collections::BTreeSet,
+    io::{Read as _, Write as _},
+    net::{Shutdown, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+    time::Duration,
 };
 
 use nix::{
@@ -76,7 +84,7 @@ impl LinuxCluster {
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(settings).stdout(Stdio::null()).stderr(Stdio::null());
         self.registries.push(command.spawn().expect("docker-registry is installed"));
-        eventually("the registry serves", async || std::net::TcpStream::connect(address).map(drop)).await;
+        eventually("the registry serves", async || TcpStream::connect(address).map(drop)).await;
     }
 
     /// Puts images of `samples/build-linux.sh` into the registry.
@@ -170,6 +178,49 @@ impl Drop for LinuxCluster {
             let _ = registry.kill();
             let _ = registry.wait();
         }
+    }
+}
+
+/// A way to the test's registry with a limit on each connection's speed, in both directions.
+pub struct SlowRegistry {
+    /// Bytes per second; 0 for no limit.
+    speed: Arc<AtomicUsize>,
+}
+
+impl SlowRegistry {
+    pub const ADDRESS: &str = "127.0.0.1:5003";
+
+    pub fn start(bytes_per_second: usize) -> Self {
+        let listener = TcpListener::bind(Self::ADDRESS).expect("a port of this test's own");
+        let speed = Arc::new(AtomicUsize::new(bytes_per_second));
+        let shared = speed.clone();
+        // Threads, since the test's own is blocked while kubectl runs. They end with the process.
+        thread::spawn(move || {
+            for client in listener.incoming().flatten().map(Arc::new) {
+                let server = Arc::new(TcpStream::connect(REGISTRY).expect("the registry runs"));
+                for (from, to) in [(client.clone(), server.clone()), (server, client)] {
+                    let speed = shared.clone();
+                    thread::spawn(move || Self::relay(&from, &to, &speed));
+                }
+            }
+        });
+        Self { speed }
+    }
+
+    pub fn remove_limit(&self) {
+        self.speed.store(0, Ordering::Relaxed);
+    }
+
+    fn relay(mut from: &TcpStream, mut to: &TcpStream, speed: &AtomicUsize) {
+        let mut piece = [0; 1024];
+        while let Ok(length @ 1..) = from.read(&mut piece)
+            && to.write_all(&piece[..length]).is_ok()
+        {
+            if let Some(millis) = (length * 1000).checked_div(speed.load(Ordering::Relaxed)) {
+                thread::sleep(Duration::from_millis(millis as u64)); // This pause is the limit.
+            }
+        }
+        let _ = to.shutdown(Shutdown::Both);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Broken and hostile images, registries and programs in Linux pods: they end or recover with Kubernetes' reasons, and a
 //! neighbour on the same node goes on.
 //!
-//! All that an archive or a registry can do is tested beside the code, in `oci-fallback`.
+//! More kinds of hostile archives and registries are tested beside the code, in `oci-fallback`.
 
 use std::{
     fs,
@@ -18,13 +18,14 @@ use std::{
 
 use naru_tests::{
     Kubectl, eventually, eventually_within,
-    linux::{LinuxCluster, SmallDisk, get, image, run},
+    linux::{LinuxCluster, SlowRegistry, SmallDisk, get, image, run},
 };
 
 /// Restarts and image pulls back off for ten seconds and more.
 const BACK_OFF: Duration = Duration::from_mins(2);
 /// A registry that breaks connections off.
 const BROKEN_REGISTRY: &str = "127.0.0.1:5001";
+const NOT_PULLED: [&str; 2] = ["ErrImagePull", "ImagePullBackOff"];
 
 /// `more` is further fields of the container, which may mount the volume `data`.
 fn pod(name: &str, image: &str, more: &str) -> String {
@@ -136,11 +137,12 @@ async fn waits(kubectl: &Kubectl, pod: &str, reasons: &[&str], text: &str) {
 
 #[tokio::test]
 async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
-    const NOT_PULLED: [&str; 2] = ["ErrImagePull", "ImagePullBackOff"];
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
-    let neighbour = Neighbour::start(&kubectl);
     let images = Images::new(&linux);
+    // The slow pull goes on during all that follows, and has begun with the layer that all other images need.
+    let slow = begin_slow_pull(&linux, &images).await;
+    let neighbour = Neighbour::start(&kubectl);
     let sh = r#"{"Cmd":["sh"]}"#;
     images.push("escape", "touch a; tar -P --transform 's,^a$,../../../escaped,' -cf hostile.tar a", sh);
     images.push("bomb", "truncate -s 1T root/zeros; tar --sparse -C root -cf hostile.tar zeros", sh);
@@ -168,6 +170,7 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     assert!(log.contains("done\n") && log.matches("No such file").count() == 2, "{log}");
 
     volumes_and_groups_of_an_image_give_nothing_more(&linux, &images).await;
+    links_of_an_image_lead_nowhere_on_the_machine(&kubectl, &images).await;
 
     // First nobody is there, then the connection breaks in the middle of layers, again and again. Made only now, because the time
     // between two attempts doubles.
@@ -180,7 +183,82 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     })
     .await;
     assert_eq!(cuts.load(Ordering::Relaxed), 0, "connections broke off");
+
+    eventually_within(BACK_OFF, "the slow pull is given up", async || {
+        let events = kubectl.events("slow");
+        if events.contains("less than 65536 bytes arrived in 30s") { Ok(()) } else { Err(events) }
+    })
+    .await;
+    kubectl.eventually_event("slow", "ErrImagePull").await;
+    slow.remove_limit();
+    kubectl.eventually_field("slow", ".status.phase", "Succeeded").await;
     neighbour.is_fine(&kubectl);
+}
+
+/// Creates the pod `slow`, whose two layers come with a thousand bytes a second.
+async fn begin_slow_pull(linux: &LinuxCluster, images: &Images) -> SlowRegistry {
+    let script = "head -c 1000000 /dev/urandom > root/x; tar -C root -cf hostile.tar x";
+    images.push("slow", script, r#"{"Cmd":["true"]}"#);
+    let registry = SlowRegistry::start(1000);
+    linux.cluster.kubectl().apply(&pod("slow", &format!("{}/slow:v1", SlowRegistry::ADDRESS), ""));
+    let partial = linux.cluster.data_dir().join("nodes/naru/runtime/images/partial");
+    eventually("both layers have begun", async || {
+        let files = fs::read_dir(&partial).expect("a folder").flatten();
+        let begun = files.filter(|file| file.metadata().is_ok_and(|file| file.len() > 2000)).count();
+        if begun == 2 { Ok(()) } else { Err(begun) }
+    })
+    .await;
+    registry
+}
+
+async fn links_of_an_image_lead_nowhere_on_the_machine(kubectl: &Kubectl, images: &Images) {
+    let folder = images.dir.join("target");
+    fs::create_dir(&folder).and_then(|()| fs::write(folder.join("secret"), "untouched")).expect("a file");
+    let target = folder.display();
+    let through_link = |path: &str| {
+        format!(
+            "ln -s {target} root/out; echo x > root/a; tar -C root --transform 's,^a$,{path},' -cf hostile.tar out a"
+        )
+    };
+    let hard_link = |path: &str| {
+        format!(
+            "ln -s {target} root/out; touch root/a; ln root/a root/b
+            tar -P -C root --transform 's,^a$,{path},RS' -cf hostile.tar out a b"
+        )
+    };
+    let refused = [
+        ("writes", through_link("out/secret"), "out/secret"),
+        ("removes", through_link("out/.wh.secret"), "out/.wh.secret"),
+        ("links", hard_link(&format!("{target}/secret")), "isn't a file of this layer"),
+        ("links-through", hard_link("out/secret"), "isn't a file of this layer"),
+    ];
+    for (name, script, _) in &refused {
+        images.push(name, script, r#"{"Cmd":["sh"]}"#);
+        kubectl.apply(&pod(name, &image(name), ""));
+    }
+    // These links are where a container's start writes: its working folder, a mount point, and the files of its network.
+    let script = format!(
+        "cd root; mkdir etc; ln -s {target} work; ln -s {target}/volume data
+        for name in hosts hostname resolv.conf; do ln -s {target}/$name etc/$name; done
+        ln -s {target}/secret secret; cd ..; tar -C root -cf hostile.tar ."
+    );
+    images.push("redirects", &script, r#"{"WorkingDir":"/work/new"}"#);
+    let main = ", command: [sh, -c, 'cat /secret; echo x > /secret; touch a /data/a; cat /etc/hostname'], \
+                volumeMounts: [{name: data, mountPath: /data}]";
+    kubectl.apply(&pod("redirects", &image("redirects"), main));
+
+    for (name, _, reason) in refused {
+        waits(kubectl, name, &NOT_PULLED, reason).await;
+    }
+    kubectl.eventually_field("redirects", ".status.phase", "Succeeded").await;
+    let log = kubectl.run(&["logs", "redirects"]).ok();
+    assert!(
+        log.contains("No such file") && log.contains("redirects\n") && !log.contains("untouched"),
+        "{log}"
+    );
+    let found = run("find", &[&target.to_string(), "-mindepth", "1", "-printf", "%f has %n link\n"]);
+    assert_eq!(found, "secret has 1 link\n");
+    assert_eq!(fs::read_to_string(folder.join("secret")).expect("a file"), "untouched");
 }
 
 async fn volumes_and_groups_of_an_image_give_nothing_more(linux: &LinuxCluster, images: &Images) {

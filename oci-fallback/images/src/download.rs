@@ -1,10 +1,13 @@
 //! Downloads a blob into `partial/`, and goes on where an earlier attempt ended, also one of an earlier
 //! process.
+//!
+//! Each registry has a file and a lock of its own for a blob. Images share layers, so a slow or lying registry could
+//! otherwise hold up or spoil the pulls from all others.
 
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Seek, SeekFrom, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -41,13 +44,14 @@ pub(crate) async fn fetch(
     image: &str,
     progress: &Progress,
 ) -> Result<(), PullError> {
-    let turn = store.download_turn(&blob.digest).lock_owned().await;
-    if store.has_content(&blob.digest) {
+    let path = store.folders().download(&blob.digest, &registry.origin());
+    let turn = store.download_turn(&path).lock_owned().await;
+    let complete = store.folders().partial(&blob.digest);
+    if store.has_content(&blob.digest) || is_complete(complete.clone(), blob.clone()).await? {
         progress.add(blob.size);
         return Ok(());
     }
-    let (path, limits) = (store.folders().partial(&blob.digest), store.settings().limits.clone());
-    let size = blob.size;
+    let (size, limits) = (blob.size, store.settings().limits.clone());
     let mut partial = blocking(move || Ok(Partial::open(path, size, limits, turn)?)).await?;
     progress.add(partial.size);
     let mut attempts = ATTEMPTS;
@@ -74,7 +78,32 @@ pub(crate) async fn fetch(
         sleep(PAUSE).await;
     }
     let (image, blob) = (image.to_owned(), blob.clone());
-    blocking(move || partial.finish(&image, &blob)).await
+    blocking(move || partial.finish(&image, &blob, &complete)).await
+}
+
+/// Whether the file has all of the blob, from a pull whose image is not complete yet.
+async fn is_complete(path: PathBuf, blob: Descriptor) -> Result<bool, PullError> {
+    blocking(move || {
+        let Ok(mut file) = File::open(path) else { return Ok(false) };
+        let (hash, size) = hash_of(&mut file)?;
+        Ok(size == blob.size && digest_of(hash) == blob.digest)
+    })
+    .await
+}
+
+/// The hash and the number of the bytes that a file has.
+fn hash_of(file: &mut File) -> io::Result<(Sha256, u64)> {
+    let (mut hash, mut size) = (Sha256::new(), 0);
+    copy(file, |bytes| {
+        hash.update(bytes);
+        size += bytes.len() as u64;
+        Ok(())
+    })?;
+    Ok((hash, size))
+}
+
+fn digest_of(hash: Sha256) -> String {
+    format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
 /// Takes what one connection brings. `None` means that the blob is complete.
@@ -95,7 +124,7 @@ async fn transfer(
     // What the registry sends again, because it can't begin in the middle.
     let mut known = from - begins;
     let mut at = from;
-    let (mut deadline, mut goal) = (Instant::now() + stall, at + LEAST);
+    let (mut deadline, mut arrived) = (Instant::now() + stall, 0);
     let failure = loop {
         if at == blob.size {
             break None;
@@ -113,6 +142,7 @@ async fn transfer(
             Ok(Some(Err(failure))) => break Some(failure),
             Ok(Some(Ok(chunk))) => chunk,
         };
+        arrived += chunk.len() as u64;
         let repeated = known.min(chunk.len() as u64);
         known -= repeated;
         let chunk = chunk.split_off(repeated as usize);
@@ -121,8 +151,8 @@ async fn transfer(
             break Some(Failure::Refused(format!("{} is longer than announced", blob.digest)));
         }
         progress.add(chunk.len() as u64);
-        if known > 0 || at >= goal {
-            (deadline, goal) = (Instant::now() + stall, at + LEAST);
+        if arrived >= LEAST {
+            (deadline, arrived) = (Instant::now() + stall, 0);
         }
         if sender.send(chunk).await.is_err() {
             break None; // The writer failed, and says why below.
@@ -150,12 +180,7 @@ impl Partial {
         if file.metadata()?.len() > limit {
             file.set_len(0)?;
         }
-        let (mut hash, mut size) = (Sha256::new(), 0);
-        copy(&mut file, |bytes| {
-            hash.update(bytes);
-            size += bytes.len() as u64;
-            Ok(())
-        })?;
+        let (hash, size) = hash_of(&mut file)?;
         file.seek(SeekFrom::Start(size))?;
         Ok(Self { path, file, hash, size, limits, _turn: turn })
     }
@@ -173,11 +198,12 @@ impl Partial {
         Ok(self)
     }
 
-    /// Flushes the complete blob to disk, or removes it if it isn't what was asked for.
-    fn finish(self, image: &str, blob: &Descriptor) -> Result<(), PullError> {
-        let digest = format!("sha256:{}", hex::encode(self.hash.finalize()));
+    /// Flushes the blob to disk and moves it to `complete`, or removes it if it isn't what was asked for.
+    fn finish(self, image: &str, blob: &Descriptor, complete: &Path) -> Result<(), PullError> {
+        let digest = digest_of(self.hash);
         if digest == blob.digest {
-            return Ok(self.file.sync_all()?);
+            self.file.sync_all()?;
+            return Ok(fs::rename(&self.path, complete)?);
         }
         fs::remove_file(&self.path)?;
         let reason = format!("the registry sent content with the digest {digest} instead of {}", blob.digest);

@@ -296,9 +296,9 @@ impl ImageStore {
         index.find(reference).cloned().ok_or_else(|| PullError::NotFound(reference.to_owned()))
     }
 
-    /// The lock of whoever downloads this blob.
-    pub(crate) fn download_turn(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
-        self.shared.downloads.of(digest)
+    /// The lock for writing a download's file.
+    pub(crate) fn download_turn(&self, file: &Path) -> Arc<tokio::sync::Mutex<()>> {
+        self.shared.downloads.of(&file.to_string_lossy())
     }
 
     /// Keeps files and unpacked layers from being removed before the image that needs them is listed.
@@ -341,7 +341,9 @@ impl ImageStore {
             content.map_or(Ok(()), VerifiedFile::move_into_store)?;
             for (digest, _) in record.content() {
                 let blob = folders.blob(digest);
-                if !blob.exists() {
+                if blob.exists() {
+                    _ = fs::remove_file(folders.partial(digest)); // Two registries may have sent it.
+                } else {
                     fs::rename(folders.partial(digest), blob)?;
                 }
             }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     image::{Image, ImageKind, LinuxImage},
@@ -182,8 +183,14 @@ impl Folders {
         self.blobs.join(hexadecimal(digest))
     }
 
+    /// A verified blob whose image is not complete.
     pub(crate) fn partial(&self, digest: &str) -> PathBuf {
         self.partials.join(hexadecimal(digest))
+    }
+
+    /// The unverified beginning of a blob from the registry at `origin`.
+    pub(crate) fn download(&self, digest: &str, origin: &str) -> PathBuf {
+        self.partial(digest).with_extension(hex::encode(Sha256::digest(origin)))
     }
 
     pub(crate) fn layer(&self, diff_id: &str) -> PathBuf {

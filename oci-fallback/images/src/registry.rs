@@ -149,6 +149,11 @@ impl Registry {
         })
     }
 
+    /// The scheme, host and port.
+    pub(crate) fn origin(&self) -> String {
+        self.base.origin().ascii_serialization()
+    }
+
     /// Fetches a manifest or index by tag or digest. Returns its digest, too.
     pub(crate) async fn manifest(&self, reference: &str) -> Result<(Vec<u8>, String), Failure> {
         let url = self.url(&format!("manifests/{reference}"));

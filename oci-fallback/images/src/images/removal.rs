@@ -67,7 +67,7 @@ pub(super) fn remove_orphans(folders: &Folders, index: &mut Index) -> Result<(),
 
 /// Removes interrupted downloads that nobody goes on with now.
 pub(super) fn remove_partials(index: &mut Index, folders: &Folders) -> Result<(), PullError> {
-    for path in unneeded(&folders.partials, &index.needed())? {
+    for path in unneeded(&folders.partials, &index.leased.keys().map(String::as_str).collect())? {
         remove_file(&path)?;
     }
     Ok(())
@@ -96,14 +96,14 @@ pub(super) fn remove_oldest(
     Ok(Some(image))
 }
 
-/// The entries of a folder that aren't `needed`. Names are digests without `sha256:`.
+/// The entries of a folder that aren't `needed`. Names are digests without `sha256:`, and may have an extension.
 fn unneeded(folder: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let digest = format!("sha256:{}", entry.file_name().to_string_lossy());
+        let path = entry?.path();
+        let digest = format!("sha256:{}", path.file_stem().unwrap_or_default().to_string_lossy());
         if !needed.contains(digest.as_str()) {
-            found.push(entry.path());
+            found.push(path);
         }
     }
     Ok(found)

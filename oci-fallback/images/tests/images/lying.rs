@@ -10,8 +10,11 @@ use std::{
 
 use naru_oci_fallback::{ImageStore, Limits, PullAuth, PullError, Settings};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::support::*;
+
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// The content that a request asks for.
 struct Asked {
@@ -190,7 +193,9 @@ async fn wrong_content_is_refused_and_not_kept() {
     let store = store(dir.path());
     let error = pull(&store, &registry).await.unwrap_err().to_string();
     assert!(error.contains(&format!("instead of {}", digest(WASM))), "{error}");
-    assert!(store.list().is_empty() && !dir.path().join("partial").join(&digest(WASM)[7..]).exists());
+    let mut kept = std::fs::read_dir(dir.path().join("partial")).unwrap().flatten();
+    assert!(!kept.any(|file| file.file_name().to_string_lossy().contains(&digest(WASM)[7..])));
+    assert!(store.list().is_empty());
 }
 
 #[tokio::test]
@@ -210,6 +215,50 @@ async fn a_registry_that_dawdles_is_given_up() {
     });
     let error = pull(&impatient_store(dir.path()), &registry).await.unwrap_err();
     assert!(error.to_string().contains("less than 65536 bytes arrived in 300ms"), "{error}");
+}
+
+#[tokio::test]
+async fn a_registry_that_dawdles_while_it_begins_anew_is_given_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let registry = Registry::with_layer(&large_wasm(), |asked, content| match asked.from {
+        0 => Answer { cut: 600_000, ..Answer::new("200 OK", content) },
+        _ => Answer { pause: Some(Duration::from_millis(10)), ..Answer::new("200 OK", content) },
+    });
+    let store = impatient_store(dir.path());
+    let error = timeout(DEADLINE, pull(&store, &registry)).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("less than 65536 bytes arrived"), "{error}");
+}
+
+#[tokio::test]
+async fn a_registry_that_hangs_in_a_layer_holds_up_no_other_that_has_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(dir.path());
+    let (is_asked, mut was_asked) = tokio::sync::mpsc::unbounded_channel();
+    let hanging = Registry::with_layer(&large_wasm(), move |asked, content| {
+        _ = is_asked.send(());
+        Answer { pause: Some(Duration::from_secs(1)), ..part(asked, content) }
+    });
+    let healthy = Registry::with_layer(&large_wasm(), part);
+    let later = async {
+        was_asked.recv().await;
+        timeout(DEADLINE, pull(&store, &healthy)).await
+    };
+    tokio::select! {
+        result = pull(&store, &hanging) => panic!("the hanging pull ended first: {:?}", result.err()),
+        result = later => assert!(result.unwrap().unwrap() == large_wasm()),
+    }
+}
+
+#[tokio::test]
+async fn the_wrong_beginning_that_one_registry_left_spoils_no_pull_from_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(dir.path());
+    let lying = Registry::with_layer(&large_wasm(), |asked, content| match asked.from {
+        0 => Answer { cut: 1000, ..Answer::new("200 OK", vec![7; content.len()]) },
+        _ => Answer::new("403 Forbidden", ""),
+    });
+    pull(&store, &lying).await.unwrap_err();
+    assert!(pull(&store, &Registry::with_layer(&large_wasm(), part)).await.unwrap() == large_wasm());
 }
 
 #[tokio::test]

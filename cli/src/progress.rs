@@ -1,6 +1,9 @@
 //! Tells on stderr how far a transfer has come.
 
-use std::{io::IsTerminal as _, time::Duration};
+use std::{
+    io::{self, IsTerminal as _, Write},
+    time::Duration,
+};
 
 use naru_oci_fallback::Progress;
 
@@ -10,7 +13,7 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Awaits `work`, and shows meanwhile what it is and how far.
 pub async fn shown<T>(what: &str, progress: &Progress, work: impl Future<Output = T>) -> T {
-    let line = Line { is_terminal: std::io::stderr().is_terminal() };
+    let line = Line { is_terminal: io::stderr().is_terminal() };
     let period = if line.is_terminal { PERIOD } else { LOG_PERIOD };
     // Work that ends at once needs no line.
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
@@ -51,6 +54,28 @@ impl Drop for Line {
         if self.is_terminal {
             eprint!("\x1b[K");
         }
+    }
+}
+
+/// A writer that adds its bytes to a [`Progress`].
+pub struct Counted<W> {
+    writer: W,
+    progress: Progress,
+}
+
+impl<W> Counted<W> {
+    pub fn new(writer: W, progress: Progress) -> Self {
+        Self { writer, progress }
+    }
+}
+
+impl<W: Write> Write for Counted<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.writer.write(bytes).inspect(|written| self.progress.add(*written as u64))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.writer.flush()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Linux containers, alone and beside WebAssembly, in network mode `host`.
 
+#[path = "linux/cri.rs"]
+mod cri;
 #[path = "../../wasi-shim/tests/shim/guest.rs"]
 mod guest;
 #[path = "linux/images.rs"]
@@ -14,6 +16,8 @@ mod obstacles;
 mod oci_runtimes;
 #[path = "linux/pod_specs.rs"]
 mod pod_specs;
+#[path = "linux/progress.rs"]
+mod progress;
 #[path = "linux/registries.rs"]
 mod registries;
 #[path = "linux/resources.rs"]

@@ -19,8 +19,8 @@ use rand::Rng as _;
 use rustix::process::Signal;
 use tonic::{Status, transport::Channel};
 
-/// Each meets three pods, so this is more than fifty moments.
-const ROUNDS: usize = 17;
+/// Kills of the runtime. Each meets three pods.
+const ROUNDS: usize = 50;
 const LINUX: &str = "sleeper:1";
 const WASM: &str = "hello:v1";
 const POD: &str = "pod";

@@ -1,8 +1,9 @@
 //! Container images on their way between the cluster, registries and archives, in a temporary folder.
 
 use std::{
-    fs::File,
+    fs::{File, Permissions},
     io::{self, BufWriter, Write},
+    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
@@ -13,11 +14,14 @@ use http::Request;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use naru_oci_fallback::{Image, ImageStore, Progress, PullAuth, Settings};
-use tempfile::TempDir;
+use tempfile::{Builder, TempDir, TempPath};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{StoredImage, path};
-use crate::{cluster::Cluster, progress::shown};
+use crate::{
+    cluster::Cluster,
+    progress::{Counted, shown},
+};
 
 /// Bytes that are sent or received at once.
 const PIECE: usize = 256 << 10;
@@ -32,7 +36,7 @@ pub struct LocalImages {
 
 impl LocalImages {
     pub fn open() -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("naru-image-").tempdir();
+        let folder = Builder::new().prefix("naru-image-").tempdir();
         let folder = folder.context("cannot make a temporary folder")?;
         let settings = Settings {
             registries: vec!["/etc/naru/certs.d".into()],
@@ -63,14 +67,25 @@ impl LocalImages {
         Ok(shown(&format!("pushing {to}"), &progress, pushing).await?)
     }
 
-    /// Writes an archive. If that fails, removes it again.
+    /// Writes an archive. A regular file is replaced only by a complete one; pipes, devices and links are written through.
     pub async fn save(&self, image: &Image, file: &Path) -> anyhow::Result<()> {
-        let (images, digest, path) = (self.images.clone(), image.digest.clone(), file.to_owned());
-        let saving = spawn_blocking(move || {
-            let archive = File::create(&path)?;
-            images.save(&digest, BufWriter::new(archive)).inspect_err(|_| _ = std::fs::remove_file(&path))
-        });
-        saving.await?.with_context(|| format!("cannot write {}", file.display()))
+        let progress = Progress::default();
+        progress.begin(image.size);
+        let saving = async {
+            let replacement = replacement_for(file)?;
+            let path = replacement.as_deref().unwrap_or(file).to_owned();
+            let (images, digest, progress) = (self.images.clone(), image.digest.clone(), progress.clone());
+            let write =
+                move || images.save(&digest, BufWriter::new(Counted::new(File::create(path)?, progress)));
+            spawn_blocking(write).await??;
+            if let Some(replacement) = replacement {
+                File::open(&replacement)?.sync_all()?;
+                replacement.persist(file).map_err(io::Error::from)?;
+            }
+            anyhow::Ok(())
+        };
+        let saved = shown(&format!("writing {}", file.display()), &progress, saving).await;
+        saved.with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// Puts an image into the cluster's store. An older image of this name loses it.
@@ -126,6 +141,18 @@ impl LocalImages {
         });
         stream::poll_fn(move |context| receiver.poll_recv(context)).fuse()
     }
+}
+
+/// An empty file beside `file`, with the same permissions. `None` if `file` is something other than a regular file.
+fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
+    let permissions = match file.symlink_metadata() {
+        Ok(found) if !found.is_file() => return Ok(None),
+        Ok(found) => found.permissions(),
+        Err(_) => Permissions::from_mode(0o666),
+    };
+    let folder = file.parent().unwrap_or(file);
+    let replacement = Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(folder)?;
+    Ok(Some(replacement.into_temp_path()))
 }
 
 /// Sends what is written.

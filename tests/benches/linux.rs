@@ -1,4 +1,5 @@
-//! Linux containers: the time until a pod is Ready, a full node, and a container's life through CRI beside containerd.
+//! Linux containers: the time until a pod is Ready, a full node, and a container's life through CRI beside containerd. Also
+//! wasm pods in network mode `host` beside those in `loopback`.
 //!
 //! Needs root, and what `tools/setup.sh bench` installs.
 
@@ -19,7 +20,8 @@ use kube::{
     api::{DeleteParams, PostParams, WatchEvent, WatchParams},
 };
 use naru_tests::{
-    bench::{Samples, Table, report},
+    Cluster,
+    bench::{Samples, Table, report, wrk},
     eventually,
     linux::{LinuxCluster, image, run},
     naru_binary,
@@ -30,6 +32,7 @@ const PODS: usize = 30;
 const WASM_PODS: usize = 1000;
 const LINUX_PODS: usize = 50;
 const LIVES: usize = 50;
+const LOAD_ROUNDS: usize = 7;
 /// The image of the containers that hold containerd's pods together.
 const PAUSE: &str = "pause";
 
@@ -37,8 +40,13 @@ const PAUSE: &str = "pause";
 async fn main() {
     let mut linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);
-    let busybox = ready_times(&linux, &image("busybox"), &["sleep", "1000"]).await;
-    let wasm = ready_times(&linux, "hello:v1", &[]).await;
+    let busybox = ready_times(&linux.cluster, &image("busybox"), &["sleep", "1000"]).await;
+    let wasm = ready_times(&linux.cluster, "hello:v1", &[]).await;
+    let loopback = Cluster::start();
+    loopback.import_samples(&["hello"]);
+    let wasm_in_loopback = ready_times(&loopback, "hello:v1", &[]).await;
+    let [rate, rate_in_loopback] = request_rates([&linux.cluster, &loopback]);
+    drop(loopback);
     let (time, answering) = crowd(&linux).await;
     linux.cluster.stop();
     let dir = linux.cluster.temp_dir().join("cri");
@@ -58,6 +66,9 @@ async fn main() {
     };
     row("a busybox pod, created to Ready", &busybox, "ms", "< 200 ms");
     row("a wasm pod, created to Ready", &wasm, "ms", "< 15 ms");
+    row("the same in network mode `loopback`", &wasm_in_loopback, "ms", "< 15 ms");
+    row("a wasm Service, fresh instance per request", &rate, "requests/s", "as in `loopback`");
+    row("the same in network mode `loopback`", &rate_in_loopback, "requests/s", "");
     let crowd = format!("{WASM_PODS} wasm and {LINUX_PODS} Linux pods: all are Ready");
     row(&crowd, &Samples::of_millis([time]), "ms", "");
     let mut count = Samples::default();
@@ -71,8 +82,8 @@ async fn main() {
 }
 
 /// The times from a pod's creation until a watch says that it is Ready, for one pod after another.
-async fn ready_times(linux: &LinuxCluster, image: &str, command: &[&str]) -> Samples {
-    let api: Api<Pod> = Api::default_namespaced(linux.cluster.client().await);
+async fn ready_times(cluster: &Cluster, image: &str, command: &[&str]) -> Samples {
+    let api: Api<Pod> = Api::default_namespaced(cluster.client().await);
     let mut samples = Samples::default();
     for index in 0..=PODS {
         let name = format!("pod-{index}");
@@ -91,6 +102,27 @@ async fn ready_times(linux: &LinuxCluster, image: &str, command: &[&str]) -> Sam
         api.delete(&name, &DeleteParams::default().grace_period(0)).await.expect("deleted");
     }
     samples
+}
+
+/// The requests per second that a wasm Service answers on 64 connections, in each cluster in turn.
+fn request_rates(clusters: [&Cluster; 2]) -> [Samples; 2] {
+    let urls = clusters.map(|cluster| {
+        let kubectl = cluster.kubectl();
+        kubectl.run(&["run", "served", "--image=hello:v1", "--port=8080", "--expose"]).ok();
+        kubectl.run(&["wait", "--for=condition=Ready", "pod/served"]).ok();
+        let address = kubectl.run(&["get", "service", "served", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+        format!("http://{address}:8080/")
+    });
+    let mut rates: [Samples; 2] = Default::default();
+    for _ in 0..LOAD_ROUNDS {
+        for (url, rates) in urls.iter().zip(&mut rates) {
+            rates.push(wrk(url, None, 64, 2)[0]);
+        }
+    }
+    for cluster in clusters {
+        cluster.kubectl().run(&["delete", "pod,service", "served"]).ok();
+    }
+    rates
 }
 
 fn is_ready(event: &WatchEvent<Pod>) -> bool {

@@ -62,14 +62,18 @@ fn own_mounts_for_crun() {
     }
 }
 
+/// An object with the fields of both. Those of `own` count.
+fn with(mut usual: Value, own: Value) -> Value {
+    let Value::Object(own) = own else { panic!("{own} has no fields") };
+    usual.as_object_mut().expect("fields").extend(own);
+    usual
+}
+
 /// Creates a pod whose container `main` sleeps in busybox. `spec` and `main` replace fields of these two.
 fn create_pod(kubectl: &Kubectl, name: &str, spec: &Value, main: &Value) {
-    let with = |mut usual: Value, own: &Value| {
-        usual.as_object_mut().expect("fields").extend(own.as_object().expect("fields").clone());
-        usual
-    };
-    let main = with(json!({"name": "main", "image": image("busybox"), "command": ["sleep", "1000"]}), main);
-    let spec = with(json!({"terminationGracePeriodSeconds": 0, "containers": [main]}), spec);
+    let main =
+        with(json!({"name": "main", "image": image("busybox"), "command": ["sleep", "1000"]}), main.clone());
+    let spec = with(json!({"terminationGracePeriodSeconds": 0, "containers": [main]}), spec.clone());
     kubectl.apply(
         &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string(),
     );
@@ -617,6 +621,44 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     let front = field(&kubectl, "pod/front", ".status.podIP");
     let answer = get(&format!("http://{front}:8080/"));
     assert!(answer.contains("Hello from WebAssembly"), "{answer}");
+}
+
+#[tokio::test]
+async fn the_machine_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
+    let linux = LinuxCluster::start().await;
+    linux.cluster.import_samples(&["hello", "shop-front"]);
+    let kubectl = linux.cluster.kubectl();
+    for (name, is_on_host) in [("machine", true), ("linux", false)] {
+        let serve = format!("echo Hello from {name} > /tmp/index.html; exec httpd -f -p 8099 -h /tmp");
+        let probe = json!({"tcpSocket": {"port": 8099}, "periodSeconds": 1});
+        let main = json!({"command": ["sh", "-c", serve], "readinessProbe": probe});
+        start_pod(&kubectl, name, &json!({"hostNetwork": is_on_host}), &main);
+    }
+    start_pod(&kubectl, "client", &json!({}), &json!({}));
+    let guest = |image: &str, env: Value| json!({"image": image, "command": null, "env": env});
+    start_pod(&kubectl, "wasm", &json!({}), &guest("hello:v1", json!([])));
+
+    let servers = [
+        ("machine", 8099, "node/naru", ".status.addresses[?(@.type=='InternalIP')].address"),
+        ("linux", 8099, "pod/linux", ".status.podIPs[*].ip"),
+        ("WebAssembly", 8080, "pod/wasm", ".status.podIPs[*].ip"),
+    ];
+    for (name, port, object, path) in servers {
+        let addresses = field(&kubectl, object, path);
+        let (four, six) = addresses.split_once(' ').expect("two addresses");
+        for (family, server) in [(4, format!("{four}:{port}")), (6, format!("[{six}]:{port}"))] {
+            let front = format!("to-{}-{family}", name.to_lowercase());
+            let env = json!([{"name": "BACK_URL", "value": server}]);
+            start_pod(&kubectl, &front, &json!({}), &guest("shop-front:v1", env));
+            let answers = [
+                get(&format!("http://{server}/")),
+                in_pod(&kubectl, "client", &format!("wget -qO- 'http://{server}/'")),
+                get(&format!("http://{}:8080/", kubectl.pod_field(&front, ".status.podIP"))),
+            ];
+            let is_right = |answer: &String| answer.contains(&format!("Hello from {name}"));
+            assert!(answers.iter().all(is_right), "{server}: {answers:?}");
+        }
+    }
 }
 
 const SCTP: &str = "\

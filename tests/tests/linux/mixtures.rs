@@ -10,18 +10,10 @@ use naru_tests::{
 use rand::Rng as _;
 use serde_json::{Value, json};
 
-use crate::{create_pod, field, guest::guest, in_pod, ready, start_pod};
+use crate::{create_pod, field, guest::guest, in_pod, ready, start_pod, with};
 
 fn shell(name: &str, script: &str) -> Value {
     json!({"name": name, "image": image("busybox"), "command": ["sh", "-c", script]})
-}
-
-fn with(mut container: Value, more: Value) -> Value {
-    container
-        .as_object_mut()
-        .expect("fields")
-        .extend(serde_json::from_value::<serde_json::Map<_, _>>(more).expect("fields"));
-    container
 }
 
 #[tokio::test]

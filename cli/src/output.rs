@@ -59,7 +59,8 @@ pub fn sentence(error: &anyhow::Error) -> String {
             break; // The causes below repeat the same text.
         }
     }
-    text
+    // Texts of registries and images must not control the terminal.
+    text.replace(|letter: char| letter.is_control() && !matches!(letter, '\n' | '\t'), " ")
 }
 
 /// The cluster's error message, if the cluster refused the request.

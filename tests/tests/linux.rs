@@ -242,7 +242,7 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
 }
 
 #[tokio::test]
-async fn the_first_wasm_pod_from_a_registry_has_no_namespace() {
+async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_machine_has_its_port() {
     let linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);
     linux.cluster.naru(&["image", "push", "hello:v1", &image("hello")]).ok();
@@ -252,6 +252,17 @@ async fn the_first_wasm_pod_from_a_registry_has_no_namespace() {
     assert_eq!(linux.leftovers(), before);
     let address = field(&kubectl, "pod/web", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
+
+    let _server = std::net::TcpListener::bind("0.0.0.0:8081").expect("a port of this test's own");
+    kubectl.run(&["run", "late", &format!("--image={}", image("hello")), "--port=8081", "--expose"]).ok();
+    ready(&kubectl, "late");
+    for address in
+        [field(&kubectl, "pod/late", ".status.podIP"), field(&kubectl, "service/late", ".spec.clusterIP")]
+    {
+        assert!(get(&format!("http://{address}:8081/")).contains("Hello from WebAssembly"));
+    }
+    kubectl.run(&["delete", "pods", "--all"]).ok();
+    leaves_nothing(&kubectl, linux.cluster.temp_dir()).await;
 }
 
 #[tokio::test]

@@ -367,6 +367,41 @@ async fn programs_that_misbehave_are_stopped_and_harm_no_neighbour() {
 }
 
 #[tokio::test]
+async fn long_error_texts_reach_their_pod_and_disturb_no_other() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    // The call for this hook stays open on the connection that all pods share.
+    let hook = "until test -e /go; do sleep 0.2; done";
+    let more = format!(", lifecycle: {{postStart: {{exec: {{command: [sh, -c, '{hook}']}}}}}}");
+    kubectl.apply(&shell("neighbour", "sleep 1000", &more));
+    let hook_process = || run("sh", &["-c", &format!("pgrep -fx 'sh -c {hook}' || true")]);
+    let process = eventually("the hook runs", async || {
+        Some(hook_process()).filter(|found| !found.is_empty()).ok_or("not yet")
+    })
+    .await;
+
+    let long = "ä".repeat(50_000);
+    let probe = format!(
+        ", readinessProbe: {{exec: {{command: [sh, -c, 'sleep 5', {long}, {long}, {long}, {long}]}}}}"
+    );
+    let pods = [
+        shell("probed", "sleep 1000", &probe),
+        pod("unknown", &image("busybox"), &format!(", command: [{long}]")),
+    ];
+    kubectl.run_with(&["create", "-f", "-"], &pods.concat()).ok();
+    kubectl.eventually_event("probed", "Readiness probe").await;
+    assert!(!kubectl.events("probed").contains("h2 protocol error"), "{}", kubectl.events("probed"));
+    let ended = ".status.containerStatuses[0].state.terminated";
+    kubectl.eventually_field("unknown", &format!("{ended}.reason"), "StartError").await;
+    let message = kubectl.pod_field("unknown", &format!("{ended}.message"));
+    assert!(message.contains("executable file not found"), "{message}");
+
+    assert_eq!(hook_process(), process);
+    fs::write(format!("/proc/{}/root/go", process.trim()), "").expect("the container's files");
+    kubectl.run(&["wait", "--for=condition=Ready", "pod/neighbour", "--timeout=60s"]).ok();
+}
+
+#[tokio::test]
 async fn a_full_disk_stops_only_what_needs_room_until_there_is_some() {
     let mut disk = None;
     let linux = LinuxCluster::start_with(&[], |cluster| {

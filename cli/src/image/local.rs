@@ -1,9 +1,9 @@
 //! Container images on their way between the cluster, registries and archives, in a temporary folder.
 
 use std::{
-    fs::{File, Permissions},
+    fs::{self, File, Metadata, Permissions},
     io::{self, BufWriter, Write},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
     path::Path,
 };
 
@@ -13,7 +13,7 @@ use futures::{AsyncReadExt as _, Stream, StreamExt as _, TryStreamExt as _, stre
 use http::Request;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use naru_oci_fallback::{Image, ImageStore, Progress, PullAuth, Settings};
+use naru_oci_fallback::{Image, ImageStore, Progress, PullAuth, PullError, Settings};
 use tempfile::{Builder, TempDir, TempPath};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
@@ -77,12 +77,11 @@ impl LocalImages {
             let (images, digest, progress) = (self.images.clone(), image.digest.clone(), progress.clone());
             let write =
                 move || images.save(&digest, BufWriter::new(Counted::new(File::create(path)?, progress)));
-            spawn_blocking(write).await??;
-            if let Some(replacement) = replacement {
-                File::open(&replacement)?.sync_all()?;
-                replacement.persist(file).map_err(io::Error::from)?;
+            match spawn_blocking(write).await? {
+                Err(PullError::Io(error)) => return Err(error.into()), // Its own text would blame the store.
+                written => written?,
             }
-            anyhow::Ok(())
+            anyhow::Ok(replacement.map_or(Ok(()), |replacement| replace(file, replacement))?)
         };
         let saved = shown(&format!("writing {}", file.display()), &progress, saving).await;
         saved.with_context(|| format!("cannot write {}", file.display()))
@@ -143,16 +142,31 @@ impl LocalImages {
     }
 }
 
-/// An empty file beside `file`, with the same permissions. `None` if `file` is something other than a regular file.
+/// An empty file beside `file`, with the same permissions and, if the user may give it away, owner. `None` if `file` is something other than a regular file.
 fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
-    let permissions = match file.symlink_metadata() {
-        Ok(found) if !found.is_file() => return Ok(None),
-        Ok(found) => found.permissions(),
-        Err(_) => Permissions::from_mode(0o666),
-    };
+    let earlier = file.symlink_metadata().ok();
+    if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
+        return Ok(None);
+    }
+    let permissions = earlier.as_ref().map_or(Permissions::from_mode(0o666), Metadata::permissions);
     let folder = file.parent().unwrap_or(file);
     let replacement = Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(folder)?;
+    if let Some(earlier) = earlier {
+        _ = fchown(&replacement, Some(earlier.uid()), Some(earlier.gid()));
+        replacement.as_file().set_permissions(earlier.permissions())?; // Without the umask.
+    }
     Ok(Some(replacement.into_temp_path()))
+}
+
+fn replace(file: &Path, replacement: TempPath) -> io::Result<()> {
+    File::open(&replacement)?.sync_all()?;
+    match replacement.persist(file) {
+        // A mount point cannot be replaced.
+        Err(failed) if failed.error.kind() == io::ErrorKind::ResourceBusy => {
+            fs::copy(failed.path, file).map(drop)
+        }
+        replaced => Ok(replaced?),
+    }
 }
 
 /// Sends what is written.

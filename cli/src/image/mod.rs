@@ -93,7 +93,7 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
             let digest = local.push(&local.download(&stored, &cluster).await?, &image, auth).await?;
             output::say(format_args!("pushed {name} to {image} ({digest})"))
         }
-        ImageCommand::Save { file, .. } if file.as_os_str() == "-" => {
+        ImageCommand::Save { file, .. } if file == Path::new("-") || file == Path::new("/dev/stdout") => {
             bail!("images cannot be written to standard output: give the name of a file")
         }
         ImageCommand::Save { name, file } => {

@@ -103,6 +103,11 @@ pub(super) trait CreatedContainer: Send {
         self: Box<Self>,
         resources: Option<&LinuxContainerResources>,
     ) -> Result<Arc<dyn RunningContainer>, String>;
+
+    /// The TCP ports on which it is known to listen from within this process.
+    fn ports(&self) -> &[u16] {
+        &[]
+    }
 }
 
 /// A container that was started. It may have ended since.

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     backend::{Backend, CreatedContainer, ExitReason, ExitStatus, RunningContainer},
+    error::shortened,
     messages,
     sandbox::Sandbox,
 };
@@ -167,7 +168,7 @@ impl Container {
     }
 
     pub(super) fn failed_to_start(&self, message: String) {
-        let reason = "StartError".to_owned();
+        let (reason, message) = ("StartError".to_owned(), shortened(message));
         self.exited(Exited { started_at: 0, finished_at: now(), code: 128, reason, message });
     }
 

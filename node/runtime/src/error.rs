@@ -95,6 +95,18 @@ impl PodError {
 
 impl From<PodError> for Status {
     fn from(error: PodError) -> Self {
-        Self::new(error.code(), error.to_string())
+        Self::new(error.code(), shortened(error.to_string()))
     }
+}
+
+/// The beginning and the end of a long text, which may quote an image, a registry or a pod.
+///
+/// gRPC sends an error in a header, with up to three bytes for each. One that is too long for the client (often 8 KiB) ends the
+/// connection, and with it the calls for all other pods.
+pub(super) fn shortened(mut text: String) -> String {
+    const HALF: usize = 1000;
+    if text.len() > 2 * HALF {
+        text.replace_range(text.floor_char_boundary(HALF)..text.ceil_char_boundary(text.len() - HALF), " … ");
+    }
+    text
 }

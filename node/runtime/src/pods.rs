@@ -5,7 +5,8 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    net::IpAddr,
+    io,
+    net::{IpAddr, Ipv4Addr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -19,6 +20,7 @@ use naru_cni::Attachment;
 use naru_model::pod::{OCI_RUNTIMES, RUNTIME_HANDLERS};
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
+use tokio::net::TcpSocket;
 
 use super::{
     backend::{Backend, CreateRequest, CreatedContainer, RunningContainer},
@@ -237,6 +239,18 @@ impl Pods {
             }
         }
         Ok(())
+    }
+
+    /// Gives a pod of WebAssembly alone a network namespace if a program of the machine has one of its ports on all addresses.
+    /// Without one, the pod's address is among these.
+    async fn avoid_taken_ports(&self, sandbox: &Sandbox, ports: &[u16]) -> Result<(), PodError> {
+        let shares_network = sandbox.own_address.is_some() && sandbox.namespace.get().is_none();
+        if !(self.linux.is_ok() && shares_network && ports.iter().copied().any(is_taken_on_all_addresses)) {
+            return Ok(());
+        }
+        let creation = sandbox.begin_creation().await;
+        let _creation = creation.ok_or_else(|| PodError::SandboxNotReady(sandbox.id.clone()))?;
+        self.open_linux(sandbox).await
     }
 
     /// Adds the pod of an earlier runtime process, with its containers in order of their creation.
@@ -534,6 +548,7 @@ impl Pods {
         let log = log_path.as_deref();
         let request = CreateRequest { id, image: &image, config: &config, sandbox, log_path: log };
         let created = self.resize_pod(sandbox, of_pod, backend.create(request)).await?;
+        self.avoid_taken_ports(sandbox, created.ports()).await?;
         Ok(Container::new(NewContainer {
             id: id.to_owned(),
             sandbox: Arc::clone(sandbox),
@@ -643,6 +658,16 @@ impl Drop for Reservation<'_> {
             self.pods.tables().names.remove(name);
         }
     }
+}
+
+/// Tries an address that nobody uses. On the pod's own, another of its containers may have the port.
+fn is_taken_on_all_addresses(port: u16) -> bool {
+    let bind = || {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::new(127, 255, 255, 254), port).into())
+    };
+    bind().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 fn sandbox_name(metadata: &PodSandboxMetadata) -> String {

@@ -127,7 +127,7 @@ fn dump(container: &Container, work: &Path, timeout: Duration) -> Result<(), Err
     let mut command = oci_runtime.command(&log, "checkpoint");
     command.args(OPTIONS).arg("--image-path").arg(work.join(IMAGES)).arg("--work-path").arg(work);
     command.arg(container.id());
-    oci_runtime.wait(command, container.id(), &log, "checkpoint").map_err(|error| match error {
+    oci_runtime.wait(command, None, container.id(), &log, "checkpoint").map_err(|error| match error {
         // The OCI runtime only names CRIU's log, which is about to be removed.
         Error::Refused { call, id, message } => {
             let log = fs::read(work.join(LOG)).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The command line that `runc` defined and others took over.
 
 use std::{
-    fs,
+    fs::{self, File},
     io::{Read, Seek, SeekFrom},
     os::fd::AsFd,
     path::{Path, PathBuf},
@@ -59,16 +59,24 @@ impl OciRuntime {
     pub fn call(&self, id: &str, log: &Path, call: &'static str, arguments: &[&str]) -> Result<(), Error> {
         let mut command = self.command(log, call);
         command.args(arguments);
-        let result = self.wait(command, id, log, call);
+        let result = self.wait(command, None, id, log, call);
         let _ = fs::remove_file(log);
         result
     }
 
-    pub fn wait(&self, mut command: Command, id: &str, log: &Path, call: &'static str) -> Result<(), Error> {
+    /// `stderr` is the pipe to which the call writes its errors, too. That text is dropped: a full pipe would stop the call.
+    pub fn wait(
+        &self,
+        mut command: Command,
+        stderr: Option<&File>,
+        id: &str,
+        log: &Path,
+        call: &'static str,
+    ) -> Result<(), Error> {
         let refused = |message| Error::Refused { call, id: id.to_owned(), message };
         let failed = |error: &dyn std::fmt::Display| refused(format!("{}: {error}", self.program.display()));
         let mut child = command.spawn().map_err(|error| failed(&error))?;
-        if !ends_within(Pid::from_child(&child), self.timeout) {
+        if !ends_within(Pid::from_child(&child), stderr, self.timeout) {
             let _ = child.kill();
             let _ = child.wait();
             return Err(Error::TimedOut {
@@ -91,10 +99,25 @@ pub(crate) fn is_gvisor(program: &Path) -> bool {
     program.file_name().is_some_and(|name| name == "runsc")
 }
 
-/// Waits for the end of a process without reaping it.
-fn ends_within(pid: Pid, timeout: Duration) -> bool {
+/// Waits for the end of a process without reaping it, and empties `pipe` meanwhile.
+fn ends_within(pid: Pid, pipe: Option<&File>, timeout: Duration) -> bool {
     // A process that cannot be found has ended.
-    pidfd_open(pid, PidfdFlags::empty()).map_or(true, |process| is_readable_within(&process, timeout))
+    let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
+    let deadline = Instant::now() + timeout;
+    let rest = || deadline.saturating_duration_since(Instant::now());
+    while let Some(mut pipe) = pipe
+        && !rest().is_zero()
+    {
+        let mut files = [PollFd::new(&process, PollFlags::IN), PollFd::new(pipe, PollFlags::IN)];
+        if poll(&mut files, Some(&timespec(rest()))).is_err() {
+            continue; // Interrupted by a signal.
+        }
+        let [has_ended, has_text] = files.map(|file| !file.revents().is_empty());
+        if has_ended || !has_text || !matches!(pipe.read(&mut [0; 4096]), Ok(1..)) {
+            break;
+        }
+    }
+    is_readable_within(&process, rest())
 }
 
 pub(crate) fn is_readable_within(file: impl AsFd, timeout: Duration) -> bool {
@@ -121,7 +144,7 @@ pub(crate) fn last_error(log: &Path) -> Option<String> {
         #[serde(alias = "message")] // As youki says.
         msg: String,
     }
-    let mut file = fs::File::open(log).ok()?;
+    let mut file = File::open(log).ok()?;
     let length = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL))).ok()?;
     let mut text = Vec::new();
@@ -130,5 +153,7 @@ pub(crate) fn last_error(log: &Path) -> Option<String> {
     let line = lines
         .filter_map(|line| serde_json::from_slice::<Line>(line).ok())
         .find(|line| line.level.eq_ignore_ascii_case("error"));
-    line.map(|line| line.msg.trim().to_owned())
+    // An error that quotes a long command has its reason at the end.
+    let end = || format!("… {}", String::from_utf8_lossy(&text[text.len().saturating_sub(300)..]).trim());
+    line.map(|line| line.msg.trim().to_owned()).or_else(|| (length > LOG_TAIL).then(end))
 }

@@ -47,7 +47,12 @@ pub(crate) async fn fetch(
     let path = store.folders().download(&blob.digest, &registry.origin());
     let turn = store.download_turn(&path).lock_owned().await;
     let complete = store.folders().partial(&blob.digest);
-    if store.has_content(&blob.digest) || is_complete(complete.clone(), blob.clone()).await? {
+    let stored = store.content_size(&blob.digest);
+    if let Some(size) = stored.filter(|size| *size != blob.size) {
+        let reason = format!("{} has {size} bytes, but the manifest says {}", blob.digest, blob.size);
+        return Err(Failure::Refused(reason).pulling(image));
+    }
+    if stored.is_some() || is_complete(complete.clone(), blob.clone()).await? {
         progress.add(blob.size);
         return Ok(());
     }

@@ -160,7 +160,7 @@ impl Draft {
 pub(crate) fn store_document(store: &ImageStore, bytes: &[u8]) -> io::Result<String> {
     use sha2::Digest;
     let digest = format!("sha256:{}", hex::encode(sha2::Sha256::digest(bytes)));
-    if !store.has_content(&digest) {
+    if store.content_size(&digest).is_none() {
         write_file(&store.folders().temporary(), &store.folders().partial(&digest), bytes)?;
     }
     Ok(digest)

@@ -287,8 +287,18 @@ impl ImageStore {
         &self.shared.folders
     }
 
-    pub(crate) fn has_content(&self, digest: &str) -> bool {
-        self.index().records.values().any(|record| record.content().any(|(has, _)| has == digest))
+    /// The bytes of a file that some image has.
+    pub(crate) fn content_size(&self, digest: &str) -> Option<u64> {
+        let index = self.index();
+        let mut content = index.records.values().flat_map(Record::content);
+        content.find(|(has, _)| *has == digest).map(|(_, size)| size)
+    }
+
+    /// Removes all that failed pulls have left.
+    pub(crate) fn remove_unfinished(&self) -> Result<(), PullError> {
+        self.change(|index, folders| {
+            remove_partials(index, folders).and_then(|()| remove_orphans(folders, index))
+        })
     }
 
     pub(crate) fn record(&self, reference: &str) -> Result<Record, PullError> {

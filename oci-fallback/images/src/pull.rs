@@ -1,5 +1,7 @@
 //! Pulls an image: finds out what it is, downloads what is missing, and lists it once all of it is here.
 
+use std::io::ErrorKind;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use oci_spec::distribution::Reference;
 
@@ -51,6 +53,11 @@ pub(crate) async fn pull(
             }
             _ => break,
         }
+    }
+    // On a full disk, the parts of this image would keep smaller ones out.
+    if matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull) {
+        let store = store.clone();
+        blocking(move || store.remove_unfinished()).await?;
     }
     // Where only mirrors are within reach, their reasons are the ones that help.
     if let Err(PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. }) = &mut result {

@@ -47,8 +47,8 @@ pub(crate) async fn push(
     let uploaded = stream::iter(uploads).buffer_unordered(PARALLEL).try_collect::<()>().await;
     uploaded.map_err(|failure| failure.pushing(to))?;
     let tag = target.tag().unwrap_or(&package.digest);
-    let put = registry.put_manifest(tag, &package.manifest.media_type, package.bytes.clone()).await;
-    put.map_err(|failure| failure.pushing(to))?;
+    let put = registry.put_manifest(tag, &package.manifest.media_type, package.bytes.clone());
+    in_time(store, put).await.map_err(|failure| failure.pushing(to))?;
     Ok(package.digest)
 }
 
@@ -58,7 +58,7 @@ async fn upload(
     blob: &Descriptor,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    if registry.has_blob(&blob.digest).await? {
+    if in_time(store, registry.has_blob(&blob.digest)).await? {
         progress.add(blob.size);
         return Ok(());
     }
@@ -71,4 +71,14 @@ async fn upload(
     let limit = PATIENCE + Duration::from_secs(blob.size / LEAST_SPEED);
     let late = |_| Failure::Interrupted(format!("uploading {} took longer than {limit:?}", blob.digest));
     tokio::time::timeout(limit, upload).await.map_err(late)?
+}
+
+/// The time limit of a short request, which may have to sign in first.
+async fn in_time<T>(
+    store: &ImageStore,
+    request: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let limit = 2 * store.settings().limits.stall;
+    let late = |_| Failure::Interrupted(format!("the registry did not answer within {limit:?}"));
+    tokio::time::timeout(limit, request).await.map_err(late)?
 }

@@ -419,7 +419,7 @@ async fn succeeded(response: Response) -> Result<Response, Failure> {
     let said = match serde_json::from_slice::<Errors>(&body) {
         Ok(Errors { errors }) if !errors.is_empty() => {
             let each = errors.iter().map(|error| format!("{}: {}", error.code.to_lowercase(), error.message));
-            each.collect::<Vec<_>>().join("; ")
+            each.collect::<Vec<_>>().join("; ").chars().take(1000).collect()
         }
         _ => {
             let text: String = String::from_utf8_lossy(&body).trim().chars().take(300).collect();

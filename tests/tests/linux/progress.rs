@@ -85,7 +85,9 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     }
     reader.read_to_end(&mut archive).expect("the rest");
     assert_eq!(save.end(), format!("saved large:v1 as {pipe}"));
+    run("install", &["-m", "0666", "-o", "7", "/dev/null", &path("saved.tar")]);
     cluster.naru(&["image", "save", "large:v1", &path("saved.tar")]).ok();
+    assert_eq!(run("stat", &["-c", "%u %a", &path("saved.tar")]), "7 666\n");
     assert!(archive == fs::read(path("saved.tar")).expect("an archive"));
 
     let small = path("small");

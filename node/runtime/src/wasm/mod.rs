@@ -154,6 +154,7 @@ impl Backend for Wasm {
             engine: self.engine.clone(),
             local_containers: Arc::clone(&self.local_containers),
             spec,
+            declared_ports: declared_ports(config)?,
             files,
             log,
             stdin_once: config.stdin_once,
@@ -192,6 +193,7 @@ struct CreatedWasm {
     engine: Engine,
     local_containers: Arc<LocalContainers>,
     spec: ContainerSpec,
+    declared_ports: Vec<u16>,
     files: ContainerFiles,
     log: Arc<LogFile>,
     stdin_once: bool,
@@ -199,6 +201,10 @@ struct CreatedWasm {
 
 #[async_trait]
 impl CreatedContainer for CreatedWasm {
+    fn ports(&self) -> &[u16] {
+        if self.spec.http_ports.is_empty() { &self.declared_ports } else { &self.spec.http_ports }
+    }
+
     async fn start(
         mut self: Box<Self>,
         resources: Option<&LinuxContainerResources>,
@@ -410,7 +416,13 @@ struct Port {
 }
 
 fn http_ports(config: &ContainerConfig) -> Result<Vec<u16>, PodError> {
-    let Some(text) = config.annotations.get(PORTS) else { return Ok(vec![DEFAULT_PORT]) };
+    let declared = declared_ports(config)?;
+    Ok(if declared.is_empty() { vec![DEFAULT_PORT] } else { declared })
+}
+
+/// The container's TCP ports, each once.
+fn declared_ports(config: &ContainerConfig) -> Result<Vec<u16>, PodError> {
+    let Some(text) = config.annotations.get(PORTS) else { return Ok(Vec::new()) };
     let ports: Option<Vec<Port>> = serde_json::from_str(text)
         .map_err(|error| PodError::Invalid(format!("annotation {PORTS} is not a list of ports: {error}")))?;
     let tcp =
@@ -418,7 +430,7 @@ fn http_ports(config: &ContainerConfig) -> Result<Vec<u16>, PodError> {
     let mut tcp: Vec<_> = tcp.map(|port| port.container_port).collect();
     tcp.sort_unstable();
     tcp.dedup();
-    Ok(if tcp.is_empty() { vec![DEFAULT_PORT] } else { tcp })
+    Ok(tcp)
 }
 
 fn reuse(sandbox: &PodSandboxConfig, container: &str) -> Result<Reuse, PodError> {

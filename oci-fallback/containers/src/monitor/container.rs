@@ -203,7 +203,8 @@ impl Monitor {
             }
         }
         command.arg(&settings.id);
-        let result = settings.oci_runtime.wait(command, &settings.id, runtime_log, "create");
+        let result =
+            settings.oci_runtime.wait(command, outputs[1].as_ref(), &settings.id, runtime_log, "create");
         let _ = fs::remove_file(runtime_log);
         result.map_err(|error| match error {
             crate::Error::Refused { message, .. } => message,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use naru_oci_fallback::{ImageStore, Limits, PullAuth, PullError, Settings};
+use naru_oci_fallback::{ImageStore, Limits, Progress, PullAuth, PullError, Settings};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -259,6 +259,41 @@ async fn the_wrong_beginning_that_one_registry_left_spoils_no_pull_from_another(
     });
     pull(&store, &lying).await.unwrap_err();
     assert!(pull(&store, &Registry::with_layer(&large_wasm(), part)).await.unwrap() == large_wasm());
+}
+
+#[tokio::test]
+async fn a_wrong_size_is_refused_also_for_a_layer_that_is_here() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(dir.path());
+    pull(&store, &Registry::with_layer(WASM, part)).await.unwrap();
+    let layers = [json!({"mediaType": "application/wasm", "digest": digest(WASM), "size": 5})];
+    let config = json!({"mediaType": WASM_CONFIG, "digest": digest(b"{}"), "size": 2});
+    let manifest = json!({"schemaVersion": 2, "config": config, "layers": layers}).to_string();
+    let lying = Registry::start(move |_| Answer::new("200 OK", manifest.as_bytes()));
+    let error = pull(&store, &lying).await.unwrap_err();
+    assert!(error.to_string().contains("but the manifest says 5"), "{error}");
+}
+
+#[tokio::test]
+async fn a_push_to_a_silent_registry_is_given_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = impatient_store(dir.path());
+    pull(&store, &Registry::with_layer(WASM, part)).await.unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (to, progress) = (format!("{}/hello:v1", silent.local_addr().unwrap()), Progress::default());
+    let image = store.list().remove(0);
+    let pushed = timeout(DEADLINE, store.push(&image.digest, &to, PullAuth::Anonymous, &progress)).await;
+    assert!(pushed.unwrap().unwrap_err().to_string().contains("did not answer within"));
+}
+
+#[tokio::test]
+async fn a_pull_that_finds_the_disk_full_leaves_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let limits = Limits { reserve_bytes: u64::MAX, ..Limits::default() };
+    let store = ImageStore::open_with(dir.path(), Settings { limits, ..Settings::default() }).unwrap();
+    let error = pull(&store, &Registry::with_layer(WASM, part)).await.unwrap_err();
+    assert!(error.to_string().contains("are kept free"), "{error}");
+    assert_eq!(entries(&dir.path().join("partial")), 0);
 }
 
 #[tokio::test]

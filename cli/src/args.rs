@@ -600,6 +600,7 @@ pub struct ImageArgs {
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
     /// Import a WebAssembly file or container images into the cluster's store.
+    #[command(alias = "load")]
     Import {
         /// A .wasm file, an archive of `docker save`, or an OCI layout (an archive or a folder). `-` is standard input.
         file: PathBuf,
@@ -624,11 +625,11 @@ pub enum ImageCommand {
         #[command(flatten)]
         login: Login,
     },
-    /// Save an image of the cluster's store as an archive, for `docker load` and other tools.
+    /// Save an image of the cluster's store as an OCI layout in an archive. `docker load` takes that of a Linux image.
     Save {
         /// The image's name in the cluster.
         name: String,
-        /// The archive to write.
+        /// The archive to write. `-` is standard output.
         file: PathBuf,
     },
     /// List the cluster's images.

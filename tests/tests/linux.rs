@@ -370,7 +370,7 @@ spec:
     - {name: data, mountPath: /part, subPath: part}
     - {name: data, mountPath: /file, subPath: part/file}
     - {name: host, mountPath: /host}
-  volumes: [{name: data, emptyDir: {}}, {name: host, hostPath: {path: 'HOST', type: DirectoryOrCreate}}]
+  volumes: [{name: data, emptyDir: {}}, {name: host, hostPath: {path: 'HOST'}}]
 ";
 
 #[tokio::test]

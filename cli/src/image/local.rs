@@ -3,7 +3,10 @@
 use std::{
     fs::{self, File, Metadata, Permissions},
     io::{self, BufWriter, Write},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    },
     path::Path,
 };
 
@@ -68,15 +71,15 @@ impl LocalImages {
     }
 
     /// Writes an archive. A regular file is replaced only by a complete one; pipes, devices and links are written through.
+    /// `-` is standard output.
     pub async fn save(&self, image: &Image, file: &Path) -> anyhow::Result<()> {
         let progress = Progress::default();
         progress.begin(image.size);
         let saving = async {
-            let replacement = replacement_for(file)?;
+            let replacement = if is_stdout(file) { None } else { replacement_for(file)? };
             let path = replacement.as_deref().unwrap_or(file).to_owned();
             let (images, digest, progress) = (self.images.clone(), image.digest.clone(), progress.clone());
-            let write =
-                move || images.save(&digest, BufWriter::new(Counted::new(File::create(path)?, progress)));
+            let write = move || images.save(&digest, BufWriter::new(Counted::new(create(&path)?, progress)));
             match spawn_blocking(write).await? {
                 Err(PullError::Io(error)) => return Err(error.into()), // Its own text would blame the store.
                 written => written?,
@@ -139,6 +142,18 @@ impl LocalImages {
             }
         });
         stream::poll_fn(move |context| receiver.poll_recv(context)).fuse()
+    }
+}
+
+pub fn is_stdout(file: &Path) -> bool {
+    file == "-" || file == "/dev/stdout"
+}
+
+fn create(file: &Path) -> io::Result<File> {
+    if is_stdout(file) {
+        io::stdout().as_fd().try_clone_to_owned().map(File::from)
+    } else {
+        File::create(file)
     }
 }
 

@@ -6,7 +6,7 @@
 mod local; // Container images on their way.
 mod login; // Credentials for registries.
 
-use std::{os::unix::fs::FileTypeExt as _, path::Path};
+use std::{io::IsTerminal as _, os::unix::fs::FileTypeExt as _, path::Path};
 
 use anyhow::{Context as _, bail};
 use http::Request;
@@ -19,7 +19,7 @@ use crate::{
     progress::human_size,
     signals,
 };
-use local::LocalImages;
+use local::{LocalImages, is_stdout};
 
 /// An image, as the API lists it.
 #[derive(Debug, Clone, Deserialize, serde::Serialize)]
@@ -93,23 +93,30 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
             let digest = local.push(&local.download(&stored, &cluster).await?, &image, auth).await?;
             output::say(format_args!("pushed {name} to {image} ({digest})"))
         }
-        ImageCommand::Save { file, .. } if file == Path::new("-") || file == Path::new("/dev/stdout") => {
-            bail!("images cannot be written to standard output: give the name of a file")
+        ImageCommand::Save { file, .. } if is_stdout(&file) && std::io::stdout().is_terminal() => {
+            bail!("an archive is not written to a terminal: give the name of a file, or redirect the output")
         }
         ImageCommand::Save { name, file } => {
             let (cluster, local) = (cluster().await?, LocalImages::open()?);
             let stored = find(&cluster.client, &name).await?;
             local.save(&local.download(&stored, &cluster).await?, &file).await?;
-            output::say(format_args!("saved {name} as {}", file.display()))
+            if is_stdout(&file) {
+                Ok(())
+            } else {
+                output::say(format_args!("saved {name} as {}", file.display()))
+            }
         }
         ImageCommand::Ls { json } => list(&cluster().await?.client, json).await,
         ImageCommand::Rm { names } => {
             let client = cluster().await?.client;
+            let mut failures = Vec::new();
             for name in names {
-                remove(&client, &name).await?;
-                output::say(format_args!("removed {name}"))?;
+                match remove(&client, &name).await {
+                    Ok(()) => output::say(format_args!("removed {name}"))?,
+                    Err(error) => failures.push(output::sentence(&error)),
+                }
             }
-            Ok(())
+            if failures.is_empty() { Ok(()) } else { bail!(failures.join("; ")) }
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use k8s_cri::v1::{self as cri, ContainerState};
 use naru_oci_fallback::{Image, ImageKind};
 
-use super::{container::Container, sandbox::Sandbox};
+use super::{container::Container, error::shortened, sandbox::Sandbox};
 
 type Map = HashMap<String, String>;
 
@@ -107,7 +107,7 @@ pub(super) fn image(image: &Image) -> cri::Image {
         repo_digests: image.repo_digests.clone(),
         size: image.size,
         uid: user.as_ref().and_then(|user| user.parse().ok()).map(|value| cri::Int64Value { value }),
-        username: user.filter(|user| user.parse::<i64>().is_err()).unwrap_or_default(),
+        username: user.filter(|user| user.parse::<i64>().is_err()).map(shortened).unwrap_or_default(),
         ..cri::Image::default()
     }
 }

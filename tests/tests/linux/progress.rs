@@ -89,6 +89,15 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     cluster.naru(&["image", "save", "large:v1", &path("saved.tar")]).ok();
     assert_eq!(run("stat", &["-c", "%u %a", &path("saved.tar")]), "7 666\n");
     assert!(archive == fs::read(path("saved.tar")).expect("an archive"));
+    let script = format!(
+        "KUBECONFIG={} {} image save large:v1 $0 > $1",
+        cluster.kubeconfig().display(),
+        naru_binary().display()
+    );
+    for stdout in ["-", "/dev/stdout"] {
+        run("sh", &["-c", &script, stdout, &path("output.tar")]);
+        assert!(archive == fs::read(path("output.tar")).expect("an archive"));
+    }
 
     let small = path("small");
     fs::create_dir(&small).expect("a folder");
@@ -101,4 +110,7 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     }
     assert_eq!(run("ls", &["-A", &small]), "earlier.tar\nfull\n");
     assert_eq!(fs::read_to_string(path("small/earlier.tar")).expect("a file"), "earlier");
+
+    assert!(cluster.naru(&["image", "rm", "missing", "large:v1"]).refused().contains("missing"));
+    assert!(!cluster.naru(&["image", "ls"]).ok().contains("large"));
 }

@@ -428,8 +428,9 @@ fn host_path(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
     let failed = |what: &str| format!("hostPath type check failed: {} is not {what}", path.display());
     let file_type = fs::metadata(&path).ok().map(|metadata| metadata.file_type());
     let ok = match source.type_.as_deref().unwrap_or_default() {
-        "" => true,
-        "DirectoryOrCreate" => {
+        "" if file_type.is_some() => true,
+        // Without a type, kubelet checks nothing, and containerd makes a missing folder.
+        "" | "DirectoryOrCreate" => {
             fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             true
         }

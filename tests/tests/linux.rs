@@ -253,13 +253,24 @@ async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_machine_has_its_
     let address = field(&kubectl, "pod/web", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
 
-    let _server = std::net::TcpListener::bind("0.0.0.0:8081").expect("a port of this test's own");
-    kubectl.run(&["run", "late", &format!("--image={}", image("hello")), "--port=8081", "--expose"]).ok();
-    ready(&kubectl, "late");
-    for address in
-        [field(&kubectl, "pod/late", ".status.podIP"), field(&kubectl, "service/late", ".spec.clusterIP")]
-    {
-        assert!(get(&format!("http://{address}:8081/")).contains("Hello from WebAssembly"));
+    for (pod, taken) in [("four", "0.0.0.0:8081"), ("six", "[::]:8082")] {
+        let taken: SocketAddr = taken.parse().expect("an address");
+        let server = Socket::new(Domain::for_address(taken), Type::STREAM, None).expect("a socket");
+        if taken.is_ipv6() {
+            server.set_only_v6(true).expect("an option");
+        }
+        server.bind(&taken.into()).and_then(|()| server.listen(1)).expect("a port of this test's own");
+        let port = taken.port();
+        kubectl
+            .run(&["run", pod, &format!("--image={}", image("hello")), &format!("--port={port}"), "--expose"])
+            .ok();
+        ready(&kubectl, pod);
+        for address in [
+            kubectl.pod_field(pod, ".status.podIP"),
+            field(&kubectl, &format!("service/{pod}"), ".spec.clusterIP"),
+        ] {
+            assert!(get(&format!("http://{address}:{port}/")).contains("Hello from WebAssembly"));
+        }
     }
     kubectl.run(&["delete", "pods", "--all"]).ok();
     leaves_nothing(&kubectl, linux.cluster.temp_dir()).await;
@@ -370,7 +381,7 @@ spec:
     - {name: data, mountPath: /part, subPath: part}
     - {name: data, mountPath: /file, subPath: part/file}
     - {name: host, mountPath: /host}
-  volumes: [{name: data, emptyDir: {}}, {name: host, hostPath: {path: 'HOST'}}]
+  volumes: [{name: data, emptyDir: {}}, {name: host, hostPath: {path: 'HOST'}}, {name: unused, hostPath: {path: 'HOST/unused'}}]
 ";
 
 #[tokio::test]
@@ -384,6 +395,7 @@ async fn linux_containers_mount_parts_of_volumes_and_folders_of_the_host() {
     let shell = kubectl.run(&["exec", "volumes", "--", "sh", "-c", script]).ok();
     assert_eq!(shell, "kept\nkept\nvolumes\n");
     assert_eq!(std::fs::read_to_string(host.join("file")).unwrap(), "written\n");
+    assert!(!host.join("unused").exists(), "no container mounts it");
 
     let escaping =
         VOLUMES.replace("name: volumes", "name: escaping").replace("subPath: part}", "subPath: escape}");

@@ -146,7 +146,8 @@ impl LocalImages {
 }
 
 pub fn is_stdout(file: &Path) -> bool {
-    file == "-" || file == "/dev/stdout"
+    let identity = |file: &Path| file.metadata().ok().map(|found| (found.dev(), found.ino()));
+    file == "-" || identity(file).is_some_and(|own| Some(own) == identity("/dev/stdout".as_ref()))
 }
 
 fn create(file: &Path) -> io::Result<File> {
@@ -157,7 +158,8 @@ fn create(file: &Path) -> io::Result<File> {
     }
 }
 
-/// An empty file beside `file`, with the same permissions and, if the user may give it away, owner. `None` if `file` is something other than a regular file.
+/// An empty file beside `file`, with the same permissions and, if the user may give it away, owner. `None` if
+/// `file` must be written in place.
 fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
     let earlier = file.symlink_metadata().ok();
     if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
@@ -165,7 +167,12 @@ fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
     }
     let permissions = earlier.as_ref().map_or(Permissions::from_mode(0o666), Metadata::permissions);
     let folder = file.parent().unwrap_or(file);
-    let replacement = Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(folder)?;
+    let replacement = match Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(folder)
+    {
+        // The file itself may be writable all the same.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+        made => made?,
+    };
     if let Some(earlier) = earlier {
         _ = fchown(&replacement, Some(earlier.uid()), Some(earlier.gid()));
         replacement.as_file().set_permissions(earlier.permissions())?; // Without the umask.
@@ -175,13 +182,8 @@ fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
 
 fn replace(file: &Path, replacement: TempPath) -> io::Result<()> {
     File::open(&replacement)?.sync_all()?;
-    match replacement.persist(file) {
-        // A mount point cannot be replaced.
-        Err(failed) if failed.error.kind() == io::ErrorKind::ResourceBusy => {
-            fs::copy(failed.path, file).map(drop)
-        }
-        replaced => Ok(replaced?),
-    }
+    // A mount point, and another user's file in a folder such as `/tmp`, can be written but not replaced.
+    replacement.persist(file).or_else(|failed| fs::copy(failed.path, file).map(drop))
 }
 
 /// Sends what is written.

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    net::{IpAddr, Ipv4Addr},
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -660,14 +660,18 @@ impl Drop for Reservation<'_> {
     }
 }
 
-/// Tries an address that nobody uses. On the pod's own, another of its containers may have the port.
+/// Tries addresses that nobody uses. On the pod's own, another of its containers may have the port.
 fn is_taken_on_all_addresses(port: u16) -> bool {
-    let bind = || {
-        let socket = TcpSocket::new_v4()?;
+    let bind = |address: IpAddr| {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
-        socket.bind((Ipv4Addr::new(127, 255, 255, 254), port).into())
+        socket.bind((address, port).into())
     };
-    bind().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    // The second is for discarded packets (RFC 6666). Nodes with IPv6 have `ip_nonlocal_bind`.
+    let unused = [IpAddr::from([127, 255, 255, 254]), IpAddr::from([0x100, 0, 0, 0, 0, 0, 0, 1])];
+    unused
+        .into_iter()
+        .any(|address| bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse))
 }
 
 fn sandbox_name(metadata: &PodSandboxMetadata) -> String {

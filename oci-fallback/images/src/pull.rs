@@ -45,6 +45,7 @@ pub(crate) async fn pull(
             Err(failure) => Err(failure.pulling(name)),
         };
         match &result {
+            Err(PullError::Io(_)) => break, // This machine's disk is the same for the next host.
             Err(error) if host.is_mirror => {
                 tracing::warn!(image = name, mirror = host.url, %error, "a mirror failed");
                 if let PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. } = error {

@@ -94,7 +94,7 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
         cluster.kubeconfig().display(),
         naru_binary().display()
     );
-    for stdout in ["-", "/dev/stdout"] {
+    for stdout in ["-", "/dev/stdout", "/dev/fd/1"] {
         run("sh", &["-c", &script, stdout, &path("output.tar")]);
         assert!(archive == fs::read(path("output.tar")).expect("an archive"));
     }

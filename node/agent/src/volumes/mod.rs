@@ -428,9 +428,8 @@ fn host_path(source: &HostPathVolumeSource) -> Result<PathBuf, String> {
     let failed = |what: &str| format!("hostPath type check failed: {} is not {what}", path.display());
     let file_type = fs::metadata(&path).ok().map(|metadata| metadata.file_type());
     let ok = match source.type_.as_deref().unwrap_or_default() {
-        "" if file_type.is_some() => true,
-        // Without a type, kubelet checks nothing, and containerd makes a missing folder.
-        "" | "DirectoryOrCreate" => {
+        "" => true,
+        "DirectoryOrCreate" => {
             fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             true
         }
@@ -556,6 +555,11 @@ fn host_path_of(
     };
     if let Some(sub_path) = sub_path.as_ref().filter(|sub_path| !writer::is_safe(sub_path)) {
         return Err(format!("unable to mount subPath {sub_path:?}: it must not leave the volume"));
+    }
+    // As containerd does, and only now: until a container mounts it, somebody else may make a file there.
+    if sub_path.is_none() && (volume.host_path.is_some() || is_persistent(volume)) && !path.exists() {
+        fs::create_dir_all(path)
+            .map_err(|error| format!("cannot make the folder {}: {error}", path.display()))?;
     }
     let is_recursive = is_recursively_read_only(mount);
     match sub_path {

@@ -65,8 +65,9 @@ fn claims_get_the_default_storage_class_and_are_protected_while_in_use() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     make_namespace(&kubectl, "shop", &[]);
+    // Of default classes that were created in the same second, the first by name counts. The cluster has `local`.
     kubectl.apply(
-        "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: quick, annotations: \
+        "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: fast, annotations: \
          {storageclass.kubernetes.io/is-default-class: 'true'}}\nprovisioner: example.com/disk\n",
     );
     kubectl
@@ -79,7 +80,7 @@ fn claims_get_the_default_storage_class_and_are_protected_while_in_use() {
     let fields = "jsonpath={.spec.storageClassName} {.metadata.finalizers}";
     assert_eq!(
         kubectl.run(&["-n", "shop", "get", "pvc", "data", "-o", fields]).ok(),
-        r#"quick ["kubernetes.io/pvc-protection"]"#
+        r#"fast ["kubernetes.io/pvc-protection"]"#
     );
     let user = "apiVersion: v1\nkind: Pod\nmetadata: {name: user}\nspec:\n  nodeName: \
                 nowhere\n  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]\n  containers: [{name: \

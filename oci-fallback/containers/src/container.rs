@@ -85,7 +85,8 @@ pub struct ExitStatus {
     pub signal: Option<i32>,
     /// The container failed after the kernel had killed one of its processes for want of memory.
     pub is_oom_killed: bool,
-    /// The machine or the container's monitor was stopped first, so nobody saw the end.
+    /// The machine or the container's monitor was stopped first, so nobody saw the end. If the container still ran, it was
+    /// killed, and `signal` says so.
     pub is_lost: bool,
     pub finished_at: SystemTime,
 }
@@ -319,11 +320,17 @@ impl Container {
     }
 
     fn kill(&self, signal: &str) -> Result<(), Error> {
-        let result = self.call("kill", &[self.id(), signal]);
-        if result.is_err() && self.folder.join(folder::EXIT).exists() {
-            return Err(Error::NotRunning(self.id().into()));
-        }
-        result
+        self.call("kill", &[self.id(), signal]).map_err(|error| match error {
+            Error::Refused { .. } if self.has_ended() => Error::NotRunning(self.id().into()),
+            error => error,
+        })
+    }
+
+    /// The OCI runtime knows of the end first: the monitor completes the log before it writes its note.
+    fn has_ended(&self) -> bool {
+        let is_noted = || self.folder.join(folder::EXIT).exists();
+        let log = self.folder.join(unique("state"));
+        is_noted() || self.oci_runtime().has_stopped(self.id(), &log).unwrap_or_else(|_| is_noted())
     }
 
     fn apply(&self, resources: &Resources) -> Result<(), Error> {
@@ -366,6 +373,12 @@ impl ExitStatus {
     /// For a container whose end nobody saw.
     pub(crate) fn lost() -> Self {
         Self { code: 255, signal: None, is_oom_killed: false, is_lost: true, finished_at: SystemTime::now() }
+    }
+
+    /// For a container that was killed because it had no monitor any more.
+    pub(crate) fn orphaned() -> Self {
+        let signal = rustix::process::Signal::KILL.as_raw();
+        Self { code: 128 + signal, signal: Some(signal), ..Self::lost() }
     }
 }
 

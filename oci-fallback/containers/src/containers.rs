@@ -287,27 +287,33 @@ impl Shared {
 
     /// For a container whose monitor is gone without a note: ends what is left of it, and notes that.
     pub fn give_up(&self, id: &str) -> Result<ExitStatus, Error> {
+        let what = || format!("note the end of container {id}");
         let folder = self.containers().join(id);
+        // Several callers notice the loss at once, and only the first can see whether the container still runs.
+        let after = 2 * self.settings.call_timeout + CLEANUP_TIMEOUT;
+        let _first = self
+            .claim_within(&format!("{id}/give-up"), after)
+            .ok_or_else(|| Error::TimedOut { what: format!("the end of container {id}"), after })?;
         if !folder.join(folder::STATUS).exists() {
             return Err(Error::NotFound(id.to_owned()));
         }
+        if let Some(exit) = folder::read_json(&folder, folder::EXIT).tried(what)? {
+            return Ok(exit);
+        }
+        let log = folder.join(unique("state"));
+        let is_running = settings(&folder)
+            .is_some_and(|settings| matches!(settings.oci_runtime.has_stopped(id, &log), Ok(false)));
         self.end_processes(id, &folder)?;
-        let exit = ExitStatus::lost();
-        folder::write_json(&folder, folder::EXIT, &exit)
-            .tried(|| format!("note the end of container {id}"))?;
+        let exit = if is_running { ExitStatus::orphaned() } else { ExitStatus::lost() };
+        folder::write_json(&folder, folder::EXIT, &exit).tried(what)?;
         Ok(exit)
     }
 
     pub fn remove(&self, id: &str) -> Result<(), Error> {
-        let begin = Instant::now();
         // Somebody else may be removing it: then this returns when it is gone, too.
-        let _busy = loop {
-            match self.claim(id) {
-                Some(claim) => break claim,
-                None if begin.elapsed() < 2 * CLEANUP_TIMEOUT => thread::sleep(Duration::from_millis(10)),
-                None => return Err(Error::Invalid(format!("container {id} is being created or removed"))),
-            }
-        };
+        let _busy = self
+            .claim_within(id, 2 * CLEANUP_TIMEOUT)
+            .ok_or_else(|| Error::Invalid(format!("container {id} is being created or removed")))?;
         self.clean(id)
     }
 
@@ -382,6 +388,18 @@ impl Shared {
     pub fn claim(&self, id: &str) -> Option<Claim<'_>> {
         let is_free = self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
         is_free.then(|| Claim { shared: self, id: id.to_owned() })
+    }
+
+    /// Like [`Self::claim`], but waits until others are done.
+    fn claim_within(&self, id: &str, timeout: Duration) -> Option<Claim<'_>> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let claim = self.claim(id);
+            if claim.is_some() || Instant::now() > deadline {
+                return claim;
+            }
+            thread::sleep(Duration::from_millis(10)); // Nothing tells when a claim is dropped.
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{Read, Seek, SeekFrom},
+    io::{BufReader, Read, Seek, SeekFrom},
     os::fd::AsFd,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -11,14 +11,17 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
+    fs::{MemfdFlags, memfd_create},
     process::{Pid, PidfdFlags, pidfd_open},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
+use crate::{Error, error::Tried};
 
 /// How much of an OCI runtime's log is read for its last error.
 const LOG_TAIL: u64 = 16 << 10;
+/// How much of the answer to `state` is read, in bytes. It repeats the container's annotations.
+const MAX_STATE: u64 = 4 << 20;
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// With a network stack of its own, the first container would take the pod's addresses from all others, and from its own next
 /// run. `host` means the kernel's stack, in the pod's namespace. Without the second flag, seccomp profiles are ignored.
@@ -62,6 +65,27 @@ impl OciRuntime {
         let result = self.wait(command, None, id, log, call);
         let _ = fs::remove_file(log);
         result
+    }
+
+    /// Asks with `state` whether the container's first process has ended. `log` is as for [`Self::call`].
+    ///
+    /// The answer's form is in the OCI runtime specification, "State". An unknown container is an error.
+    pub fn has_stopped(&self, id: &str, log: &Path) -> Result<bool, Error> {
+        #[derive(Deserialize)]
+        struct State {
+            status: String,
+        }
+        let what = || format!("read the state of container {id} from {}", self.program.display());
+        // A file in memory never stops the call, as a full pipe or a full disk would.
+        let mut answer = File::from(memfd_create("state", MemfdFlags::CLOEXEC).tried(what)?);
+        let mut command = self.command(log, "state");
+        command.arg(id).stdout(answer.try_clone().tried(what)?);
+        let result = self.wait(command, None, id, log, "state");
+        let _ = fs::remove_file(log);
+        result?;
+        answer.rewind().tried(what)?;
+        let state: State = serde_json::from_reader(BufReader::new(answer.take(MAX_STATE))).tried(what)?;
+        Ok(state.status == "stopped")
     }
 
     /// `stderr` is the pipe to which the call writes its errors, too. That text is dropped: a full pipe would stop the call.

@@ -6,10 +6,13 @@ use std::{
 };
 
 use naru_tests::{
-    Kubectl, Options, eventually,
+    Kubectl, Options,
+    bench::children,
+    eventually,
     linux::{LinuxCluster, get, image, leaves_nothing},
-    tool,
+    signal, tool,
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{create_pod, field, in_pod, own_mounts_for_crun, ready};
@@ -79,6 +82,7 @@ impl Runtime {
         self.security_contexts_act().await;
         self.limits_hold_and_change().await;
         self.ends_are_reported().await;
+        self.containers_end_with_their_monitor().await;
         let kubectl = self.kubectl();
         kubectl.run(&["delete", "pods", "--all"]).ok();
         leaves_nothing(&kubectl, self.linux.cluster.temp_dir()).await;
@@ -269,5 +273,50 @@ impl Runtime {
         kubectl.eventually_field("mistyped", &ended("exitCode"), "128").await;
         let message = kubectl.pod_field("mistyped", &ended("message"));
         assert!(message.contains("no-such-program"), "{message}");
+    }
+
+    /// Only the OCI runtime's `state` tells these two apart.
+    async fn containers_end_with_their_monitor(&self) {
+        let kubectl = self.kubectl();
+        let start = |pod: &str| {
+            self.start(pod, json!({"restartPolicy": "Never"}), &json!({}));
+            let id =
+                kubectl.pod_field(pod, ".status.containerStatuses[0].containerID").replace("naru://", "");
+            let all = self.linux.cluster.data_dir().join("nodes/naru/runtime/linux/containers/containers");
+            let monitor = std::fs::read_to_string(all.join(id).join("lock")).expect("it has a monitor");
+            monitor.parse::<u32>().expect("a process id")
+        };
+        let ends_with = async |pod: &str, code: &str, reason: &str, message: &str| {
+            let ended = |name: &str| format!(".status.containerStatuses[0].state.terminated.{name}");
+            kubectl.eventually_field(pod, &ended("exitCode"), code).await;
+            assert_eq!(kubectl.pod_field(pod, &ended("reason")), reason);
+            let found = kubectl.pod_field(pod, &ended("message"));
+            assert!(found.contains(message), "{found}");
+        };
+        let have_ended = async |processes: &[u32]| {
+            assert!(!processes.is_empty());
+            // gVisor takes a zombie for a running sandbox.
+            let runs = |pid: &&u32| std::fs::exists(format!("/proc/{pid}")).expect("a path");
+            let ended = async || processes.iter().find(runs).map_or(Ok(()), Err);
+            eventually("the container's processes have ended", ended).await;
+        };
+
+        let monitor = start("orphan");
+        let processes = children(monitor);
+        signal(monitor, Signal::KILL);
+        ends_with("orphan", "137", "Error", "container-monitor").await;
+        have_ended(&processes).await;
+
+        let monitor = start("unseen");
+        let runtime =
+            children(self.linux.cluster.pid()).into_iter().find(|pid| children(*pid).contains(&monitor));
+        let runtime = runtime.expect("the runtime has started the monitor");
+        let processes = children(monitor);
+        signal(runtime, Signal::STOP);
+        signal(monitor, Signal::STOP);
+        processes.iter().chain([&monitor]).for_each(|process| signal(*process, Signal::KILL));
+        have_ended(&processes).await;
+        signal(runtime, Signal::CONT);
+        ends_with("unseen", "255", "Unknown", "exit code is unknown").await;
     }
 }

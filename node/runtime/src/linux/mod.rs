@@ -495,12 +495,17 @@ impl RunningContainer for Running {
             Ok(status) => ExitStatus {
                 code: status.code,
                 reason: match status.code {
-                    _ if status.is_lost => ExitReason::Unknown,
+                    _ if status.is_lost && status.signal.is_none() => ExitReason::Unknown,
                     _ if status.is_oom_killed => ExitReason::OutOfMemory,
                     0 => ExitReason::Completed,
                     _ => ExitReason::Error,
                 },
-                message: String::new(),
+                message: match (status.is_lost, status.signal) {
+                    (false, _) => "",
+                    (true, Some(_)) => "killed, because its `naru container-monitor` process had ended",
+                    (true, None) => "its exit code is unknown: the machine or its monitor was stopped first",
+                }
+                .to_owned(),
                 finished_at: status.finished_at,
             },
             Err(error) => ExitStatus {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::world::{World, eventually, processes_with, script_in, settings};
-use naru_linux_containers::{Container, Containers, ExecSpec, State, Stdin};
+use naru_linux_containers::{Container, Containers, Error, ExecSpec, State, Stdin};
 use tokio::io::AsyncWriteExt;
 
 /// Names the folder of the world in which `creator` is to make containers.
@@ -107,7 +107,7 @@ async fn containers_survive_their_creator() {
     idle.start().await.unwrap();
     assert_eq!(idle.wait().await.unwrap().code, 6);
     let exit = lost.wait().await.unwrap();
-    assert!(exit.is_lost && exit.code == 255);
+    assert_eq!((exit.is_lost, exit.code, exit.signal), (true, 137, Some(9)));
     assert!(processes_with(&format!("sleep\u{0}{}", seconds_of(&dir))).is_empty());
 
     assert_eq!(running.status().await.unwrap().state, State::Running);
@@ -118,5 +118,27 @@ async fn containers_survive_their_creator() {
     let output = running.exec(ExecSpec::new(["echo", "beside"])).await.unwrap().output(100).await.unwrap();
     assert_eq!(output.stdout, b"beside\n");
     assert_eq!(running.stop(Duration::ZERO).await.unwrap().signal, Some(9));
+    world.close().await;
+}
+
+#[tokio::test]
+async fn a_signal_finds_a_container_ended_before_its_monitor_does() {
+    use rustix::process::{Pid, Signal, kill_process};
+
+    let Some(world) = World::open().await else { return };
+    let container = world.containers.create(world.script("late", "exec sleep 1000")).await.unwrap();
+    container.start().await.unwrap();
+    let process = container.status().await.unwrap().pid;
+    let monitor = processes_with(&world.dir.join("state/containers/late").to_string_lossy())[0];
+    let send = |pid, signal| kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+    send(monitor, Signal::STOP);
+    send(process, Signal::KILL);
+    let is_zombie = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap().contains(") Z ");
+    eventually("the container's end", is_zombie).await;
+
+    let answer = container.signal("TERM").await;
+    send(monitor, Signal::CONT);
+    assert!(matches!(answer, Err(Error::NotRunning(_))), "{answer:?}");
+    assert!(!container.wait().await.unwrap().is_lost);
     world.close().await;
 }

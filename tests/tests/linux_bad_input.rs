@@ -246,6 +246,13 @@ async fn links_of_an_image_lead_nowhere_on_the_machine(kubectl: &Kubectl, images
     let main = ", command: [sh, -c, 'cat /secret; echo x > /secret; touch a /data/a; cat /etc/hostname'], \
                 volumeMounts: [{name: data, mountPath: /data}]";
     kubectl.apply(&pod("redirects", &image("redirects"), main));
+    images.push(
+        "dev-link",
+        &format!("ln -s {target} root/dev; tar -C root -cf hostile.tar dev"),
+        r#"{"Cmd":["sh"]}"#,
+    );
+    kubectl.apply(&pod("dev-link", &image("dev-link"), ""));
+    kubectl.eventually_event("dev-link", "/dev is a symbolic link").await;
 
     for (name, _, reason) in refused {
         waits(kubectl, name, &NOT_PULLED, reason).await;

@@ -173,7 +173,8 @@ impl Sandbox {
     }
 
     pub(super) fn state(&self) -> PodSandboxState {
-        if self.is_ready() { PodSandboxState::SandboxReady } else { PodSandboxState::SandboxNotready }
+        let is_usable = self.is_ready() && self.linux.get().is_none_or(|linux| linux.namespaces.are_usable());
+        if is_usable { PodSandboxState::SandboxReady } else { PodSandboxState::SandboxNotready }
     }
 }
 

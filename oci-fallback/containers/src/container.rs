@@ -38,6 +38,8 @@ use crate::{
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after SIGKILL at which all processes of a container are killed and thawed. Its first one waits for the others.
 const KILL_ALL_AFTER: Duration = Duration::from_secs(1);
+/// The pause before a monitor that gave no answer is asked again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// A container that was created. Clones stand for the same one; dropping them changes nothing.
 #[derive(Debug, Clone)]
@@ -120,22 +122,26 @@ impl Container {
 
     /// Waits for the end of the container, for as long as it takes. May be called again, and by many.
     pub async fn wait(&self) -> Result<ExitStatus, Error> {
-        let connected = self.clone().blocking(|container| container.connect(&Request::Wait, &[])).await;
-        if let Ok(user) =
-            connected.and_then(|user| asynchronous(user).tried(|| "wait for a container".into()))
-        {
-            let mut line = String::new();
-            let _ = BufReader::new(user).read_line(&mut line).await; // It fails if the monitor is killed.
-            if let Ok(Reply::Exited(exit)) = serde_json::from_str(&line) {
+        loop {
+            if let Some(exit) = self.wait_with_monitor().await {
                 return Ok(exit);
             }
+            if let State::Exited(exit) = self.status().await?.state {
+                return Ok(exit);
+            }
+            // A killed monitor closes its socket before its lock, and nothing tells when a lock is free again.
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
-        match self.status().await?.state {
-            State::Exited(exit) => Ok(exit),
-            _ => Err(Error::Io {
-                what: format!("wait for container {}", self.id()),
-                source: io::Error::other("its monitor does not answer"),
-            }),
+    }
+
+    /// `None` if the monitor cannot be reached, or ends without an answer.
+    async fn wait_with_monitor(&self) -> Option<ExitStatus> {
+        let user = self.clone().blocking(|container| container.connect(&Request::Wait, &[])).await.ok()?;
+        let mut line = String::new();
+        BufReader::new(asynchronous(user).ok()?).read_line(&mut line).await.ok()?;
+        match serde_json::from_str(&line) {
+            Ok(Reply::Exited(exit)) => Some(exit),
+            _ => None,
         }
     }
 
@@ -171,6 +177,17 @@ impl Container {
             Ok(())
         };
         self.clone().blocking(kill_all).await?;
+        if let Ok(exit) = timeout(KILL_TIMEOUT, self.wait()).await {
+            return exit;
+        }
+        // A monitor that does not notice the end is stuck, and would keep the container forever.
+        let kill_monitor = |container: Self| {
+            if container.has_ended() {
+                folder::kill_owner(&container.folder);
+            }
+            Ok(())
+        };
+        self.clone().blocking(kill_monitor).await?;
         let late =
             |_| Error::TimedOut { what: format!("the end of container {}", self.id()), after: KILL_TIMEOUT };
         timeout(KILL_TIMEOUT, self.wait()).await.map_err(late)?

@@ -214,6 +214,10 @@ impl Shared {
                 path.canonicalize().tried(|| format!("find the root file system {}", path.display()))?
             }
         };
+        // runc 1.1 follows this link outside the container, and replaces files there.
+        if root.join("dev").is_symlink() {
+            return Err(Error::Invalid("the image's /dev is a symbolic link; it must be a folder".into()));
+        }
         let identity = user::resolve(&spec.user, &root)?;
         // They must live until the OCI runtime has mounted them.
         let _volumes = ImageVolumes::add(&mut spec, &root, &folder.join(folder::VOLUMES))?;
@@ -273,7 +277,10 @@ impl Shared {
                 let words = String::from_utf8_lossy(&words[..words.len().min(500)]).trim().to_owned();
                 Err(Error::Io {
                     what: what(),
-                    source: io::Error::other(format!("it ended without a word: {words}")),
+                    source: io::Error::other(match words.as_str() {
+                        "" => "it was killed".to_owned(),
+                        words => format!("it failed: {words}"),
+                    }),
                 })
             }
         }

@@ -74,6 +74,13 @@ pub(crate) struct Order {
 }
 
 impl Namespaces {
+    /// Whether containers can join. A PID namespace takes no processes after its first one has ended (`pid_namespaces(7)`).
+    pub fn are_usable(&self) -> bool {
+        // A process that ends leaves its mount namespace first, before the kernel kills the others.
+        let is_running = |pid: Pid| Path::new(&format!("/proc/{pid}/ns/mnt")).exists();
+        self.pid == Namespace::Private || init(&self.folder).is_some_and(is_running)
+    }
+
     /// Ends all processes of a PID namespace. Other processes keep their namespaces until they end.
     pub async fn remove(self) -> Result<(), Error> {
         blocking(move || clean(&self.folder)).await

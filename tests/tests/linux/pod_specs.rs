@@ -422,3 +422,51 @@ impl Drop for LoopDevice {
         run("losetup", &["--detach", &self.0]);
     }
 }
+
+#[tokio::test]
+async fn a_pod_gets_a_new_sandbox_when_its_shared_pid_namespace_ends() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    linux.cluster.import_samples(&["hello"]);
+    let main = json!({"name": "main", "image": image("busybox"), "command": ["sleep", "1000"]});
+    let containers = json!([main, {"name": "web", "image": "hello:v1"}]);
+    start_pod(
+        &kubectl,
+        "shared",
+        &json!({"shareProcessNamespace": true, "containers": containers}),
+        &json!({}),
+    );
+    let sandboxes = linux.cluster.data_dir().join("nodes/naru/runtime/linux/containers/namespaces");
+    let sandbox = fs::read_dir(sandboxes).expect("a folder").flatten().next().expect("a sandbox");
+    let pause = fs::read_to_string(sandbox.path().join("init.pid")).expect("it has a first process");
+    naru_tests::signal(pause.parse().expect("a process id"), rustix::process::Signal::KILL);
+
+    kubectl.eventually_event("shared", "Pod sandbox changed").await;
+    kubectl.eventually_field("shared", ".status.containerStatuses[*].restartCount", "1 1").await;
+    crate::ready(&kubectl, "shared");
+    assert!(in_pod(&kubectl, "shared", "ps").contains("pause"));
+    assert!(!in_pod(&kubectl, "shared", "wget -qO- 127.0.0.1:8080").is_empty());
+    kubectl.run(&["delete", "pod", "shared"]).ok();
+    leaves_nothing(&kubectl, linux.cluster.temp_dir()).await;
+}
+
+#[tokio::test]
+async fn a_missing_program_ends_its_container_at_once() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    let container =
+        |name: &str, command: &[&str]| json!({"name": name, "image": image("busybox"), "command": command});
+    let containers = [container("first", &["mistyped"]), container("second", &["sleep", "1000"])];
+    crate::create_pod(
+        &kubectl,
+        "half",
+        &json!({"restartPolicy": "Never", "containers": containers}),
+        &json!({}),
+    );
+    kubectl
+        .eventually_field("half", ".status.containerStatuses[0].state.terminated.reason", "StartError")
+        .await;
+
+    let answer = linux.cluster.naru(&["run", &image("busybox"), "--", "mistyped"]);
+    assert!(answer.code != 0 && answer.stderr.contains("executable file not found"), "{answer:?}");
+}

@@ -254,7 +254,11 @@ impl Draft<'_> {
         if self.is_terminated || state.running.is_some() || self.is_completed_init(container, &state) {
             return;
         }
-        if state.terminated.is_some() {
+        if let Some(end) = &state.terminated {
+            let is_start_error = end.reason.as_deref() == Some("StartError");
+            if is_start_error && !self.pod.restarts_after(container, end.exit_code) {
+                return;
+            }
             status.last_state = status.state.take();
         }
         status.state = Some(waiting(reason, message));

@@ -508,12 +508,12 @@ impl RunningContainer for Running {
                 .to_owned(),
                 finished_at: status.finished_at,
             },
-            Err(error) => ExitStatus {
-                code: 255,
-                reason: ExitReason::Error,
-                message: error.to_reason(),
-                finished_at: SystemTime::now(),
-            },
+            Err(error) => {
+                // It must not run beside its successor. This fails if it is gone already.
+                let _ = self.container.stop(Duration::ZERO).await;
+                let (message, finished_at) = (error.to_reason(), SystemTime::now());
+                ExitStatus { code: 255, reason: ExitReason::Error, message, finished_at }
+            }
         }
     }
 

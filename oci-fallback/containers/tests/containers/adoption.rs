@@ -10,6 +10,7 @@ use std::{
 
 use crate::world::{World, eventually, processes_with, script_in, settings};
 use naru_linux_containers::{Container, Containers, Error, ExecSpec, State, Stdin};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 
 /// Names the folder of the world in which `creator` is to make containers.
@@ -86,11 +87,7 @@ async fn containers_survive_their_creator() {
     let lost_folder = dir.join("state/containers/lost").to_string_lossy().into_owned();
     let monitor = processes_with(&lost_folder);
     assert_eq!(monitor.len(), 1);
-    rustix::process::kill_process(
-        rustix::process::Pid::from_raw(monitor[0]).unwrap(),
-        rustix::process::Signal::KILL,
-    )
-    .unwrap();
+    send(monitor[0], Signal::KILL);
     eventually("the monitor's end", || processes_with(&lost_folder).is_empty()).await;
     // A container that was half made.
     fs::create_dir_all(dir.join("state/containers/half/rootfs")).unwrap();
@@ -123,14 +120,8 @@ async fn containers_survive_their_creator() {
 
 #[tokio::test]
 async fn a_signal_finds_a_container_ended_before_its_monitor_does() {
-    use rustix::process::{Pid, Signal, kill_process};
-
     let Some(world) = World::open().await else { return };
-    let container = world.containers.create(world.script("late", "exec sleep 1000")).await.unwrap();
-    container.start().await.unwrap();
-    let process = container.status().await.unwrap().pid;
-    let monitor = processes_with(&world.dir.join("state/containers/late").to_string_lossy())[0];
-    let send = |pid, signal| kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
+    let (container, process, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::STOP);
     send(process, Signal::KILL);
     let is_zombie = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap().contains(") Z ");
@@ -141,4 +132,43 @@ async fn a_signal_finds_a_container_ended_before_its_monitor_does() {
     assert!(matches!(answer, Err(Error::NotRunning(_))), "{answer:?}");
     assert!(!container.wait().await.unwrap().is_lost);
     world.close().await;
+}
+
+#[tokio::test]
+async fn waiting_goes_on_until_a_killed_monitor_has_lost_its_lock() {
+    let Some(world) = World::open().await else { return };
+    let (container, process, monitor) = start_sleeper(&world).await;
+    send(monitor, Signal::KILL);
+    // This keeps the moment in which the monitor's socket is closed and its lock is not.
+    let lock = fs::File::open(world.dir.join("state/containers/sleeper/lock")).unwrap();
+    lock.lock().unwrap();
+    let mut waiting = std::pin::pin!(container.wait());
+    let early = tokio::time::timeout(Duration::from_millis(300), &mut waiting).await;
+    assert!(early.is_err(), "{early:?}");
+    drop(lock);
+    assert_eq!(waiting.await.unwrap().code, 137);
+    assert!(fs::read_link(format!("/proc/{process}/exe")).is_err());
+    world.close().await;
+}
+
+#[tokio::test]
+async fn a_stuck_monitor_does_not_keep_its_container() {
+    let Some(world) = World::open().await else { return };
+    let (container, _, monitor) = start_sleeper(&world).await;
+    send(monitor, Signal::STOP);
+    assert!(container.stop(Duration::ZERO).await.unwrap().is_lost);
+    world.close().await;
+}
+
+/// A running container, and the IDs of its process and of its monitor.
+async fn start_sleeper(world: &World) -> (Container, i32, i32) {
+    let container = world.containers.create(world.script("sleeper", "exec sleep 1000")).await.unwrap();
+    container.start().await.unwrap();
+    let process = container.status().await.unwrap().pid;
+    let monitor = processes_with(&world.dir.join("state/containers/sleeper").to_string_lossy())[0];
+    (container, process, monitor)
+}
+
+fn send(pid: i32, signal: Signal) {
+    kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
 }

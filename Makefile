@@ -75,7 +75,7 @@ schemathesis: build ## what the OpenAPI documents allow and forbid, sent for fiv
 torture: build ## clients of three members, to which everything happens, for an hour or NARU_TORTURE_SECONDS
 	@tools/setup.sh linux
 	NARU_BIN=$(NARU) NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
-	  cargo test $(DEV) -p naru-tests -p naru --test torture -- --nocapture
+	  cargo test $(DEV) -p naru-tests -p naru --test resilience torture:: -- --nocapture
 
 bench: samples tools ## benchmarks beside their peers; rewrites the tables of docs/performance.md
 	@tools/setup.sh bench

@@ -1,4 +1,4 @@
-# The objects of the sweep that `tests/tests/kinds.yaml` has not: one of every other kind that can be made.
+# The objects of the sweep that `tests/tests/api/kinds.yaml` has not: one of every other kind that can be made.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: sweep}

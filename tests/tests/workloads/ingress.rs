@@ -1,6 +1,5 @@
 //! Ingresses: hosts, path types, default backends, certificates, and annotations of ingress-nginx.
 
-#[path = "ingress/annotations.rs"]
 mod annotations;
 
 use naru_tests::{Cluster, Echo, Kubectl, eventually, https::tls_secret, web};

@@ -97,7 +97,7 @@ struct Writer {
 impl Writer {
     fn start(dir: &Path, max_file_bytes: Option<u64>) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "store_writer", "--ignored", "--nocapture"]).env(DIR, dir);
+        command.args(["--exact", "store_crash::store_writer", "--ignored", "--nocapture"]).env(DIR, dir);
         if let Some(bytes) = max_file_bytes {
             command.env(MAX_FILE_BYTES, bytes.to_string());
         }

@@ -1,8 +1,6 @@
 //! Clusters of several machines: a control plane that outlives any of its members, and pods that reach each other across nodes.
 
-#[path = "several_machines/across_nodes.rs"]
 mod across_nodes;
-#[path = "several_machines/from_outside.rs"]
 mod from_outside;
 
 use std::{

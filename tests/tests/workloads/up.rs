@@ -52,7 +52,7 @@ async fn several_nodes_run_on_one_machine_and_share_the_pods() {
     assert!(nodes.lines().all(|line| line.split_whitespace().nth(1) == Some("Ready")), "{nodes}");
 
     cluster.import_samples(&["hello", "hello-p3"]);
-    kubectl.apply(include_str!("../../samples/manifests/hello.yaml"));
+    kubectl.apply(include_str!("../../../samples/manifests/hello.yaml"));
     kubectl.run(&["rollout", "status", "deployment/hello", "--timeout=60s"]).ok();
     let homes =
         kubectl.run(&["get", "pods", "-l", "app=hello", "-o", "jsonpath={.items[*].spec.nodeName}"]).ok();
@@ -76,7 +76,7 @@ async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
     let mut cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello", "hello-p3"]);
-    kubectl.apply(include_str!("../../samples/manifests/hello.yaml"));
+    kubectl.apply(include_str!("../../../samples/manifests/hello.yaml"));
     kubectl.run(&["rollout", "status", "deployment/hello", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "svc", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let pods = |path: &str| {

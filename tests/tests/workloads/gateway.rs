@@ -1,6 +1,5 @@
 //! The Gateway API: requests from outside, by the routes that say where they go.
 
-#[path = "gateway/requests.rs"]
 mod requests;
 
 use std::collections::HashMap;

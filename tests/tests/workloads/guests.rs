@@ -1,7 +1,6 @@
 //! Invalid wasm files and malicious guests: each is reported with its reason and does not affect others.
 
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
+use crate::guest;
 
 use std::{convert::Infallible, time::Instant};
 

@@ -1,26 +1,17 @@
 //! Linux containers, alone and beside WebAssembly, in network mode `host`.
 
-#[path = "linux/cri.rs"]
+mod bad_input;
 mod cri;
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
+#[path = "../../../wasi-shim/tests/shim/guest.rs"]
 mod guest;
-#[path = "linux/images.rs"]
 mod images;
-#[path = "linux/kubelet.rs"]
 mod kubelet;
-#[path = "linux/mixtures.rs"]
 mod mixtures;
-#[path = "linux/obstacles.rs"]
 mod obstacles;
-#[path = "linux/oci_runtimes.rs"]
 mod oci_runtimes;
-#[path = "linux/pod_specs.rs"]
 mod pod_specs;
-#[path = "linux/progress.rs"]
 mod progress;
-#[path = "linux/registries.rs"]
 mod registries;
-#[path = "linux/resources.rs"]
 mod resources;
 
 use std::{

@@ -2,8 +2,7 @@
 //!
 //! The driver mounts folders, so these tests need root. Each has mounts of its own.
 
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
+use crate::guest;
 
 use std::{
     fs,
@@ -450,7 +449,7 @@ spec:
       - name: driver
         image: {image}
         securityContext: {{privileged: true}}
-        command: [chroot, /host, {exe}, --ignored, --exact, be_a_driver]
+        command: [chroot, /host, {exe}, --ignored, --exact, csi::be_a_driver]
         env: [{{name: DRIVER, value: {driver}}}, {{name: KUBELET, value: {kubelet}}}]
         volumeMounts: [{{name: host, mountPath: /host, mountPropagation: Bidirectional}}]
       volumes: [{{name: host, hostPath: {{path: /}}}}]

@@ -2,10 +2,10 @@
 
 use naru_tests::{Cluster, eventually};
 
-const HELLO: &str = include_str!("../../samples/manifests/hello.yaml");
-const SHOP: &str = include_str!("../../samples/manifests/shop.yaml");
-const PAIR: &str = include_str!("../../samples/manifests/pair.yaml");
-const WORKER: &str = include_str!("../../samples/manifests/worker.yaml");
+const HELLO: &str = include_str!("../../../samples/manifests/hello.yaml");
+const SHOP: &str = include_str!("../../../samples/manifests/shop.yaml");
+const PAIR: &str = include_str!("../../../samples/manifests/pair.yaml");
+const WORKER: &str = include_str!("../../../samples/manifests/worker.yaml");
 
 async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
     let response = cluster.http().get(url).send().await.map_err(|error| format!("{error:?}"))?;

@@ -1,6 +1,5 @@
 //! API aggregation: a server in this process serves an API group behind an APIService.
 
-#[path = "aggregation/namespaces.rs"]
 mod namespaces;
 
 use bytes::Bytes;

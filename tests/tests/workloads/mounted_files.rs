@@ -1,7 +1,6 @@
 //! Mounted files and folders that change while a pod runs, and the limit of open files per pod.
 
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
+use crate::guest;
 
 use std::fs;
 

@@ -1,7 +1,6 @@
 //! Claims and volumes, with stock kubectl.
 
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
+use crate::guest;
 
 use std::{
     path::Path,

@@ -1,7 +1,6 @@
 //! The lifecycle of pods: init containers, probes, hooks, restarts, volumes and evictions.
 
-#[path = "../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
+use crate::guest;
 
 use guest::guest;
 use naru_tests::{Cluster, Kubectl, eventually};

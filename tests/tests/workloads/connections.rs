@@ -210,7 +210,7 @@ async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
 
 /// Sleeps for an hour; with arguments, copies its input to its output and exits with how many it has, its name among
 /// them.
-const COPIES: &str = include_str!("../guests/copies.wat");
+const COPIES: &str = include_str!("../../guests/copies.wat");
 
 /// A cluster with the pods `worker`, which ticks, and `copies`, which sleeps.
 fn with_commands() -> Cluster {

@@ -1,0 +1,10 @@
+//! Clusters of several processes and hosts, under crashes and partitions.
+
+mod failing_tasks;
+mod members;
+mod nodes;
+mod runtime_crash;
+mod several_hosts;
+mod snapshot;
+mod store_crash;
+mod torture;

@@ -47,6 +47,7 @@ case ${1:-build} in
     need redis-server redis-server
     compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
     need nft nftables
+    need iptables iptables
     need conntrack conntrack
     need ip iproute2
     [ -x /usr/lib/cni/bridge ] || missing+=(containernetworking-plugins)

@@ -202,7 +202,7 @@ class Resource:
 def manifests():
     """The objects to make, by version and kind."""
     here = pathlib.Path(__file__)
-    files = [here.with_suffix(".yaml"), here.parents[1] / "tests" / "kinds.yaml"]
+    files = [here.with_suffix(".yaml"), here.parents[1] / "tests" / "api" / "kinds.yaml"]
     objects = [each for file in files for each in yaml.safe_load_all(file.read_text()) if each]
     table = {(each["apiVersion"], each["kind"]): each for each in objects}
     assert len(table) == len(objects), "a kind has two objects"

@@ -9,6 +9,7 @@
 //! ([`HostNetwork::claim_without_pods`]).
 //! Not here: making namespaces, services and names (the data plane), and which pod gets which address.
 
+mod forwarding; // Rules in the FORWARD chain of iptables.
 mod ipv6; // The second address of everything.
 mod machines; // The way to pods on other machines.
 mod masquerade; // Connections of pods to other machines.
@@ -113,7 +114,9 @@ impl HostNetwork {
         self.netlink.add_local_range(range.into()).await?;
         if let Some(twin) = ipv6_range(range) {
             self.netlink.add_local_range(twin.into()).await?;
+            forwarding::allow(twin.into()).await;
         }
+        forwarding::allow(range.into()).await;
         if let Err(error) = masquerade::start(range).await {
             tracing::warn!(%error, "Linux containers cannot reach other machines");
         } else if let Err(error) = spoofing::prevent(range).await {
@@ -131,6 +134,7 @@ impl HostNetwork {
             // In this order, so that services answer all the time.
             self.netlink.add_local_range(rest).await?;
             self.netlink.remove_local_range(all).await?;
+            forwarding::remove(all).await;
         }
         remove_table("ip", &table_name(all.network())).await;
         // Those on the same segment need no tunnel, and may be there without one.
@@ -151,8 +155,10 @@ impl HostNetwork {
 
     /// Takes back what [`HostNetwork::claim`] did.
     pub async fn release(&self, range: Ipv4Net) -> Result<(), NetworkError> {
+        forwarding::remove(range.into()).await;
         masquerade::stop(range).await;
         if let Some(twin) = ipv6_range(range) {
+            forwarding::remove(twin.into()).await;
             self.netlink.remove_local_range(twin.into()).await?;
             let loopback = self.netlink.set_up("lo").await?.index;
             self.netlink.remove_addresses(loopback, twin.into(), None).await?;

@@ -197,9 +197,11 @@ impl Netlink {
         namespace: &Namespace,
         mtu: Option<u32>,
     ) -> Result<(), NetworkError> {
-        let mut inner =
-            LinkMessageBuilder::<LinkUnspec>::new().name(peer).setns_by_fd(namespace.as_fd().as_raw_fd());
-        let mut outer = LinkVeth::new(name, peer);
+        let mut inner = LinkMessageBuilder::<LinkUnspec>::new()
+            .name(peer)
+            .address(random_hardware_address())
+            .setns_by_fd(namespace.as_fd().as_raw_fd());
+        let mut outer = LinkVeth::new(name, peer).address(random_hardware_address());
         if let Some(mtu) = mtu {
             (inner, outer) = (inner.mtu(mtu), outer.mtu(mtu));
         }
@@ -474,6 +476,12 @@ fn failed(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Network
 /// Whether the kernel refused with this error number (negative, as netlink has it).
 fn is(error: &rtnetlink::Error, code: i32) -> bool {
     matches!(error, rtnetlink::Error::NetlinkError(message) if message.raw_code() == code)
+}
+
+/// A locally administered unicast address for a new interface. udev (`MACAddressPolicy=persistent`) replaces an address
+/// that the kernel chose, which would invalidate our permanent neighbour entries. It keeps one that was set explicitly.
+fn random_hardware_address() -> Vec<u8> {
+    [&[0x02][..], &rand::random::<[u8; 5]>()].concat()
 }
 
 #[cfg(test)]

@@ -198,3 +198,22 @@ fn pods_of_machines_behind_a_router_reach_each_other() {
         }
     });
 }
+
+#[test]
+fn udev_has_no_reason_to_replace_the_hardware_address_of_a_veth() {
+    alone(async || {
+        let dir = tempfile::tempdir().expect("a directory");
+        let network = HostNetwork::open(NODE).await.expect("open");
+        network.claim("10.244.0.0/16".parse().expect("a range")).await.expect("claimed");
+        let path = dir.path().join("pod");
+        make_namespace(&path);
+        let namespace = Namespace::open(&path).expect("open");
+        umount2(&path, MntFlags::MNT_DETACH).expect("unmounted");
+        network.add_pod("1", &namespace, Ipv4Addr::new(10, 244, 0, 5)).await.expect("connected");
+
+        // A new sysfs shows this network namespace. udev keeps addresses of type 3, `NET_ADDR_SET`.
+        let script = "mount -t sysfs sysfs /sys && cat /sys/class/net/naru1/addr_assign_type";
+        let output = Command::new("unshare").args(["--mount", "sh", "-c", script]).output().expect("unshare");
+        assert_eq!(output.stdout, b"3\n", "{output:?}");
+    });
+}

@@ -552,7 +552,9 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
 
     assert!(run("nft", &["list", "tables"]).contains("naru"));
     linux.cluster.stop();
-    assert_eq!(run("nft", &["list", "tables"]), "");
+    // The tables of iptables belong to the host and stay, without our rules.
+    let rules = run("nft", &["list", "ruleset"]);
+    assert!(!rules.contains("naru") && !rules.contains("addr"), "{rules}");
 }
 
 const DUAL_STACK: &str = "\

@@ -494,10 +494,18 @@ async fn check_local_policy(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     .await;
 }
 
+fn set_forwarding_policy_like_docker(host: &Machine) {
+    for program in ["iptables", "ip6tables"] {
+        host.run(program, &["--policy", "FORWARD", "DROP"]).ok();
+    }
+}
+
 #[tokio::test]
 async fn pods_of_nodes_on_one_segment_reach_each_other() {
     let mut network = Network::start();
-    check_pod_network(&mut NAMES.map(|name| network.machine(name))).await;
+    let mut machines = NAMES.map(|name| network.machine(name));
+    machines.iter().for_each(set_forwarding_policy_like_docker);
+    check_pod_network(&mut machines).await;
 }
 
 #[tokio::test]
@@ -507,6 +515,7 @@ async fn pods_of_nodes_behind_a_router_reach_each_other() {
     let mut machines = [amber, birch, network.machine_behind_router("cedar")];
     // The tunnel's largest packets do not fit through it.
     network.limit_router(1400);
+    machines.iter().for_each(set_forwarding_policy_like_docker);
     check_pod_network(&mut machines).await;
     across_nodes::check(&machines[0].kubectl(), &machines[1], &machines[2]).await;
 }

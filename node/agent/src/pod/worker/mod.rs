@@ -64,8 +64,10 @@ pub struct Worker {
     /// The runtime may have made a sandbox without an answer: it ended, or the call was cut off.
     may_have_unknown_sandbox: bool,
     is_stale: bool,
-    /// The last status that the API is known to have.
+    /// The status that was last handed to the status writer.
     reported: Option<Arc<PodStatus>>,
+    /// Whether the API has sent a version of the pod whose status has not been compared with ours yet.
+    has_unchecked_status: bool,
     volumes: Option<VolumePaths>,
     /// The time at which the volumes were last created or refreshed.
     volumes_fresh_at: Option<Instant>,
@@ -114,6 +116,7 @@ impl Worker {
             sandbox_ids,
             may_have_unknown_sandbox: false,
             reported,
+            has_unchecked_status: false,
             volumes: None,
             volumes_fresh_at: None,
             early_pulls: Vec::new(),
@@ -287,6 +290,7 @@ impl Worker {
         let Updates { pod, is_gone, dirty_at, probes, refresh_volumes, retry, eviction } = self.inbox.take();
         let mut refresh = refresh_volumes;
         if let Some(pod) = pod {
+            self.has_unchecked_status = true;
             refresh |= pod.pod().metadata.labels != self.pod.pod().metadata.labels
                 || pod.pod().metadata.annotations != self.pod.pod().metadata.annotations;
             if self.set_pod(pod) {

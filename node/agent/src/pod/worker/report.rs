@@ -24,7 +24,7 @@ impl Worker {
         pod_status::generate(&self.pod, &self.observed, &self.memory, old, facts, is_terminated, now)
     }
 
-    /// Reports the status to the API if it has changed, and keeps it for the node API.
+    /// Reports the status if it has changed or the API has another, and keeps it for the node API.
     pub(super) fn report(&mut self, status: PodStatus) {
         let is_news = !self.reported.as_ref().is_some_and(|old| patch::says_the_same(old, &status));
         // An equal status is kept only once.
@@ -35,6 +35,7 @@ impl Worker {
             status: status.clone(),
             observed: self.observed.clone(),
         });
+        let is_unchecked = std::mem::take(&mut self.has_unchecked_status);
         if is_news && !self.is_gone {
             // NetworkPolicies know the pod by its address, and it waits for that.
             let known_ips = self.reported.as_ref().and_then(|old| old.pod_ips.as_ref());
@@ -50,6 +51,18 @@ impl Worker {
             let old = told.or(self.pod.status());
             self.shared.statuses.publish(&self.pod.identity, old, (*status).clone(), urgency);
             self.reported = Some(status);
+        } else if is_unchecked && !self.is_gone {
+            self.restore_status(&status);
+        }
+    }
+
+    /// Writes `status` again if the API has another. The node controller, for example, marks the pods of an unreachable
+    /// node as not ready. A terminal phase is never taken back.
+    fn restore_status(&self, status: &PodStatus) {
+        let stored = self.pod.status();
+        if !self.pod.is_over() && stored.is_some_and(|stored| !patch::says_the_same(stored, status)) {
+            // Not urgent: the difference may be our own write in flight, and two writers must not fight at full speed.
+            self.shared.statuses.publish(&self.pod.identity, stored, status.clone(), Urgency::Soon);
         }
     }
 

@@ -15,6 +15,7 @@ use kube::{
     client::ConfigExt as _,
     config::{KubeConfigOptions, Kubeconfig},
 };
+use naru_access::auth::pki::CA_NAME;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
 
@@ -36,6 +37,8 @@ impl fmt::Display for NotRunning {
 
 /// The time that a cluster has to answer the first request.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout of the version request to a cluster that is probably not Naru.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to the cluster of the file `kubeconfig`.
 pub async fn client(kubeconfig: &Path) -> anyhow::Result<kube::Client> {
@@ -83,29 +86,73 @@ impl Cluster {
     }
 }
 
-/// Connects to the Naru cluster of `--kubeconfig`, else `KUBECONFIG`, else `~/.kube/config`, else
+/// The first of `KUBECONFIG` and `~/.kube/config` that names a Naru cluster. `own` is `~/.naru/kubeconfig`.
+async fn kubeconfig_of_kubectl(own: &Path) -> anyhow::Result<Option<(PathBuf, Kubeconfig)>> {
+    let mut candidates = Vec::new();
+    if let Some(files) = std::env::var_os("KUBECONFIG").filter(|value| !value.is_empty()).map(PathBuf::from) {
+        if files == own {
+            return Ok(None);
+        }
+        // KUBECONFIG may be a list of files.
+        candidates.push((files, Kubeconfig::read().context("cannot read the kubeconfig of KUBECONFIG")?));
+    }
+    if let Some(file) = own.parent().and_then(Path::parent).map(|home| home.join(".kube/config"))
+        && candidates.iter().all(|(named, _)| *named != file)
+        && let Ok(kubeconfig) = read(&file)
+    {
+        candidates.push((file, kubeconfig));
+    }
+    for (file, kubeconfig) in candidates {
+        if is_naru(kubeconfig.clone()).await {
+            return Ok(Some((file, kubeconfig)));
+        }
+        eprintln!("naru: skipping {}: its current context is not a Naru cluster", file.display());
+    }
+    Ok(None)
+}
+
+/// Whether the current context is a Naru cluster. One that is down is recognised by its CA, so that a command meant for it
+/// never goes to another cluster.
+async fn is_naru(mut kubeconfig: Kubeconfig) -> bool {
+    // The credential plugin of another cluster may open a browser or wait for input.
+    for user in kubeconfig.auth_infos.iter_mut().filter_map(|user| user.auth_info.as_mut()) {
+        (user.exec, user.auth_provider) = (None, None);
+    }
+    let Ok(mut config) =
+        kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await
+    else {
+        return false;
+    };
+    let has_our_name = |der: &Vec<u8>| der.windows(CA_NAME.len()).any(|bytes| bytes == CA_NAME.as_bytes());
+    if config.root_cert.iter().flatten().any(has_our_name) {
+        return true;
+    }
+    // Naru may be behind a load balancer with another certificate.
+    config.proxy_url = None;
+    let Ok(client) = kube::Client::try_from(config) else { return false };
+    let version = tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await;
+    matches!(version, Ok(Ok(version)) if version.git_version.contains("naru"))
+}
+
+/// Connects to the cluster of `--kubeconfig`, else to the first Naru cluster of `KUBECONFIG`, `~/.kube/config` and
 /// `~/.naru/kubeconfig`.
 ///
 /// # Errors
-/// [`NotRunning`] if a command could start a cluster in its place. Also if the cluster is not a Naru cluster.
+/// [`NotRunning`] if a command could start a cluster instead. Also fails if `--kubeconfig` names a cluster that is not Naru.
 pub async fn running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
     let own = default_data_dir().map(|dir| dir.join("kubeconfig")).unwrap_or_default();
-    let variable = std::env::var_os("KUBECONFIG").filter(|value| !value.is_empty()).map(PathBuf::from);
-    let users = own.parent().and_then(Path::parent).map(|home| home.join(".kube/config"));
-    let file = kubeconfig.map(Path::to_owned).or(variable.clone()).or(users.filter(|file| file.exists()));
-    let file = file.unwrap_or_else(|| own.clone());
-    let is_own = file == own;
-    if is_own && !own.exists() {
-        return Err(anyhow::Error::msg(NotRunning(
-            "no cluster found: start one with `naru up`, or set its kubeconfig with --kubeconfig or KUBECONFIG"
-                .into(),
-        )));
-    }
-    let config = if kubeconfig.is_none() && variable.is_some() {
-        // KUBECONFIG may be a list of files.
-        Kubeconfig::read().context("cannot read the kubeconfig of KUBECONFIG")?
-    } else {
-        read(&file)?
+    let named = match kubeconfig {
+        Some(file) if file == own => None,
+        Some(file) => Some((file.to_owned(), read(file)?)),
+        None => kubeconfig_of_kubectl(&own).await?,
+    };
+    let is_own = named.is_none();
+    let (file, config) = match named {
+        Some(named) => named,
+        None if own.exists() => (own.clone(), read(&own)?),
+        None => bail!(NotRunning(
+            "no cluster found: start one with `naru up`, or set its kubeconfig with --kubeconfig or KUBECONFIG".into(),
+        )),
     };
     let cluster = connect(config).await?;
     let of = format!("the cluster of the kubeconfig {}", file.display());
@@ -204,6 +251,7 @@ mod tests {
         let identity = pki.issue_node("amber").unwrap();
         let file = folder.path().join("kubeconfig");
         std::fs::write(&file, pki.kubeconfig(&url, "system:node:amber", &identity)).unwrap();
+        assert!(is_naru(read(&file).unwrap()).await, "it must not be skipped for another cluster");
         let refused = running(Some(&file)).await.err().expect("nobody is there").to_string();
         let expected = format!("the server {url} of the kubeconfig {} does not answer: ", file.display());
         assert!(refused.starts_with(&expected) && refused.contains("start it"), "{refused}");

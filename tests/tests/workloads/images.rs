@@ -155,30 +155,63 @@ fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
     std::fs::create_dir(home.path().join(".naru")).unwrap();
     std::fs::write(home.path().join(".naru/network"), "loopback\n").unwrap();
     let file = write_guest(home.path(), "hi.wasm", &wat::parse_str(text).unwrap());
-    let output = Command::new(naru_binary())
-        .arg("run")
-        .arg(&file)
-        .env("HOME", home.path())
-        .env_remove("KUBECONFIG")
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!((output.status.code(), &*stdout), (Some(3), "hi\n"), "{stderr}");
+    let check = || {
+        let output = Command::new(naru_binary())
+            .arg("run")
+            .arg(&file)
+            .env("HOME", home.path())
+            .env_remove("KUBECONFIG")
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        let (stdout, stderr) =
+            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert_eq!((output.status.code(), &*stdout), (Some(3), "hi\n"), "{stderr}");
+    };
+    check();
+
+    // Another distribution's cluster is skipped, running or not. So is a kubeconfig without a context.
+    std::fs::create_dir(home.path().join(".kube")).unwrap();
+    let kubeconfig = home.path().join(".kube/config");
+    let server = serve_k3s_version(&kubeconfig);
+    check();
+    server.join().unwrap();
+    check();
+    std::fs::write(kubeconfig, "{apiVersion: v1, kind: Config}").unwrap();
+    check();
 }
 
 #[test]
 fn naru_run_refuses_clusters_of_other_distributions_by_name() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let kubeconfig = dir.path().join("config");
+    let server = serve_k3s_version(&kubeconfig);
+    let output = Command::new(naru_binary())
+        .args(["run", "web:v1", "--kubeconfig"])
+        .arg(&kubeconfig)
+        .env("HOME", dir.path())
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    server.join().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(
+        stderr.contains("is not Naru but Kubernetes v1.30.1+k3s1; name that of a Naru cluster"),
+        "{stderr}"
+    );
+}
+
+/// Writes the kubeconfig of a server that responds to one request, with the version of k3s.
+fn serve_k3s_version(kubeconfig: &std::path::Path) -> std::thread::JoinHandle<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
     let text = format!(
         "{{apiVersion: v1, kind: Config, current-context: a, clusters: [{{name: a, cluster: {{server: '{server}'}}}}], \
          contexts: [{{name: a, context: {{cluster: a, user: a}}}}], users: [{{name: a, user: {{}}}}]}}"
     );
-    std::fs::write(&kubeconfig, text).unwrap();
-    let answering = std::thread::spawn(move || {
+    std::fs::write(kubeconfig, text).unwrap();
+    std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
         assert!(head.count() > 0);
@@ -188,19 +221,5 @@ fn naru_run_refuses_clusters_of_other_distributions_by_name() {
         let length = body.len();
         let answer = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
         write!(stream, "{answer}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
-    });
-    let output = Command::new(naru_binary())
-        .args(["run", "web:v1", "--kubeconfig"])
-        .arg(&kubeconfig)
-        .env("HOME", dir.path())
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    answering.join().unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(
-        stderr.contains("is not Naru but Kubernetes v1.30.1+k3s1; name that of a Naru cluster"),
-        "{stderr}"
-    );
+    })
 }

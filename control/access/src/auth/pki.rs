@@ -32,6 +32,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::signing::Authority;
 
+/// The common name of every cluster's CA.
+pub const CA_NAME: &str = "naru-ca";
 const AUTHORITY_DAYS: i32 = 3650;
 const LEAF_DAYS: i32 = 365;
 /// Certificates that expire within this many days are issued again.
@@ -81,7 +83,7 @@ impl Pki {
     /// Opens the certificates in `folder` and issues those that are missing. The server's is for `names`.
     pub fn open(folder: &Path, names: &[String]) -> Result<Self, PkiError> {
         fs::create_dir_all(folder).map_err(|source| PkiError::File { path: folder.into(), source })?;
-        let (authority_pem, authority) = open_authority(folder, "ca", "naru-ca")?;
+        let (authority_pem, authority) = open_authority(folder, "ca", CA_NAME)?;
         let (proxy_authority, proxy_issuer) =
             open_authority(folder, "front-proxy-ca", "naru-front-proxy-ca")?;
         let certificate = |file: &str, user, group, names: &[String]| Certificate {

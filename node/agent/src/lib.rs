@@ -80,10 +80,13 @@ pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), Agent
     let api = NodeApi::bind(&settings, shared.clone(), workers.clone()).await?;
     let (reset, is_machine_shared) = (services::reset_of(&settings), settings.is_machine_shared);
 
+    // On a single host, agents listen on addresses of the cluster, which no Service can claim.
+    let (agent_addresses, agents) =
+        tokio::sync::watch::channel((!settings.has_other_machines).then(Default::default));
     if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_machines).cloned() {
         let (of, api) = (shared.clone(), client.clone());
         parts.keep("node feed", move |shutdown| {
-            NodeFeed::new(of.clone(), address.clone()).run(api.clone(), shutdown)
+            NodeFeed::new(of.clone(), address.clone(), agent_addresses.clone()).run(api.clone(), shutdown)
         });
     }
     if let Some(servers) = settings.api_servers.clone() {
@@ -105,7 +108,8 @@ pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), Agent
     });
     let (of, api) = (shared.clone(), client.clone());
     parts.keep("data plane feed", move |shutdown| {
-        DataPlaneFeed::new(of.clone(), reset.clone(), api.clone(), is_machine_shared).run(shutdown)
+        DataPlaneFeed::new(of.clone(), reset.clone(), api.clone(), agents.clone(), is_machine_shared)
+            .run(shutdown)
     });
     let (of, api) = (shared.clone(), client.clone());
     parts.keep("gateway feed", move |shutdown| {

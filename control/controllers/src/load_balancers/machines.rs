@@ -34,6 +34,8 @@ const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
 struct Machine {
     name: String,
     address: Ipv4Addr,
+    /// The port on which the agent serves logs and exec.
+    agent_port: Option<i32>,
     is_ready: bool,
 }
 
@@ -49,7 +51,15 @@ impl Machine {
         let address: Ipv4Addr =
             all.filter(|of| of.type_ == "InternalIP").find_map(|of| of.address.parse().ok())?;
         let is_outside = !address.is_loopback() && !cluster.range().contains(&address);
-        is_outside.then(|| Self { name: node.name().to_owned(), address, is_ready: is_node_ready(node) })
+        let agent =
+            node.status.as_ref()?.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
+        let agent_port = agent.map(|agent| agent.port);
+        is_outside.then(|| Self {
+            name: node.name().to_owned(),
+            address,
+            agent_port,
+            is_ready: is_node_ready(node),
+        })
     }
 }
 
@@ -122,6 +132,9 @@ fn claim(
         match (protocol.as_str(), port) {
             ("TCP", 22) => return Err(refusal("SSH")),
             ("TCP", _) if api_ports.contains(&port) => return Err(refusal("the API server")),
+            ("TCP", _) if machines.iter().any(|node| node.agent_port == Some(port)) => {
+                return Err(refusal("a node agent"));
+            }
             ("UDP", 4789) => return Err(refusal("the tunnel between them")),
             _ if NODE_PORTS.contains(&port) => return Err(refusal("the range of node ports")),
             _ => {}

@@ -15,12 +15,16 @@ use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::runtime::watcher;
 use naru_model::sleep::{COUNTS_REQUESTS, WAKES_UP};
 use naru_protocol::dataplane::{self as wire, update_request::Update};
-use tokio::{sync::mpsc, time::Instant};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     draining::{DrainRequest, PendingDrains, PodKey},
     environment::key_of,
+    node_feed::AgentAddresses,
     policies::{Policies, RuledPods, Scope},
 };
 use crate::{
@@ -44,6 +48,7 @@ pub struct DataPlaneFeed {
     /// The first message of every stream: what the data plane has to know about node and cluster.
     reset: wire::Reset,
     services: Listed<Key, Arc<Service>>,
+    agents: watch::Receiver<AgentAddresses>,
     /// Without those that belong to no Service.
     slices: Listed<Key, wire::EndpointSlice>,
     /// `None` while the data plane cannot be reached.
@@ -60,7 +65,13 @@ pub struct DataPlaneFeed {
 }
 
 impl DataPlaneFeed {
-    pub fn new(shared: Arc<Shared>, reset: wire::Reset, client: KubeClient, is_machine_shared: bool) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        reset: wire::Reset,
+        client: KubeClient,
+        agents: watch::Receiver<AgentAddresses>,
+        is_machine_shared: bool,
+    ) -> Self {
         let address = reset.node_addresses.first().and_then(|address| address.parse::<IpAddr>().ok());
         let scope = Scope {
             node_name: shared.node_name.clone(),
@@ -75,6 +86,7 @@ impl DataPlaneFeed {
             shared,
             reset,
             services: Listed::default(),
+            agents,
             slices: Listed::default(),
             stream: None,
             sync_id: 0,
@@ -100,6 +112,7 @@ impl DataPlaneFeed {
                     Ok(event) => self.on_slice(event).await,
                     Err(error) => tracing::warn!(%error, "the endpoint watch broke off and will be resumed"),
                 },
+                Ok(()) = self.agents.changed() => self.on_agents().await,
                 updates = self.policies.changed() => self.update_policies(updates).await,
                 Some(request) = self.drain_requests.recv() => {
                     let pod = self.pending_drains.add(request);
@@ -120,7 +133,7 @@ impl DataPlaneFeed {
                     }
                 },
                 () = tokio::time::sleep_until(connect_at.unwrap_or_else(Instant::now)),
-                    if connect_at.is_some() && self.services.is_complete() && self.slices.is_complete() =>
+                    if connect_at.is_some() && self.has_listed_everything() =>
                 {
                     match self.connect().await {
                         Some(stream) => (answers, connect_at) = (stream, None),
@@ -129,6 +142,37 @@ impl DataPlaneFeed {
                 }
             }
         }
+    }
+
+    fn has_listed_everything(&self) -> bool {
+        self.services.is_complete() && self.slices.is_complete() && self.agents.borrow().is_some()
+    }
+
+    /// Converts a Service, without the external addresses at which it would take the port of a node agent. It would receive
+    /// every tenant's `logs` and `exec` requests there.
+    fn to_wire(&self, service: &Service) -> wire::Service {
+        let mut service = service_to_wire(service);
+        let agents = self.agents.borrow();
+        let Some(agents) = &*agents else { return service };
+        let takes_agent_port = |address: IpAddr| {
+            let mut ports = service.ports.iter().filter(|port| port.protocol == "TCP");
+            ports.any(|port| agents.contains(&(address.to_canonical(), port.port as u16).into()))
+        };
+        for addresses in [&mut service.external_ips, &mut service.load_balancer_ips] {
+            addresses.retain(|address| !address.parse().is_ok_and(takes_agent_port));
+        }
+        service
+    }
+
+    /// Sends the Services with external addresses again, after an agent's address has changed.
+    async fn on_agents(&mut self) {
+        let is_external = |service: wire::Service| {
+            !service.external_ips.is_empty() || !service.load_balancer_ips.is_empty()
+        };
+        let external =
+            self.services.objects().values().filter(|service| is_external(service_to_wire(service)));
+        let updates = external.map(|service| Update::UpsertService(self.to_wire(service))).collect();
+        self.send_and_sync(updates).await;
     }
 
     /// Opens a stream and sends all Services and EndpointSlices.
@@ -140,7 +184,7 @@ impl DataPlaneFeed {
         self.stream = Some(sender);
         self.send(Update::Reset(self.reset.clone())).await;
         let services = self.services.objects().values();
-        let services = services.map(|service| Update::UpsertService(service_to_wire(service)));
+        let services = services.map(|service| Update::UpsertService(self.to_wire(service)));
         let slices = self.slices.objects().values().cloned().map(Update::UpsertSlice);
         let updates: Vec<_> = services.chain(slices).chain(self.policies.all()).collect();
         self.send_and_sync(updates).await;
@@ -192,10 +236,9 @@ impl DataPlaneFeed {
                 continue;
             };
             self.shared.services.upsert(service.clone());
-            let converted = service_to_wire(service);
             // Changes of labels or status do not matter to the data plane.
-            if old.is_none_or(|old| service_to_wire(&old) != converted) {
-                updates.push(Update::UpsertService(converted));
+            if old.is_none_or(|old| service_to_wire(&old) != service_to_wire(service)) {
+                updates.push(Update::UpsertService(self.to_wire(service)));
             }
         }
         if is_list {

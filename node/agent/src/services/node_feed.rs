@@ -1,14 +1,20 @@
-//! Tells the runtime where the pods of other machines are.
+//! Tells the runtime where the pods of other hosts are, and the data plane feed where their agents listen.
 //!
 //! The way there is the kernel's, and outlives agent and runtime. It is compared again from time to time, since routes go with a
 //! network interface that is switched off.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher;
 use naru_protocol::dataplane::{ConnectNodesRequest, NodeRange};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -18,19 +24,32 @@ use crate::{
 
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
 
+/// The addresses on which the cluster's node agents listen. `None` until all nodes have been listed.
+pub type AgentAddresses = Option<BTreeSet<SocketAddr>>;
+
 pub struct NodeFeed {
     shared: Arc<Shared>,
     /// Where other machines reach this node.
     address: String,
     /// By name. Without those that have no range of pod addresses yet.
     nodes: Listed<String, NodeRange>,
+    /// The address of each node's agent, by node name.
+    agents: Listed<String, SocketAddr>,
+    agent_addresses: watch::Sender<AgentAddresses>,
     /// The last error, which is logged once.
     error: Option<String>,
 }
 
 impl NodeFeed {
-    pub fn new(shared: Arc<Shared>, address: String) -> Self {
-        Self { shared, address, nodes: Listed::default(), error: None }
+    pub fn new(shared: Arc<Shared>, address: String, agent_addresses: watch::Sender<AgentAddresses>) -> Self {
+        Self {
+            shared,
+            address,
+            nodes: Listed::default(),
+            agents: Listed::default(),
+            agent_addresses,
+            error: None,
+        }
     }
 
     pub async fn run(mut self, client: KubeClient, shutdown: CancellationToken) {
@@ -41,6 +60,7 @@ impl NodeFeed {
                 () = shutdown.cancelled() => return,
                 Some(event) = events.next() => match event {
                     Ok(event) => {
+                        self.update_agents(event.clone());
                         // Most events are heartbeats.
                         if !self.nodes.apply(event, node_range).is_empty() {
                             self.connect().await;
@@ -50,6 +70,16 @@ impl NodeFeed {
                 },
                 _ = repeat.tick() => self.connect().await,
             }
+        }
+    }
+
+    fn update_agents(&mut self, event: watcher::Event<Node>) {
+        let is_list = matches!(event, watcher::Event::InitDone);
+        let changes = self
+            .agents
+            .apply(event, |node| (node.metadata.name.clone().unwrap_or_default(), agent_address(node)));
+        if is_list || !changes.is_empty() {
+            self.agent_addresses.send_replace(Some(self.agents.objects().values().copied().collect()));
         }
     }
 
@@ -67,6 +97,14 @@ impl NodeFeed {
         }
         self.error = error;
     }
+}
+
+/// The address to which the API server sends the node's `logs` and `exec` requests.
+fn agent_address(node: Node) -> Option<SocketAddr> {
+    let status = node.status?;
+    let address = status.addresses?.into_iter().find(|address| address.type_ == "InternalIP")?.address;
+    let port = status.daemon_endpoints?.kubelet_endpoint?.port;
+    Some(SocketAddr::new(address.parse().ok()?, port.try_into().ok()?))
 }
 
 /// The node's name and its range. `None` while it has no range, or no IPv4 address.

@@ -102,3 +102,39 @@ async fn answers(client: &Machine, authority: &str) {
     })
     .await;
 }
+
+#[tokio::test]
+async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
+    let mut network = naru_tests::machines::Network::start();
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
+    amber.serve(&[]).await;
+    let (url, token) = (amber.url(), amber.token("node"));
+    // The API server's requests to birch pass the rules of both nodes.
+    amber.join_as_node(&url, &token);
+    birch.join_as_node(&url, &token);
+    let kubectl = amber.kubectl();
+    super::nodes_are_ready(&kubectl, 2).await;
+    amber.import_samples(&["hello"]);
+    kubectl.apply(&naru_tests::web(1));
+    let path = "jsonpath={.status.daemonEndpoints.kubeletEndpoint.Port}";
+    let port = kubectl.run(&["get", "node/birch", "-o", path]).ok();
+
+    kubectl.apply(&format!(
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {{name: thief}}\n\
+         spec: {{gatewayClassName: naru, listeners: [{{name: agent, port: {port}, protocol: HTTP}}]}}\n"
+    ));
+    let reason = format!("port {port}/TCP of the nodes belongs to a node agent");
+    eventually("an event says why the Gateway does not get the port", async || {
+        let events = kubectl.run(&["get", "events", "--all-namespaces"]).ok();
+        if events.contains(&reason) { Ok(()) } else { Err(events) }
+    })
+    .await;
+
+    let ports = format!("selector: {{app: web}}, ports: [{{port: {port}, targetPort: 8080}}]");
+    apply_service(&kubectl, "external", &format!("externalIPs: [{}], {ports}", birch.address));
+    let address = kubectl.run(&["get", "service/external", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    for node in [&amber, &birch] {
+        answers(node, &format!("{address}:{port}")).await;
+    }
+    assert_eq!(kubectl.run(&["get", "--raw", "/api/v1/nodes/birch/proxy/healthz"]).ok().trim(), "ok");
+}

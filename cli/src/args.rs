@@ -17,7 +17,7 @@ use naru_access::{
 };
 use naru_model::DiskThreshold;
 
-/// The usual folder with the configuration of network plugins.
+/// The default configuration directory of network plugins (CNI).
 pub const CNI_CONF_DIR: &str = "/etc/cni/net.d";
 
 /// Naru: the WebAssembly-first Kubernetes, in one binary.
@@ -46,7 +46,7 @@ fn flags_of(line: impl IntoIterator<Item = OsString>) -> BTreeMap<String, String
         let values: Vec<_> = values.map(OsStr::to_string_lossy).collect();
         Some((argument.get_long()?.to_owned(), values.join(",")))
     };
-    // Whoever may read flags must not be able to join.
+    // Permission to read flags must not reveal the join token.
     arguments.filter(|argument| argument.get_id() != "token").filter_map(value).collect()
 }
 
@@ -57,7 +57,7 @@ pub fn naru_version() -> &'static str {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a whole cluster on this machine, in the foreground.
+    /// Start a whole cluster on this host, in the foreground.
     Up(UpArgs),
     /// Start a member of the control plane.
     Server(ServerArgs),
@@ -65,7 +65,7 @@ pub enum Command {
     Node(NodeArgs),
     /// Manage the members of the control plane.
     Member(MemberArgs),
-    /// Manage the tokens with which other machines join the cluster.
+    /// Manage the tokens with which other hosts join the cluster.
     Token(TokenArgs),
     /// Start only the container runtime: a CRI server on a Unix socket.
     Runtime(RuntimeArgs),
@@ -80,13 +80,13 @@ pub enum Command {
     ///
     /// Uses the cluster that kubectl would use, or else starts a temporary one.
     Run(RunArgs),
-    /// Print the kubeconfig of this machine's cluster.
+    /// Print the kubeconfig of this host's cluster.
     Kubeconfig(KubeconfigArgs),
     /// Print the version.
     Version(VersionArgs),
     /// Print a completion script for a shell.
     Completion { shell: clap_complete::Shell },
-    /// Watch over a Linux container. Started by the runtime, once for each.
+    /// Monitor a Linux container. Started by the runtime, once per container.
     #[command(hide = true)]
     ContainerMonitor { dir: PathBuf },
 }
@@ -123,7 +123,7 @@ pub struct AuthenticationArgs {
     /// The API version of the TokenReviews sent to the webhook.
     #[arg(long, value_name = "VERSION", default_value = "v1beta1", value_parser = ["v1", "v1beta1"])]
     pub authentication_token_webhook_version: String,
-    /// How long the webhook's answers are cached; 0s disables the cache.
+    /// How long the webhook's responses are cached; 0s disables the cache.
     #[arg(long, value_name = "DURATION", default_value = "2m0s", value_parser = period)]
     pub authentication_token_webhook_cache_ttl: Duration,
     /// The URL (https://...) of the OpenID Connect provider whose tokens are accepted.
@@ -147,7 +147,7 @@ pub struct AuthenticationArgs {
     /// A claim that tokens must contain, as KEY=VALUE. May be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub oidc_required_claim: Vec<(String, String)>,
-    /// The CA certificates for the connection to the provider [default: those of this machine].
+    /// The CA certificates for the connection to the provider [default: this host's].
     #[arg(long, value_name = "FILE")]
     pub oidc_ca_file: Option<PathBuf>,
     /// The accepted signature algorithms.
@@ -203,18 +203,18 @@ impl From<AuthenticationArgs> for AuthenticationSettings {
 /// Limits, authorization, encryption and auditing of API requests.
 #[derive(Debug, Clone, Args)]
 pub struct ApiArgs {
-    /// Read requests that are processed at the same time. API priority and fairness distributes the sum of
-    /// this and the limit for writes.
+    /// The maximum number of read requests in flight. API priority and fairness distributes the sum of this and the
+    /// limit for writes.
     #[arg(long, value_name = "N", default_value_t = 400)]
     pub max_requests_inflight: u32,
-    /// Write requests that are processed at the same time.
+    /// The maximum number of write requests in flight.
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub max_mutating_requests_inflight: u32,
-    /// The time limit of a request. Watches and other long-running requests have none.
+    /// The timeout of a request. Watches and other long-running requests have none.
     #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = duration)]
     pub request_timeout: Duration,
-    /// An AuthorizationConfiguration of apiserver.config.k8s.io/v1: the authorizers, in the order in which
-    /// they are asked. Reloaded when the file changes [default: Node, then RBAC].
+    /// An AuthorizationConfiguration of apiserver.config.k8s.io/v1: the authorizers, in the order in which they are
+    /// called. Reloaded when the file changes [default: Node, then RBAC].
     #[arg(long, value_name = "FILE")]
     pub authorization_config: Option<PathBuf>,
     /// An EncryptionConfiguration of apiserver.config.k8s.io/v1: the resources that are encrypted on disk,
@@ -253,25 +253,27 @@ impl ApiArgs {
 
 #[derive(Debug, Args)]
 pub struct UpArgs {
-    /// The folder with the cluster's data [default: ~/.naru].
+    /// The cluster's data directory [default: ~/.naru].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The address and port of the Kubernetes API; port 0 chooses a free port.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:6443")]
     pub listen: SocketAddr,
-    /// The number of nodes to run on this machine.
+    /// The number of nodes to run on this host.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub nodes: u32,
-    /// How pods are reached: `loopback` (WebAssembly only, needs no rights) or `host` (Linux containers, too; needs root).
-    /// Decided when the cluster is created [default: host as root, else loopback].
+    /// How pods are reached: `loopback` (WebAssembly only, needs no privileges) or `host` (Linux containers, too; needs
+    /// root). Decided when the cluster is created [default: host as root, else loopback].
     #[arg(long, value_name = "MODE")]
     pub network: Option<NetworkMode>,
-    /// The addresses for Services of the type LoadBalancer, such as 192.168.1.240/28, or 192.168.1.7/32 for the machine's own.
-    /// With --network host, this machine answers for all of them [default: a range that only this machine reaches].
+    /// The addresses for Services of the type LoadBalancer, such as 192.168.1.240/28, or 192.168.1.7/32 for the host's
+    /// own. With --network host, this host accepts traffic for all of them [default: a range that only this host
+    /// reaches].
     #[arg(long, value_name = "CIDR")]
     pub load_balancer_range: Option<Ipv4Net>,
-    /// The folder in which storage drivers (CSI) register, and mount volumes [default: /var/lib/kubelet with --network host,
-    /// else a folder of the node's data]. Only for a single node: with several, each uses a folder of its data.
+    /// The directory in which storage drivers (CSI) register, and mount volumes [default: /var/lib/kubelet with
+    /// --network host, else inside the node's data directory]. Only for a single node: with several, each uses its own
+    /// data directory.
     #[arg(long, value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -290,7 +292,8 @@ pub struct UpArgs {
 }
 
 impl UpArgs {
-    /// The defaults of `naru up`, but on a free port, and however full the disk is: for a program that somebody starts by hand.
+    /// The defaults of `naru up`, but on a free port and without disk-pressure eviction: for a program that is started
+    /// by hand.
     pub fn on_free_port() -> Self {
         let line = ["naru", "up", "--listen", "127.0.0.1:0", "--eviction-hard", "nodefs.available<0%"];
         match Cli::parse_from(line).command {
@@ -299,7 +302,7 @@ impl UpArgs {
         }
     }
 
-    /// Refuses what clap cannot know to be wrong.
+    /// Rejects invalid arguments that clap cannot detect.
     pub fn check(&self) -> Result<(), clap::Error> {
         if self.nodes > 1 && self.kubelet_dir.is_some() {
             let text =
@@ -326,7 +329,7 @@ impl fmt::Display for NetworkMode {
     }
 }
 
-/// The name of a machine in the cluster.
+/// Parses the name of a node or member.
 fn name(text: &str) -> Result<String, String> {
     let is_valid = naru_model::validation::names::is_dns1123_subdomain(text);
     is_valid.then(|| text.to_owned()).ok_or_else(|| "must be lower-case letters, digits, '-' and '.'".into())
@@ -337,11 +340,11 @@ pub const MASK_SIZES: std::ops::RangeInclusive<i64> = 16..=28;
 
 #[derive(Debug, Args)]
 pub struct ServerArgs {
-    /// The folder with the control plane's data [default: ~/.naru].
+    /// The control plane's data directory [default: ~/.naru].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The address and port of the Kubernetes API; port 0 chooses a free port [default: that of the last start, if it was for
-    /// other machines, else 127.0.0.1:6443].
+    /// The address and port of the Kubernetes API; port 0 chooses a free port [default: as at the last start, if other
+    /// hosts could reach it, else 127.0.0.1:6443].
     #[arg(long, value_name = "ADDR:PORT")]
     pub listen: Option<SocketAddr>,
     /// How pods are reached, on all nodes: as in `naru up`. Decided when the cluster is created [default: host as root, else
@@ -357,11 +360,11 @@ pub struct ServerArgs {
     /// The member's name [default: the host's name].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
-    /// Go on alone with the data of this member, when most members are lost for good. Give it for one start only: each such
-    /// start removes all other members, also those that have joined since.
+    /// Continue as the only member, with this member's data, when most members are lost for good. Use it for one start
+    /// only: each such start removes all other members, including those that have joined since.
     #[arg(long, conflicts_with = "join")]
     pub force_new_cluster: bool,
-    /// The IP address at which other machines reach this server [default: that of --listen].
+    /// The IP address at which other hosts reach this server [default: the address of --listen].
     #[arg(long, value_name = "ADDR")]
     pub advertise_address: Option<std::net::IpAddr>,
     /// Seconds without a heartbeat after which a node counts as lost [default: 50].
@@ -398,26 +401,25 @@ pub struct NodeArgs {
     /// The node's name [default: the host's name].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
-    /// The folder with the node's images, logs and volumes [default: ~/.naru/nodes/NAME].
+    /// The directory with the node's images, logs and volumes [default: ~/.naru/nodes/NAME].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The Unix socket of the container runtime, which is started if it does not answer [default:
-    /// DIR/runtime.sock].
+    /// The Unix socket of the container runtime, which is started if it does not respond [default: DIR/runtime.sock].
     #[arg(long, value_name = "PATH")]
     pub runtime_socket: Option<PathBuf>,
-    /// The node's IP address [default: in network mode `host`, the one with which this machine reaches the API server; one of the
-    /// cluster's addresses if that is 127.0.0.1, and in mode `loopback`].
+    /// The node's IP address [default: in network mode `host`, the address from which this host reaches the API server;
+    /// one of the cluster's addresses if that is 127.0.0.1, and in mode `loopback`].
     #[arg(long, value_name = "ADDR")]
     pub address: Option<std::net::IpAddr>,
     /// Seconds between the node's heartbeats. The servers' --node-monitor-grace-period must be several times as long [default: 10].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub heartbeat_interval: Option<u64>,
-    /// The folder in which storage drivers (CSI) register, and mount volumes [default: /var/lib/kubelet in clusters with Linux
-    /// containers, else DIR/kubelet].
+    /// The directory in which storage drivers (CSI) register, and mount volumes [default: /var/lib/kubelet in clusters
+    /// with Linux containers, else DIR/kubelet].
     #[arg(long, value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
-    /// The folder with the configuration of network plugins (CNI), in clusters with Linux containers. If it has one, these plugins
-    /// connect the node's pods.
+    /// The configuration directory of network plugins (CNI), in clusters with Linux containers. If it contains a
+    /// configuration, these plugins connect the node's pods.
     #[arg(long, value_name = "DIR", default_value = CNI_CONF_DIR)]
     pub cni_conf_dir: PathBuf,
     #[command(flatten)]
@@ -430,10 +432,10 @@ pub struct NodeArgs {
     pub eviction: EvictionArgs,
 }
 
-/// The network plugins of a machine.
+/// Settings for a host's network plugins (CNI).
 #[derive(Debug, Clone, Args)]
 pub struct CniArgs {
-    /// The folders with the network plugins, separated by commas.
+    /// The directories with the network plugins, separated by commas.
     #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = "/opt/cni/bin,/usr/lib/cni")]
     pub cni_bin_dir: Vec<PathBuf>,
 }
@@ -457,16 +459,17 @@ pub struct LinuxArgs {
     pub oci_runtime: Option<PathBuf>,
 }
 
-/// A name stays as it is. A path becomes absolute, as the program is run in other folders.
+/// Parses a program's name or path. A path becomes absolute, as the program is run in other directories.
 fn program(text: &str) -> std::io::Result<PathBuf> {
     if text.contains('/') { std::path::absolute(text) } else { Ok(text.into()) }
 }
 
-/// When pods have to leave a node.
+/// Settings for evicting pods from a node.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct EvictionArgs {
-    /// The free space that must be left on the disk of --data-dir, as a percentage or an amount such as 5Gi. With less, nodes get no
-    /// new pods, and those that use most of the disk are evicted. `nodefs.available<0%` switches this off.
+    /// The free space that must be left on the disk of --data-dir, as a percentage or an amount such as 5Gi. With less,
+    /// nodes get no new pods, and the pods that use most of the disk are evicted. `nodefs.available<0%` switches this
+    /// off.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
     pub eviction_hard: DiskThreshold,
 }
@@ -476,7 +479,7 @@ pub struct RuntimeArgs {
     /// The Unix socket of the CRI server [default: DIR/runtime.sock].
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
-    /// The folder with images and compiled modules [default: ~/.naru/runtime].
+    /// The directory with images and compiled modules [default: ~/.naru/runtime].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The maximum number of WebAssembly instances at a time [default: 12000, or fewer if vm.max_map_count
@@ -490,8 +493,8 @@ pub struct RuntimeArgs {
     /// connect them. Needs root.
     #[arg(long, value_name = "ADDR", conflicts_with = "host_address")]
     pub node_ip: Option<Ipv4Addr>,
-    /// The folder with the configuration of network plugins (CNI), as in `naru node` [default: /etc/cni/net.d with --node-ip, else
-    /// none].
+    /// The configuration directory of network plugins (CNI), as in `naru node` [default: /etc/cni/net.d with --node-ip,
+    /// else none].
     #[arg(long, value_name = "DIR")]
     pub cni_conf_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -500,7 +503,7 @@ pub struct RuntimeArgs {
     pub guests: GuestArgs,
     #[command(flatten)]
     pub linux: LinuxArgs,
-    /// End together with the process that started this one.
+    /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     pub exit_with_parent: bool,
     /// The node's address in network mode `host`.
@@ -524,11 +527,11 @@ pub enum SnapshotCommand {
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
     },
-    /// Make the data folder of a cluster from a snapshot. Start it with `naru up`.
+    /// Create a cluster's data directory from a snapshot. Start the cluster with `naru up`.
     Restore {
         /// A file that `naru snapshot save` wrote.
         file: PathBuf,
-        /// The folder for the cluster's data; empty or new.
+        /// The cluster's data directory; empty or new.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
@@ -548,7 +551,7 @@ pub enum MemberCommand {
     /// List the members.
     #[command(alias = "list")]
     Ls,
-    /// Print the command with which one other machine becomes a member.
+    /// Print the command with which one other host becomes a member.
     Add,
     /// Remove a member, dead or alive.
     Rm { name: String },
@@ -565,22 +568,22 @@ pub struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token, and print the command with which other machines join.
+    /// Create a token, and print the command with which other hosts join.
     Create {
-        /// The role of these machines: `node`, or `member` (of the control plane, with all its keys).
+        /// The role of the joining hosts: `node`, or `member` (of the control plane, with all its keys).
         #[arg(long = "for", value_name = "PURPOSE", default_value_t = JoinPurpose::Node)]
         purpose: JoinPurpose,
-        /// The time for which machines can join with the token.
+        /// How long hosts can join with the token.
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
         ttl: Duration,
-        /// A note for `naru token ls`.
+        /// A description, shown by `naru token ls`.
         #[arg(long, value_name = "TEXT", default_value = "")]
         description: String,
     },
     /// List the tokens, without their secrets.
     #[command(alias = "list")]
     Ls,
-    /// Remove tokens. Machines that have joined with them stay.
+    /// Remove tokens. Hosts that have joined with them stay in the cluster.
     Rm {
         /// The tokens, or only their ids.
         #[arg(required = true, value_name = "ID")]
@@ -602,7 +605,8 @@ pub enum ImageCommand {
     /// Import a WebAssembly file or container images into the cluster's store.
     #[command(alias = "load")]
     Import {
-        /// A .wasm file, an archive of `docker save`, or an OCI layout (an archive or a folder). `-` is standard input.
+        /// A .wasm file, an archive of `docker save`, or an OCI layout (an archive or a directory). `-` is standard
+        /// input.
         file: PathBuf,
         /// The image's name, for use in pods [default: the names in the archive, or the file's name without
         /// .wasm].
@@ -620,12 +624,13 @@ pub enum ImageCommand {
     Push {
         /// The image's name in the cluster.
         name: String,
-        /// The name that it gets in the registry, such as ghcr.io/shop/web:v1.
+        /// The image's name in the registry, such as ghcr.io/shop/web:v1.
         image: String,
         #[command(flatten)]
         login: Login,
     },
-    /// Save an image of the cluster's store as an OCI layout in an archive. `docker load` takes that of a Linux image.
+    /// Save an image of the cluster's store as an OCI layout in an archive. `docker load` accepts archives of Linux
+    /// images.
     Save {
         /// The image's name in the cluster.
         name: String,
@@ -678,7 +683,7 @@ pub struct RunArgs {
 
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// The folder with the cluster's data [default: ~/.naru].
+    /// The cluster's data directory [default: ~/.naru].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }

@@ -20,9 +20,9 @@ use tokio::{
 
 /// The runtimes' name in logs and in the metric `naru_part_failures_total`.
 const PART: &str = "runtime";
-/// The time that a runtime has to open its socket.
+/// Timeout for a runtime to open its socket.
 const START_DEADLINE: Duration = Duration::from_secs(20);
-/// The delay before a runtime that ended is started again. It doubles each time the runtime ends soon after.
+/// The delay before a runtime that exited is restarted. It doubles each time the runtime exits soon after starting.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(10);
 /// A runtime that ran longer than this is restarted with the shortest delay.
@@ -46,8 +46,8 @@ impl Runtime {
         answers.with_context(|| format!("see {}", self.spec.log().display()))
     }
 
-    /// Restarts the runtime whenever it ends, until this future is dropped. Its WebAssembly containers are lost,
-    /// and the agent starts them again. Linux containers go on.
+    /// Restarts the runtime whenever it exits, until this future is dropped. Its WebAssembly containers are lost, and
+    /// the agent starts them again. Linux containers keep running.
     pub async fn keep_running(&mut self, node: &str, parts: &Supervisor) {
         let mut delay = FIRST_DELAY;
         let mut started = Instant::now();
@@ -60,8 +60,8 @@ impl Runtime {
             parts.count(PART);
             let log = self.spec.log().display().to_string();
             tracing::error!(node, status, log, ?delay, "the runtime ended by itself and is started again");
-            // Wait, so that a runtime that ends at once does not use up the CPU. Dropping this future ends
-            // the wait.
+            // Back off, so that a runtime that exits at once does not use up the CPU. Dropping this future cancels the
+            // wait.
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(LONGEST_DELAY);
             started = Instant::now();
@@ -72,11 +72,11 @@ impl Runtime {
         }
     }
 
-    /// Ends the runtime with SIGTERM, and kills it if it still runs after `grace`.
+    /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`.
     pub async fn stop(&mut self, grace: Duration) {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
         let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else {
-            return; // It has already ended.
+            return; // The process has already exited.
         };
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         if tokio::time::timeout(grace, self.child.wait()).await.is_err() {
@@ -85,7 +85,7 @@ impl Runtime {
     }
 }
 
-/// Uses the runtime that answers on the socket of `spec`, or starts one.
+/// Uses the runtime that listens on the socket of `spec`, or starts one.
 pub async fn ensure_runtime(spec: &RuntimeSpec) -> anyhow::Result<()> {
     if UnixStream::connect(&spec.socket).await.is_ok() {
         return Ok(());
@@ -93,7 +93,7 @@ pub async fn ensure_runtime(spec: &RuntimeSpec) -> anyhow::Result<()> {
     Runtime::start(spec.clone())?.wait_for_socket().await
 }
 
-/// Registers a part that starts a runtime whenever none is running. The runtime outlives this process.
+/// Registers a task that starts a runtime whenever none is running. The runtime outlives this process.
 pub fn keep_runtime(spec: RuntimeSpec, parts: &Supervisor) {
     parts.keep_endless(PART, move || {
         let spec = spec.clone();
@@ -110,7 +110,7 @@ pub fn keep_runtime(spec: RuntimeSpec, parts: &Supervisor) {
     });
 }
 
-/// Waits until the runtime on the socket ends. Waits for ever if `naru` did not start it.
+/// Waits until the runtime on the socket exits. Waits for ever if `naru` did not start it.
 async fn until_ended(spec: &RuntimeSpec) -> anyhow::Result<()> {
     let server = UnixStream::connect(&spec.socket).await?.peer_cred()?.pid();
     let own = std::fs::read_to_string(spec.data_dir().join("runtime.pid")).unwrap_or_default();
@@ -123,9 +123,9 @@ async fn until_ended(spec: &RuntimeSpec) -> anyhow::Result<()> {
 #[derive(Clone)]
 pub struct RuntimeSpec {
     pub socket: PathBuf,
-    /// The node's data folder. The runtime has a folder of its own in it.
+    /// The node's data directory. The runtime has its own subdirectory.
     pub node_dir: PathBuf,
-    /// Whether the runtime ends with this process (`naru up`) or outlives it (`naru node`).
+    /// Whether the runtime exits with this process (`naru up`) or outlives it (`naru node`).
     pub exit_with_parent: bool,
     pub harden_guests: bool,
     pub oci_runtime: Option<PathBuf>,
@@ -135,7 +135,7 @@ pub struct RuntimeSpec {
     pub load_balancer_range: Option<Ipv4Net>,
     /// Network plugins, which may connect the node's pods.
     pub network_plugins: Option<Plugins>,
-    /// With less room on the disk, the agent evicts pods.
+    /// The free disk space below which the agent evicts pods.
     pub disk_threshold: DiskThreshold,
 }
 
@@ -181,7 +181,7 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
     if std::env::var_os("RUST_LIB_BACKTRACE").is_none() {
         command.env("RUST_LIB_BACKTRACE", "0");
     }
-    // A process group of its own: Ctrl-C must not reach the runtime, which ends after its pods.
+    // A process group of its own: Ctrl-C must not reach the runtime, which stops after its pods.
     command.stdin(Stdio::null()).process_group(0);
     let log = spec.log();
     let file = std::fs::File::options().create(true).append(true).open(&log);
@@ -190,8 +190,8 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
     command.spawn().context("cannot start the runtime")
 }
 
-/// Waits until the runtime process `child` accepts connections on `socket`, or has ended. Checks the process
-/// id, because a runtime of an earlier parent may still answer there.
+/// Waits until the runtime process `child` accepts connections on `socket`, or has exited. Checks the process id,
+/// because a runtime of an earlier parent may still listen there.
 async fn wait_for_socket(socket: &Path, child: &mut Child) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {

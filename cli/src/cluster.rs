@@ -25,7 +25,7 @@ pub fn default_data_dir() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(home).join(".naru"))
 }
 
-/// The error if nobody has named a cluster, and that of this machine is not running. The text says what to do.
+/// The error if no cluster is configured and the local one is not running. The text says what to do.
 #[derive(Debug)]
 pub struct NotRunning(String);
 
@@ -35,7 +35,7 @@ impl fmt::Display for NotRunning {
     }
 }
 
-/// The time that a cluster has to answer the first request.
+/// Timeout for the first request to a cluster.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of the version request to a cluster that is probably not Naru.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,26 +45,27 @@ pub async fn client(kubeconfig: &Path) -> anyhow::Result<kube::Client> {
     Ok(open(kubeconfig).await?.client)
 }
 
-/// As [`client`], with the settings of the connection.
+/// Like [`client`], but also returns the connection's settings.
 pub async fn open(kubeconfig: &Path) -> anyhow::Result<Cluster> {
     connect(read(kubeconfig)?).await
 }
 
-/// A cluster that answers.
+/// A reachable cluster.
 pub struct Cluster {
     pub client: kube::Client,
     pub config: kube::Config,
 }
 
 impl Cluster {
-    /// With a client that reports a server without a leader. The usual one asks again for many minutes, without a word.
+    /// Switches to a client that fails if the server has no leader. The default client silently retries for many
+    /// minutes.
     pub fn without_retries(mut self) -> anyhow::Result<Self> {
         self.config.default_retry = false;
         self.client = kube::Client::try_from(self.config.clone())?;
         Ok(self)
     }
 
-    /// Sends a request whose body is not all in memory, as `kube`'s client wants it.
+    /// Sends a request with a streamed body. `kube`'s client would need the whole body in memory.
     pub async fn send<T: DeserializeOwned>(
         &self,
         request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
@@ -181,8 +182,8 @@ pub async fn running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
 
 /// The client settings for the current context of `kubeconfig`.
 ///
-/// `HTTPS_PROXY` has no effect. It is for addresses outside, and clusters are usually on this machine, where
-/// a proxy does not reach them.
+/// `HTTPS_PROXY` has no effect. It is for external addresses, and clusters are usually on this host, where a proxy does
+/// not reach them.
 ///
 /// # Errors
 /// Also if the kubeconfig itself names a proxy, because Naru's clients cannot use one.

@@ -8,14 +8,14 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
-/// Locks the data directory until the file is dropped. The lock also ends with the process.
+/// Locks the data directory until the file is dropped or the process exits.
 pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let path = data_dir.join("lock");
     let file = File::options().create(true).truncate(false).read(true).write(true).open(&path);
     let file = file.with_context(|| format!("cannot write {}", path.display()))?;
     match file.try_lock() {
         Ok(()) => {
-            // For the message below. It has a fixed length, so that it replaces that of an earlier process.
+            // The process id, for the message below. It has a fixed length, so that it fully overwrites an earlier id.
             let _ = file.write_all_at(format!("{:<10}\n", std::process::id()).as_bytes(), 0);
             Ok(file)
         }

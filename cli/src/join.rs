@@ -1,4 +1,4 @@
-//! How a machine that joins a cluster finds out whom to trust, before it says its token.
+//! Verifies a cluster's identity before a joining host sends its token.
 
 use std::{io, time::Duration};
 
@@ -12,19 +12,19 @@ use naru_access::{
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
-/// The time that the server has to answer.
+/// Timeout for the server's response.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// The most by which the clocks of two machines may differ, in seconds. Otherwise, members of the control plane would refuse each
+/// The maximum clock skew between two hosts, in seconds. With more, members of the control plane would reject each
 /// other's tokens as not valid yet.
 const MAX_CLOCK_DIFFERENCE: u64 = 60;
 
-/// A cluster whose authority is the one that the token names.
+/// A cluster whose CA matches the token.
 pub struct Invitation {
-    /// Such as `https://10.0.0.1:6443`.
+    /// The server's URL, such as `https://10.0.0.1:6443`.
     pub url: String,
-    /// The certificate of the cluster's authority as PEM.
+    /// The cluster's CA certificate as PEM.
     pub authority: String,
-    /// `ID.SECRET`.
+    /// The bearer token, `ID.SECRET`.
     bearer: String,
 }
 
@@ -80,7 +80,7 @@ pub fn explain_break(error: impl Into<anyhow::Error>) -> anyhow::Error {
     error
 }
 
-/// Refuses to go on if the server's clock shows another time than this machine's.
+/// Fails if the clock skew between the server and this host is too large.
 async fn compare_clocks(client: &kube::Client) -> anyhow::Result<()> {
     let difference = clock_difference(client).await?;
     if difference > MAX_CLOCK_DIFFERENCE {
@@ -89,7 +89,7 @@ async fn compare_clocks(client: &kube::Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same for a machine that has joined before, and goes on anyway. Says nothing about a server that does not answer.
+/// Only warns of clock skew, for a host that has joined before. Silent if the server does not respond.
 pub async fn warn_of_other_clock(config: kube::Config) {
     let server = config.cluster_url.host().unwrap_or_default().to_owned();
     if let Ok(client) = kube::Client::try_from(config)
@@ -103,7 +103,7 @@ pub async fn warn_of_other_clock(config: kube::Config) {
     }
 }
 
-/// The seconds by which the server's clock differs from this machine's.
+/// The clock skew between the server and this host, in seconds.
 async fn clock_difference(client: &kube::Client) -> anyhow::Result<u64> {
     let request = Request::get("/version").body(Body::empty())?;
     let answer = tokio::time::timeout(ANSWER_DEADLINE, client.send(request)).await??;
@@ -112,7 +112,7 @@ async fn clock_difference(client: &kube::Client) -> anyhow::Result<u64> {
     Ok(Timestamp::now().as_second().abs_diff(date.as_second()))
 }
 
-/// Whether `token` is for the cluster with this authority (PEM).
+/// Whether `token` is for the cluster with this CA certificate (PEM).
 pub fn is_of(token: &str, authority: &str) -> anyhow::Result<bool> {
     let token: JoinToken = token.parse().map_err(anyhow::Error::msg)?;
     Ok(token.is_of(&CertificateDer::from_pem_slice(authority.as_bytes())?))

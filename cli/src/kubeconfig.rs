@@ -1,4 +1,4 @@
-//! `naru kubeconfig`: prints the kubeconfig of a cluster on this machine.
+//! `naru kubeconfig`: prints the kubeconfig of a cluster on this host.
 
 use anyhow::Context as _;
 

@@ -1,7 +1,7 @@
-//! Chooses the folder in which storage drivers expect the kubelet.
+//! Chooses the directory in which storage drivers expect the kubelet.
 //!
-//! Their manifests mount parts of `/var/lib/kubelet`, so that is where a node looks for them. But only one node of a machine can,
-//! and nothing may touch the volumes of a real kubelet.
+//! Their manifests mount parts of `/var/lib/kubelet`, so that is where a node looks for them. But only one node per
+//! host can use it, and nothing may touch the volumes of a real kubelet.
 
 use std::{
     fs::{self, File},
@@ -12,20 +12,20 @@ use std::{
 use anyhow::Context as _;
 use rustix::fs::{FlockOperation, flock};
 
-/// The folder of a kubelet, as drivers' manifests name it.
+/// The kubelet's directory, as drivers' manifests name it.
 const USUAL: &str = "/var/lib/kubelet";
-/// A file in the folder of every kubelet.
+/// A file that every kubelet has in its directory.
 const OF_KUBELET: &str = "cpu_manager_state";
 const LOCK: &str = "naru.lock";
 
-/// A folder that no other node uses while this value lives.
+/// A directory that no other node uses while this value lives.
 pub struct KubeletFolder {
     pub path: PathBuf,
     _lock: File,
 }
 
-/// The folder that the user asks for, or else the usual one if drivers can run in containers here. `None` if the node should
-/// use a folder of its own data.
+/// The requested directory, or else the default one if drivers can run in containers here. `None` if the node should
+/// use one inside its own data directory.
 pub fn choose(asked: Option<&Path>, has_linux_containers: bool) -> anyhow::Result<Option<KubeletFolder>> {
     if let Some(asked) = asked {
         let path = std::path::absolute(asked)?;

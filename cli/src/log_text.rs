@@ -4,17 +4,17 @@ use std::cmp::Ordering;
 
 use jiff::Timestamp;
 
-/// Takes the times off the lines of a log. After a new connection, it leaves out what came over an earlier one.
+/// Strips the timestamps from the lines of a log. After a reconnect, skips the text that was already received.
 pub struct LogText {
-    /// The time of the line that is being read, in the log's own form.
+    /// The timestamp of the current line, in the log's own format.
     time: Vec<u8>,
     is_at_time: bool,
     position: Position,
-    /// The end of the text that earlier connections brought, until this one has brought as much.
+    /// The position that earlier connections reached, until the current one has caught up.
     known: Option<Position>,
 }
 
-/// A place in the log: the time of a line, and the number of bytes so far in lines with this time.
+/// A position in the log: a line's timestamp, and the number of bytes so far in lines with this timestamp.
 type Position = (Option<Timestamp>, usize);
 
 impl LogText {
@@ -30,7 +30,7 @@ impl LogText {
         known.0.and_then(|time| Timestamp::from_second(time.as_second()).ok())
     }
 
-    /// The new text in the next bytes of a log with times.
+    /// Returns the new text in the next chunk of a log with timestamps.
     pub fn take(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut text = Vec::with_capacity(bytes.len());
         while !bytes.is_empty() {
@@ -94,7 +94,7 @@ mod tests {
                 let mut text = log.take(&LOG.as_bytes()[..first]);
                 for end in [second, LOG.len()] {
                     log.resume();
-                    // In two pieces.
+                    // In two chunks.
                     let (one, two) = LOG.as_bytes()[..end].split_at(end / 2);
                     text.extend(log.take(one));
                     text.extend(log.take(two));

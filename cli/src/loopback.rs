@@ -1,5 +1,4 @@
-//! Reserves a block of loopback addresses for a cluster, so that clusters on one machine have different
-//! addresses.
+//! Reserves a block of loopback addresses for a cluster, so that clusters on one host have different addresses.
 
 use std::{
     net::Ipv4Addr,
@@ -18,12 +17,12 @@ use naru_plane::NETWORK_FILE;
 
 use crate::args::NetworkMode;
 
-/// The file in a cluster's data folder with the number of its block of addresses.
+/// The file in a cluster's data directory with the number of its address block.
 pub const BLOCK_FILE: &str = "loopback-block";
 
 /// A block of addresses that is reserved for this cluster until the value is dropped.
 ///
-/// The reservation is a socket in the kernel's abstract namespace, so it always ends with the process.
+/// The reservation is a socket in the kernel's abstract namespace, so it is always released when the process exits.
 pub struct Claim {
     pub block: Block,
     /// The addresses for Services of the type `LoadBalancer`, in the block or not.
@@ -31,13 +30,13 @@ pub struct Claim {
     _socket: UnixListener,
 }
 
-/// The network mode of a new cluster for which nobody has chosen one: `host` if this process may change the machine's network.
+/// The default network mode of a new cluster: `host` if this process may configure the host's network.
 pub async fn default_mode() -> NetworkMode {
     if HostNetwork::is_possible().await { NetworkMode::Host } else { NetworkMode::Loopback }
 }
 
-/// Reserves the block whose number is saved in `dir`, or a free one, whose number is then saved. A cluster keeps the network
-/// mode that it was created with; `default` is that of a new one.
+/// Reserves the block whose number is saved in `dir`, or a free one, whose number is then saved. A cluster keeps the
+/// network mode that it was created with; `default` is the mode of a new cluster.
 pub fn claim(dir: &Path, mode: Option<NetworkMode>, default: NetworkMode) -> anyhow::Result<Claim> {
     let mode = settle_mode(dir, mode, default)?;
     let claim = claim_number(dir, mode)?;
@@ -98,10 +97,10 @@ fn claim_number(dir: &Path, mode: NetworkMode) -> anyhow::Result<Claim> {
     bail!("all {BLOCKS} blocks of loopback addresses are used by running clusters; stop one of them")
 }
 
-/// Whether the machine has a route into the range, apart from its default route.
+/// Whether the host has a route into the range, apart from its default route.
 pub fn is_routed(range: Ipv4Net) -> bool {
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    // Numbers are in the machine's byte order: `eth0 0000000A 00000000 0001 0 0 0 000000FF …`.
+    // Numbers are in host byte order: `eth0 0000000A 00000000 0001 0 0 0 000000FF …`.
     let number =
         |text: &str| u32::from_str_radix(text, 16).ok().map(|number| Ipv4Addr::from(number.to_ne_bytes()));
     routes.lines().skip(1).any(|line| {

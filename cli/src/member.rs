@@ -1,4 +1,4 @@
-//! `naru member`: the members of the control plane, and how a machine becomes one.
+//! `naru member`: the members of the control plane, and how a host becomes one.
 
 use std::{
     net::{IpAddr, UdpSocket},
@@ -18,9 +18,9 @@ use crate::{
     cluster, join, output, token,
 };
 
-/// The folder of the control plane below the data folder.
+/// The control plane's subdirectory of the data directory.
 const SERVER_DIR: &str = "server";
-/// The file in the data folder with the [`JoinAttempt`], until the machine has joined.
+/// The file in the data directory with the [`JoinAttempt`], until the host has joined.
 const ATTEMPT_FILE: &str = "join-attempt";
 const PATH: &str = "/naru/v1/members";
 
@@ -71,7 +71,8 @@ fn row(name: &str, address: &str, role: &str, reachable: &str) -> String {
     format!("{name:20}  {address:24}  {role:8}  {reachable}").trim_end().to_owned()
 }
 
-/// Makes this machine a member of the control plane at `url`, with its data in `data_dir`. Does nothing if it is one.
+/// Makes this host a member of the control plane at `url`, with its data in `data_dir`. Does nothing if it already is
+/// one.
 pub async fn join(
     url: &str,
     token: Option<&str>,
@@ -109,7 +110,8 @@ pub async fn join(
         std::fs::create_dir_all(path.parent().unwrap_or(data_dir))?;
         Ok(write_file(&path, std::str::from_utf8(&BASE64.decode(content)?)?, 0o600)?)
     };
-    // The id comes first and the authority last: whoever starts after an interruption joins anew, or finds all.
+    // The id is written first and the CA certificate last: after an interruption, the next start either joins again or
+    // finds all files.
     let (store, (host, port)) = (server_dir.join("store"), join::host_and_port(url)?);
     let introducer = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     Store::prepare_join(&store, welcome.id)
@@ -150,7 +152,7 @@ pub async fn leave_others(data_dir: &Path, encryption: Option<&Path>) -> anyhow:
     }
 }
 
-/// The address of this machine on the way to `url`.
+/// This host's source address on the route to `url`.
 pub fn address_towards(url: &str) -> anyhow::Result<IpAddr> {
     let (host, port) = join::host_and_port(url)?;
     let socket = UdpSocket::bind((if host.contains(':') { "::" } else { "0.0.0.0" }, 0))?;

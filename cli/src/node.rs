@@ -27,7 +27,7 @@ use crate::{
 
 /// The file in the node's data directory with the addresses of the API servers.
 const SERVERS_FILE: &str = "api-servers";
-/// The time that the runtime has to say whether it can run Linux containers.
+/// Timeout for querying whether the runtime can run Linux containers.
 const INFO_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     settings.disk_threshold = args.eviction.eviction_hard;
     settings.node_addresses = addresses.all.iter().map(ToString::to_string).collect();
     settings.has_other_machines = addresses.has_other_machines;
-    // Nobody else may use the folder until this function ends.
+    // No other node may use the directory until this function returns.
     let folder = kubelet_folder::choose(args.kubelet_dir.as_deref(), addresses.on_host.is_some())?;
     if let Some(folder) = &folder {
         settings.kubelet_dir.clone_from(&folder.path);
@@ -109,7 +109,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     naru_agent::run(settings, parts).await.context("the node agent cannot run")
 }
 
-/// Says why Linux containers cannot run, if so. The agent reports a runtime that does not answer.
+/// Prints why Linux containers cannot run, if so. The agent reports a runtime that does not respond.
 async fn tell_linux_obstacle(runtime: &Path) -> anyhow::Result<()> {
     match tokio::time::timeout(INFO_TIMEOUT, naru_runtime::linux_obstacle(runtime)).await {
         Ok(Ok(Some(reason))) => output::say(Error::Unavailable(reason)),
@@ -130,11 +130,11 @@ pub fn host_name() -> anyhow::Result<String> {
 
 /// A node's addresses, according to the cluster's network mode.
 struct NodeAddresses {
-    /// At least one.
+    /// Never empty.
     all: Vec<IpAddr>,
     /// The node's address among those of the cluster, in network mode `host`.
     on_host: Option<Ipv4Addr>,
-    /// Whether other machines reach the first address.
+    /// Whether other hosts can reach the first address.
     has_other_machines: bool,
 }
 
@@ -169,7 +169,7 @@ impl NodeAddresses {
         }
     }
 
-    /// Makes the cluster's addresses those of this machine, too. They stay when this process ends, as the node's pods do.
+    /// Assigns the cluster's addresses to this host, too. They stay when this process exits, as the node's pods do.
     async fn on_host(
         config: &kube::Config,
         client: Client,
@@ -181,7 +181,7 @@ impl NodeAddresses {
         let needed = if has_plugins { block.without_pods() } else { block.range() };
         let machine = machine_address(config, block, needed, wanted).await?;
         let address = match machine {
-            // Nobody else needs to know this one, and another machine may have the same.
+            // No other host needs to know this address, so it need not be unique.
             Some(_) => addresses_for(block, name).next().context("the cluster has node addresses")?,
             None => choose_address(client, block, name).await?,
         };
@@ -212,8 +212,8 @@ impl NodeAddresses {
     }
 }
 
-/// The address at which other machines reach this one. `None` if the API server can only be reached from this machine, so that the
-/// whole cluster is on it. `needed` are those addresses of the cluster that no other network may have.
+/// The address at which other hosts reach this one. `None` if the API server can only be reached from this host, so
+/// that the whole cluster is on it. `needed` are the cluster's addresses that no other network may use.
 async fn machine_address(
     config: &kube::Config,
     block: Block,
@@ -242,7 +242,7 @@ async fn machine_address(
     Ok(Some(address).filter(|address| !block.range().contains(address)))
 }
 
-/// This machine's address in connections to the API server.
+/// This host's source address in connections to the API server.
 async fn source_address(config: &kube::Config) -> anyhow::Result<IpAddr> {
     let url = &config.cluster_url;
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -253,7 +253,7 @@ async fn source_address(config: &kube::Config) -> anyhow::Result<IpAddr> {
     let server = server.with_context(|| format!("{host} has no address"))?;
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // Sends nothing: the kernel only chooses the way.
+    // Sends nothing: the kernel only chooses the route.
     let socket = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(server).map(|()| socket));
     let address = socket.and_then(|socket| socket.local_addr());
     Ok(address.with_context(|| format!("cannot find the way to {server}"))?.ip())
@@ -280,8 +280,8 @@ async fn choose_address(client: Client, block: Block, name: &str) -> anyhow::Res
         .context("no address is free for this node")
 }
 
-/// All node addresses of the cluster. They start at a place that depends on the name, so that nodes that start at once rarely choose
-/// the same.
+/// All node addresses of the cluster. They start at an offset that depends on the name, so that nodes that start
+/// together rarely choose the same.
 fn addresses_for(block: Block, name: &str) -> impl Iterator<Item = Ipv4Addr> {
     let start = name.bytes().fold(5381u32, |hash, byte| hash.wrapping_mul(33) ^ u32::from(byte)) % 10_000;
     (0..10_000).filter_map(move |offset| block.node_address((start + offset) % 10_000))

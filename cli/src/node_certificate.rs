@@ -32,9 +32,9 @@ use crate::{
 };
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// The time that the cluster has to issue a certificate.
+/// Timeout for the cluster to issue a certificate.
 const ISSUE_DEADLINE: Duration = Duration::from_mins(1);
-/// Time between two looks at the expiry. A sleep until then would be longer on machines that are suspended.
+/// Interval between expiry checks. A single sleep until the expiry would overrun on hosts that get suspended.
 const CHECK_EVERY: Duration = Duration::from_hours(1);
 
 /// A certificate that is replaced before it expires. New connections use the current one.
@@ -48,8 +48,8 @@ pub struct NodeCertificate {
 }
 
 impl NodeCertificate {
-    /// Opens the certificate in the folder `dir`, or else gets one with the token. Also returns the settings with which the node
-    /// connects to the API server at `url`.
+    /// Opens the certificate in the directory `dir`, or else gets one with the token. Also returns the settings with
+    /// which the node connects to the API server at `url`.
     pub async fn open(
         url: &str,
         token: Option<&str>,
@@ -70,7 +70,7 @@ impl NodeCertificate {
             store(&kubeconfig, url, &invitation.authority, node, &identity)?;
         }
         let (mut config, current) = load(&kubeconfig).await?;
-        // The server may have moved, or this is another one of the cluster.
+        // The server may have moved, or the URL may name another server of the cluster.
         config.cluster_url = url.parse()?;
         let current = Mutex::new(current);
         Ok((config, Arc::new(Self { node: node.into(), url: url.into(), kubeconfig, current })))
@@ -116,7 +116,7 @@ impl ResolvesClientCert for NodeCertificate {
     }
 }
 
-/// Whether the node can go on with the certificate in `kubeconfig`.
+/// Whether the node can keep using the certificate in `kubeconfig`.
 ///
 /// # Errors
 /// If the file belongs to another node or cluster.

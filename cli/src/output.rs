@@ -15,8 +15,8 @@ use crate::args::VersionArgs;
 /// Sends logs to stderr: warnings by default, more with `-v`, and whatever `RUST_LOG` sets.
 pub fn init_logging(verbose: u8) {
     let fallback = match verbose {
-        // The Kubernetes client's connection errors are left out, because the command reports them itself. The store says which
-        // members do not answer; openraft would repeat it ten times a second.
+        // The Kubernetes client's connection errors are left out, because the command reports them itself. The store
+        // logs which members do not respond; openraft would repeat it ten times a second.
         0 => "warn,naru=info,naru_=warn,kube_client::client::builder=off,openraft=off",
         1 => "info,naru=debug,openraft=off",
         _ => "debug,naru=trace",

@@ -1,4 +1,4 @@
-//! Tells on stderr how far a transfer has come.
+//! Shows the progress of a transfer on stderr.
 
 use std::{
     io::{self, IsTerminal as _, Write},
@@ -8,14 +8,14 @@ use std::{
 use naru_oci_fallback::Progress;
 
 const PERIOD: Duration = Duration::from_millis(200);
-/// Where stderr is no terminal, each period adds a line.
+/// Interval between progress lines when stderr is not a terminal.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Awaits `work`, and shows meanwhile what it is and how far.
+/// Awaits `work`, while showing its description and progress.
 pub async fn shown<T>(what: &str, progress: &Progress, work: impl Future<Output = T>) -> T {
     let line = Line { is_terminal: io::stderr().is_terminal() };
     let period = if line.is_terminal { PERIOD } else { LOG_PERIOD };
-    // Work that ends at once needs no line.
+    // Work that finishes at once needs no line.
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
     let mut work = std::pin::pin!(work);
     loop {
@@ -34,7 +34,7 @@ fn text(what: &str, done: u64, total: u64) -> String {
     }
 }
 
-/// A line that changes, where that is possible. It goes when the transfer ends.
+/// A progress line, updated in place where possible. It is cleared when the transfer ends.
 struct Line {
     is_terminal: bool,
 }

@@ -1,8 +1,8 @@
 //! `naru run`: runs a WebAssembly file or an image in a cluster until Ctrl-C.
 //!
-//! A program runs as a pod behind a Service, whose address does not change. When the file changes, a new pod
-//! replaces the old one as soon as it is ready. Pods, Service and image share a name that is free in the
-//! namespace, and are removed when the command ends.
+//! A program runs as a pod behind a Service, whose address does not change. When the file changes, a new pod replaces
+//! the old one as soon as it is ready. Pods, Service and image share a name that is free in the namespace, and are
+//! removed when the command exits.
 
 use std::{
     convert::Infallible,
@@ -38,16 +38,16 @@ use crate::{
 
 /// The interval between checks of the file. A changed file is read once it stays the same for one interval.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The time that a program has to end after SIGTERM.
+/// The grace period for a program to exit after SIGTERM.
 const GRACE_SECONDS: i64 = 5;
 /// The time to wait for the exit code after the log has ended. Then the log is opened again.
 const END_DEADLINE: Duration = Duration::from_secs(2);
-/// The time that a new pod has to listen. Then the old one is removed, since the program may not be a server.
+/// Timeout for a new pod to listen. Then the old one is removed, since the program may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
 const CONNECT_EVERY: Duration = Duration::from_millis(10);
-/// The time that a program has to listen before the user learns that it does so on another port.
+/// How long to wait for a program to listen before hinting that it uses another port.
 const HINT_AFTER: Duration = Duration::from_secs(3);
-/// The time that such a port has to accept a connection.
+/// Connect timeout when probing for the port on which a program listens.
 const CONNECT_DEADLINE: Duration = Duration::from_millis(200);
 /// The ports on which images of well-known servers listen.
 const USUAL_PORTS: [u16; 14] =
@@ -59,7 +59,7 @@ const INSTANCE: &str = "app.kubernetes.io/instance";
 /// The number of names to try: `hello`, `hello-2`, and so on.
 const NAMES: usize = 100;
 
-/// Runs the program until it ends or the user stops it. Returns the program's exit code.
+/// Runs the program until it exits or the user stops it. Returns the program's exit code.
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Check the file first: a bad one needs no cluster.
     let mut source = Source::of(&args)?;
@@ -138,7 +138,7 @@ impl Source {
                 "{path} holds images: import them with `naru image import {path}`, and run one by its name"
             );
         }
-        // `naru run web` means the image also beside a folder `web`.
+        // `naru run web` means the image, even if a directory `web` exists.
         if path.is_dir() && args.program.contains(['/', '.']) {
             bail!("{} is a folder: give a .wasm file, or an image's name with its tag", path.display());
         }
@@ -175,8 +175,7 @@ impl Source {
         let Self::File { path, bytes, stamp } = self else { return std::future::pending().await };
         loop {
             let seen = Stamp::of(path);
-            // Polled, because notifications get lost when a build replaces the folder, and on network file
-            // systems.
+            // Polled, because notifications get lost when a build replaces the directory, and on network file systems.
             tokio::time::sleep(LOOK_EVERY).await;
             // The file may be missing for a moment while a compiler replaces it.
             if seen.is_none() || seen == *stamp || seen != Stamp::of(path) {
@@ -211,7 +210,7 @@ impl Stamp {
     }
 }
 
-/// The objects that this command created and removes at its end.
+/// The objects that this command created and removes when it exits.
 struct Session {
     client: Client,
     pods: Api<Pod>,
@@ -316,13 +315,13 @@ impl Session {
         end.await
     }
 
-    /// Removes the older pods once `pod` listens, ends without an error or takes too long. Prints the address
-    /// once the Service can be reached.
+    /// Removes the older pods once `pod` listens, exits without an error or takes too long. Prints the address once the
+    /// Service can be reached.
     async fn take_over(&self, pod: &str) -> anyhow::Result<()> {
         let is_settled = |state: &State| matches!(state, State::Ready | State::Ended { .. });
         let settled = tokio::time::timeout(LISTEN_DEADLINE, self.until(pod, is_settled)).await;
         if let Ok(Ok(State::Ended { code: 1.., .. })) = settled {
-            return Ok(()); // It failed, so the older version keeps running.
+            return Ok(()); // The new pod failed, so the older version keeps running.
         }
         let of_session = ListParams::default().labels(&self.selector());
         for other in self.pods.list_metadata(&of_session).await?.items {
@@ -376,8 +375,8 @@ impl Session {
         }
     }
 
-    /// Copies the pod's log to standard output, and returns the pod's exit code. Ends early if nobody reads the output
-    /// (`naru run … | head`).
+    /// Copies the pod's log to standard output, and returns the pod's exit code. Returns early if nobody reads the
+    /// output (`naru run … | head`).
     async fn follow(&self, pod: &str) -> anyhow::Result<ExitCode> {
         let (mut text, mut exit) = (LogText::new(), None);
         loop {
@@ -402,7 +401,7 @@ impl Session {
                 }
                 return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
             }
-            // The log also ends when the connection breaks. So it is read once more after the program's end.
+            // The log also ends when the connection breaks. So it is read once more after the program has exited.
             let is_over = |state: &State| matches!(state, State::Ended { .. });
             let end = tokio::time::timeout(END_DEADLINE, self.until(pod, is_over)).await;
             if let Ok(Ok(State::Ended { code, reason })) = end {
@@ -431,7 +430,7 @@ impl Session {
     }
 }
 
-/// A TCP port on which something listens at `ip`. Pods with a network of their own are asked at the usual ports only.
+/// A TCP port on which something listens at `ip`. Pods with a network of their own are probed at the usual ports only.
 async fn listening_port(ip: IpAddr) -> Option<u16> {
     let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     for port in listeners(&sockets, ip).into_iter().chain(USUAL_PORTS) {
@@ -447,7 +446,7 @@ async fn listening_port(ip: IpAddr) -> Option<u16> {
 fn listeners(sockets: &str, ip: IpAddr) -> Vec<u16> {
     const LISTENS: &str = "0A";
     let port = |line: &str| {
-        // `0: 0100007F:1F90 00000000:0000 0A …`, with the address in the machine's byte order.
+        // `0: 0100007F:1F90 00000000:0000 0A …`, with the address in host byte order.
         let mut words = line.split_whitespace().skip(1);
         let (address, port) = words.next()?.split_once(':')?;
         let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());

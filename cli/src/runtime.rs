@@ -26,7 +26,7 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.load_balancer_range = args.load_balancer_range;
     settings.kubelet_address = args.node_ip;
     if let Some(address) = args.node_ip {
-        // WebAssembly containers with `hostNetwork` listen there.
+        // WebAssembly containers with `hostNetwork` listen on this address.
         UdpSocket::bind((address, 0))
             .with_context(|| format!("--node-ip {address} is not an address of this machine"))?;
     }

@@ -26,7 +26,7 @@ use crate::{
 
 /// The prefix length of a node's pod range, unless the user chooses one: 96 nodes with 2,046 pods each.
 const DEFAULT_MASK_SIZE: u8 = 21;
-/// The file with the user's choice. New members get a copy.
+/// The file with the prefix length that the user chose. New members get a copy.
 const MASK_SIZE_FILE: &str = "node-cidr-mask-size";
 /// The file with the keys for encryption at rest that a new member gets.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
@@ -45,7 +45,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut contact =
         Contact { listen: args.listen.unwrap_or(DEFAULT_LISTEN), advertised: args.advertise_address, name };
     if let Some(saved) = saved.filter(|_| args.listen.is_none()) {
-        // The other members look for this one where it was last.
+        // The other members expect this member at its last address.
         contact.listen = saved.listen;
         if args.join.is_none() {
             contact.advertised = contact.advertised.or(saved.advertised);
@@ -56,7 +56,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut api = args.api;
     if let Some(url) = &args.join {
         if contact.listen.ip().is_loopback() {
-            // Nobody has chosen an address, and the others must reach this one.
+            // No address was chosen, and the other members must be able to reach this member.
             contact.listen.set_ip(member::address_towards(url)?);
         } else if contact.advertised.is_none() && contact.listen.ip().is_unspecified() {
             contact.advertised = Some(member::address_towards(url)?);
@@ -114,7 +114,7 @@ fn settle_mask_size(data_dir: &Path, chosen: Option<u8>) -> anyhow::Result<u8> {
     size.with_context(|| format!("{} is damaged; start with --node-cidr-mask-size", path.display()))
 }
 
-/// Warns of each of the other members whose clock shows another time than this machine's.
+/// Warns of each member whose clock differs from this host's.
 async fn compare_clocks(kubeconfig: PathBuf, others: Vec<MemberStatus>) {
     if others.is_empty() {
         return;
@@ -129,12 +129,12 @@ async fn compare_clocks(kubeconfig: PathBuf, others: Vec<MemberStatus>) {
     join_all(urls.map(compare)).await;
 }
 
-/// Whether this machine has the address, which may have changed since the last start.
+/// Whether this host has the address, which may have changed since the last start.
 fn is_of_this_machine(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// Where a server listens whose user has chosen no address.
+/// The server's default listen address.
 const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 6443);
 /// The file in which a server keeps its [`Contact`].
 const CONTACT_FILE: &str = "contact.json";
@@ -143,14 +143,14 @@ const CONTACT_FILE: &str = "contact.json";
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Contact {
     pub listen: SocketAddr,
-    /// The address for other machines, if it is not that of `listen`.
+    /// The address for other hosts, if it differs from `listen`.
     pub advertised: Option<IpAddr>,
-    /// Unique in the control plane.
+    /// The member's name, unique in the control plane.
     pub name: String,
 }
 
 impl Contact {
-    /// That of the last start, if other machines reached the server there.
+    /// Loads the contact of the last start, if other hosts could reach the server there.
     fn load(data_dir: &Path) -> Option<Self> {
         let text = std::fs::read(data_dir.join(CONTACT_FILE)).ok()?;
         serde_json::from_slice(&text).ok().filter(|saved: &Self| !saved.listen.ip().is_loopback())

@@ -1,4 +1,4 @@
-//! Turns Ctrl-C, SIGTERM and the end of the terminal into a cancellation token.
+//! Turns Ctrl-C, SIGTERM and a terminal hangup into a cancellation token.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 /// to its group.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
-/// A token that the first Ctrl-C, SIGTERM or SIGHUP cancels. A second signal, at least a second later, ends the
+/// A token that the first Ctrl-C, SIGTERM or SIGHUP cancels. A second signal, at least a second later, terminates the
 /// process at once. A process that was started with `nohup` ignores SIGHUP.
 pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
     let token = CancellationToken::new();
@@ -38,7 +38,7 @@ pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// The terminal was closed. `None` if that does not matter.
+    /// SIGHUP: the terminal was closed. `None` if the signal is ignored.
     hangup: Option<Signal>,
 }
 

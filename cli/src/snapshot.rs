@@ -38,7 +38,7 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
 async fn save(file: &Path, kubeconfig: Option<&Path>, shutdown: &CancellationToken) -> anyhow::Result<()> {
     let unwritable = || format!("cannot write {}", file.display());
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Only its owner can read it, and it goes unless it gets its name.
+    // The temporary file is readable only by its owner, and is deleted unless it is persisted.
     let mut draft =
         tempfile::Builder::new().prefix(".naru-snapshot-").tempfile_in(dir).with_context(unwritable)?;
     let progress = Progress::default();
@@ -76,7 +76,7 @@ async fn save(file: &Path, kubeconfig: Option<&Path>, shutdown: &CancellationTok
     ))
 }
 
-/// The names of the images whose content the server lacks. None if it does not tell.
+/// The names of the images whose content the server lacks. Empty if the server does not report them.
 async fn missing_images(client: &kube::Client) -> Vec<String> {
     let request = Request::get("/naru/v1/images/missing").body(Vec::new()).expect("the path is valid");
     client.request(request).await.unwrap_or_default()
@@ -109,8 +109,7 @@ async fn open(file: PathBuf, shutdown: &CancellationToken) -> anyhow::Result<Sna
     .await
 }
 
-/// Runs `work`, which reads `size` bytes, on a thread where it may block. Shows how far it is, and ends it at the
-/// shutdown.
+/// Runs `work`, which reads `size` bytes, on a blocking thread. Shows its progress, and cancels it at shutdown.
 async fn with_progress<T: Send + 'static>(
     what: &str,
     size: u64,

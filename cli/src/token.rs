@@ -1,4 +1,4 @@
-//! `naru token`: the tokens with which other machines join a cluster.
+//! `naru token`: the tokens with which other hosts join a cluster.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -27,7 +27,7 @@ const OF_SERVER: &str = "made by naru server";
 const SERVER_TTL: Duration = Duration::from_hours(24);
 /// A restarted server uses its earlier tokens again if they are valid for at least this long.
 const REUSED_TTL: SignedDuration = SignedDuration::from_hours(12);
-/// The time that the server has to make its tokens. Without a majority of members, nothing can be written.
+/// Timeout for the server to create its tokens. Without a majority of members, nothing can be written.
 const SERVER_DEADLINE: Duration = Duration::from_secs(30);
 
 pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
@@ -67,7 +67,7 @@ pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Prints the command with which one other machine becomes a member of the control plane.
+/// Prints the command with which one other host becomes a member of the control plane.
 pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
     let tokens = Tokens::of(cluster)?;
     let token = JoinToken::random(&tokens.authority);
@@ -75,8 +75,8 @@ pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
     output::say(tokens.command(JoinPurpose::Member, &token))
 }
 
-/// Prints the commands with which other machines join the cluster of a server that has just started, unless it is on a loopback
-/// address. Failures are logged, since the server works without this.
+/// Prints the commands with which other hosts join the cluster of a server that has just started, unless it is on a
+/// loopback address. Failures are logged, since the server works without this.
 pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
     if listen.ip().is_loopback() {
         return;
@@ -105,10 +105,10 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
 /// The tokens of a cluster.
 struct Tokens {
     secrets: Api<Secret>,
-    /// Where machines join: `https://10.0.0.1:6443`.
+    /// The URL at which hosts join: `https://10.0.0.1:6443`.
     url: String,
     port: u16,
-    /// The certificate of the cluster's authority, in DER.
+    /// The cluster's CA certificate, in DER.
     authority: Vec<u8>,
 }
 
@@ -169,7 +169,7 @@ impl Tokens {
         }
     }
 
-    /// The command that the user runs on the other machine.
+    /// The command that the user runs on the joining host.
     fn command(&self, purpose: JoinPurpose, token: &JoinToken) -> String {
         let subcommand = match purpose {
             JoinPurpose::Node => "node",

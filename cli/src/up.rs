@@ -1,4 +1,4 @@
-//! `naru up`: runs a whole cluster on this machine, in the foreground.
+//! `naru up`: runs a whole cluster on this host, in the foreground.
 //!
 //! The control plane and the node agents are tasks of this process, and each node's runtime is a child
 //! process. For a quick start, the runtimes start at the same time as the control plane.
@@ -35,9 +35,9 @@ use crate::{
     signals,
 };
 
-/// The time that nodes have to become Ready.
+/// Timeout for nodes to become Ready.
 const READY_DEADLINE: Duration = Duration::from_mins(1);
-/// The time that a runtime has to end its containers.
+/// The grace period for a runtime to stop its containers.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
 pub async fn run(args: UpArgs) -> anyhow::Result<()> {
@@ -82,13 +82,14 @@ struct Running {
     agents: JoinSet<Result<(), AgentError>>,
     /// The agents' data directories.
     agent_dirs: Vec<PathBuf>,
-    /// Supervises the parts of all agents, and the runtimes.
+    /// Supervises the tasks of all agents, and the runtimes.
     parts: Supervisor,
-    /// The range whose addresses belong to this machine while the cluster runs, in network mode `host`.
+    /// The address range that is assigned to this host while the cluster runs, in network mode `host`.
     network: Option<(HostNetwork, Ipv4Net)>,
-    /// Addresses of load balancers that became the machine's, too.
+    /// Load balancer addresses that were also assigned to this host.
     load_balancer_range: Option<Ipv4Net>,
-    /// The folder in which storage drivers expect the kubelet. `None` if each node has one in its own data.
+    /// The directory in which storage drivers expect the kubelet. `None` if each node has one in its own data
+    /// directory.
     kubelet_folder: Option<KubeletFolder>,
 }
 
@@ -108,7 +109,7 @@ impl Running {
             Some((network, _)) => Vec::from_iter(network.machine_addresses().await?),
             None => Vec::new(),
         };
-        // Runtimes keep the machine's other servers off the addresses of this range, which must not happen to its own.
+        // Runtimes block the host's other servers on this range, so it must not include the host's own addresses.
         let balancers =
             args.load_balancer_range.filter(|range| !machine_addresses.iter().any(|own| range.contains(own)));
         let nodes: Vec<NodePlan> =
@@ -150,7 +151,7 @@ impl Running {
             settings.is_machine_shared = nodes.len() > 1;
             settings.disk_threshold = args.eviction.eviction_hard;
             if index == 0 {
-                // Users expect node ports on 127.0.0.1, and on the machine's own addresses.
+                // Users expect node ports on 127.0.0.1, and on the host's own addresses.
                 settings.more_node_port_addresses.push("127.0.0.1".into());
                 settings.more_node_port_addresses.extend(machine_addresses.iter().map(ToString::to_string));
             }
@@ -178,13 +179,13 @@ impl Running {
         self.watch_over(shutdown).await
     }
 
-    /// Makes the cluster's addresses those of this machine, in network mode `host`.
+    /// Assigns the cluster's addresses to this host, in network mode `host`.
     async fn open_network(&mut self, block: Block, balancers: Option<Ipv4Net>) -> anyhow::Result<()> {
         let Some(address) = block.node_address(0).filter(|_| block.is_on_host()) else { return Ok(()) };
         let network = HostNetwork::open(address).await;
         let network =
             network.context("--network host needs root and the right to change this machine's network")?;
-        // The machine may have been a node of a cluster with the same addresses.
+        // The host may have been a node of a cluster with the same addresses.
         network.disconnect_nodes(block).await?;
         network.claim(block.range()).await?;
         let (network, _) = self.network.insert((network, block.range()));
@@ -195,7 +196,7 @@ impl Running {
         Ok(())
     }
 
-    /// Waits for the shutdown or a failure. Restarts runtimes that end; an agent that ends is a failure.
+    /// Waits for the shutdown or a failure. Restarts runtimes that exit; an agent that stops is a failure.
     async fn watch_over(&mut self, shutdown: &CancellationToken) -> anyhow::Result<()> {
         let runtimes =
             self.runtimes.iter_mut().map(|(node, runtime)| runtime.keep_running(node, &self.parts));
@@ -219,7 +220,7 @@ impl Running {
         while self.agents.join_next().await.is_some() {}
         let runtimes = self.runtimes.iter_mut().map(|(_, runtime)| runtime.stop(RUNTIME_GRACE));
         futures::future::join_all(runtimes).await;
-        // All containers have ended, so nothing uses the volumes any more.
+        // All containers have stopped, so nothing uses the volumes any more.
         for data_dir in &self.agent_dirs {
             memory_dir::remove(data_dir);
             if let Err(error) = naru_files::unmount_below(data_dir) {
@@ -229,7 +230,7 @@ impl Running {
         if let Some(member) = self.member.take() {
             member.plane.shutdown().await;
         }
-        drop(self.kubelet_folder.take()); // Another node may use it now.
+        drop(self.kubelet_folder.take()); // Another node may use the directory now.
         if let Some((network, range)) = self.network.take() {
             let mut released = network.release(range).await;
             if let Some(range) = self.load_balancer_range.take() {
@@ -242,13 +243,14 @@ impl Running {
     }
 }
 
-/// Why the cluster has no Linux containers, unless its user has asked for that. `runtime` is the socket of one of its nodes.
+/// Why the cluster cannot run Linux containers, unless the user chose that. `runtime` is the socket of one of its
+/// nodes.
 async fn linux_obstacle(args: &UpArgs, block: Block, runtime: &Path) -> Option<Error> {
     if args.network == Some(NetworkMode::Loopback) {
         return None;
     }
     if block.is_on_host() {
-        // A runtime that does not answer is reported when it is restarted.
+        // A runtime that does not respond is reported when it is restarted.
         return naru_runtime::linux_obstacle(runtime).await.ok()?.map(Error::Unavailable);
     }
     let settings = Settings { oci_runtime: args.linux.oci_runtime.clone(), ..Settings::new(PathBuf::new()) };
@@ -260,7 +262,7 @@ fn count(nodes: usize) -> String {
     if nodes == 1 { "1 node".into() } else { format!("{nodes} nodes") }
 }
 
-/// A node of the cluster and its folders.
+/// A node of the cluster and its directories.
 struct NodePlan {
     name: String,
     data_dir: PathBuf,

@@ -29,7 +29,7 @@ pub enum ApiError {
     PatchFailed(String),
     #[error("{0}")]
     BadRequest(String),
-    /// The text of an error that Kubernetes answers with code 500 and no reason.
+    /// The text of an error that Kubernetes returns with code 500 and no reason.
     #[error("{0}")]
     Unclassified(String),
     #[error("Unauthorized")]
@@ -60,7 +60,7 @@ pub enum ApiError {
          list."
     )]
     ContinueExpired { token: String },
-    /// The client asked for a revision that this cluster has not reached.
+    /// The client requested a revision that this cluster has not reached.
     #[error("Timeout: Too large resource version: {asked}, current: {current}")]
     NotYetThere { asked: u64, current: u64 },
     #[error("{message}")]

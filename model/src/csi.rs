@@ -1,4 +1,4 @@
-//! How nodes, controllers and users talk about storage drivers whose sidecars Naru replaces.
+//! The annotations that nodes, controllers and users share for storage drivers whose sidecars Naru replaces.
 //!
 //! Usually, programs beside a driver's controller service watch the cluster and call the driver: the sidecars
 //! `external-provisioner`, `external-attacher`, `external-resizer` and `external-snapshotter`. For a driver that
@@ -13,12 +13,12 @@ use crate::{duration, storage::annotation};
 
 /// On a CSIDriver: the duties that Naru takes over, such as `provisioner,resizer`, or `all`.
 pub const SIDECARS: &str = "naru.dev/csi-sidecars";
-/// On a CSINode: the drivers whose controller service answers on the node, each with its capabilities, as JSON.
+/// On a CSINode: the drivers whose controller service is available on the node, each with its capabilities, as JSON.
 pub const CONTROLLERS: &str = "naru.dev/csi-controllers";
 
 /// On a CSIDriver: the nodes whose controller service may get secrets, such as `amber,birch`, or `all`.
 pub const TRUSTED_NODES: &str = "naru.dev/csi-trusted-nodes";
-/// On a CSIDriver: the time that the driver has for each call, such as `30s`.
+/// On a CSIDriver: the timeout for each call, such as `30s`.
 pub const TIMEOUT: &str = "naru.dev/csi-timeout";
 /// The kubelet's limit for a call.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);

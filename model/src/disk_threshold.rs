@@ -1,13 +1,13 @@
-//! The room that a node leaves on its disk.
+//! The disk space that a node keeps free.
 
 use std::{fmt, str::FromStr};
 
 use crate::quantity::Quantity;
 
-/// The kubelet's name for the room on the disk that has the node's data.
+/// The kubelet's name for the free space on the disk that has the node's data.
 const SIGNAL: &str = "nodefs.available";
 
-/// The room that must be left on a node's disk, written as `nodefs.available<10%` or `nodefs.available<2Gi`.
+/// The space that must stay free on a node's disk, written as `nodefs.available<10%` or `nodefs.available<2Gi`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum DiskThreshold {
     /// A percentage of the disk's size.
@@ -16,7 +16,7 @@ pub enum DiskThreshold {
 }
 
 impl DiskThreshold {
-    /// In bytes, on a disk of `size` bytes.
+    /// The threshold in bytes, on a disk of `size` bytes.
     pub fn on(self, size: u64) -> u64 {
         match self {
             Self::Percent(percent) => (size as f64 * percent / 100.0) as u64,

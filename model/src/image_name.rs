@@ -1,6 +1,6 @@
 //! Parts of image names such as `registry.example.com/web:v1`.
 
-/// Removes what a name has by default, so that `web` and `docker.io/library/web:latest` are the same name.
+/// Removes the default components of a name, so that `web` and `docker.io/library/web:latest` are the same name.
 pub fn short(name: &str) -> &str {
     let name = name.strip_suffix(":latest").unwrap_or(name);
     let defaults = ["docker.io/library/", "docker.io/"];

@@ -55,7 +55,7 @@ pub fn from_slice_noting<T: DeserializeOwned>(
 /// As [`from_slice_noting`], for JSON that is already parsed.
 ///
 /// # Errors
-/// As [`from_slice`], without a place.
+/// As [`from_slice`], without a location.
 pub fn from_value_noting<T: DeserializeOwned>(
     value: &Value,
     unknown: &mut dyn FnMut(String),
@@ -66,7 +66,7 @@ pub fn from_value_noting<T: DeserializeOwned>(
 /// As [`from_value_noting`], ignoring unknown fields.
 ///
 /// # Errors
-/// As [`from_slice`], without a place.
+/// As [`from_slice`], without a location.
 pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, DecodeError> {
     from_value_noting(value, &mut |_| ())
 }
@@ -114,8 +114,8 @@ impl<'de, 'u> Reader<'de, 'u> {
         if self.peek().is_none() { Ok(()) } else { Err(self.explain(malformed())) }
     }
 
-    /// Returns the first syntax error if there is one, as Go checks the whole text first; otherwise `error`
-    /// with its place.
+    /// Returns the first syntax error if there is one, as Go checks the whole text first; otherwise `error` with its
+    /// location.
     #[cold]
     fn explain(&self, error: DecodeError) -> DecodeError {
         if let Err(error) = serde_json::from_str::<Value>(self.text) {
@@ -179,7 +179,7 @@ impl<'de, 'u> Reader<'de, 'u> {
     }
 
     fn number(&mut self) -> Result<Number, DecodeError> {
-        /// Digits that always fit into 64 bits.
+        /// The number of decimal digits that always fit into 64 bits.
         const SHORT: usize = 18;
         let rest = &self.text.as_bytes()[self.at..];
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

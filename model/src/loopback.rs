@@ -1,9 +1,9 @@
-//! Divides `127.0.0.0/8` (network mode `loopback`) or `10.0.0.0/8` (mode `host`) among the clusters of one machine.
+//! Divides `127.0.0.0/8` (network mode `loopback`) or `10.0.0.0/8` (mode `host`) among the clusters of one host.
 //!
-//! Each cluster owns one block, a /14. Its first /16 holds service addresses, those of load balancers and, at the top, node
-//! addresses.
-//! The other three /16 hold pod addresses, divided into one range per node. Linux answers on every address in
-//! `127.0.0.0/8` without any set-up, so this needs no privileges; a block of the other network needs a route.
+//! Each cluster owns one block, a /14. Its first /16 holds service addresses, load balancer addresses and, at the top,
+//! node addresses. The other three /16 hold pod addresses, divided into one range per node. Linux treats every address
+//! in `127.0.0.0/8` as local without any set-up, so this needs no privileges; a block of the other network needs a
+//! route.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -29,7 +29,7 @@ impl Block {
         (1..=BLOCKS).contains(&number).then_some(Self { network: LOOPBACK, number })
     }
 
-    /// The same block of the network mode `host`.
+    /// The block with the same number in network mode `host`.
     #[must_use]
     pub fn on_host(self) -> Self {
         Self { network: HOST, ..self }
@@ -100,8 +100,8 @@ impl Block {
     }
 }
 
-/// The IPv6 address that goes with an address of the network mode `host`: whoever has the one has the other, too, so nobody has to
-/// allocate it. `None` in mode `loopback`.
+/// The IPv6 address derived from an IPv4 address in network mode `host`. Both have the same owner, so it needs no
+/// allocation. `None` in mode `loopback`.
 pub fn ipv6(address: Ipv4Addr) -> Option<Ipv6Addr> {
     Block::of(address).filter(|block| block.is_on_host())?;
     let [high, low] = [0, 2].map(|at| u16::from_be_bytes([address.octets()[at], address.octets()[at + 1]]));
@@ -119,7 +119,7 @@ pub fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::new(a, b, c, d)).filter(|twin| ipv6(*twin) == Some(address))
 }
 
-/// The IPv6 range that goes with a range.
+/// The IPv6 range derived from an IPv4 range.
 pub fn ipv6_range(range: Ipv4Net) -> Option<Ipv6Net> {
     Some(Ipv6Net::new_assert(ipv6(range.network())?, 96 + range.prefix_len()))
 }

@@ -1,7 +1,7 @@
 //! The node features (`status.declaredFeatures`) that a pod needs. An older node does not declare them and
 //! must not get such a pod.
 //!
-//! Not here: features that are off by default in Kubernetes 1.37, since no pod can ask for them.
+//! Not here: features that are off by default in Kubernetes 1.37, since no pod can request them.
 
 use k8s_openapi::api::core::v1::{Container, Node, PodSpec};
 

@@ -1,4 +1,4 @@
-//! Volumes that a node's agent provides: folders of that node.
+//! Volumes that a node's agent provisions: directories on that node.
 //!
 //! The agent may read and change the PersistentVolumes of its own node only, so both it and the API server have to tell which
 //! ones these are.
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::storage::{DIRECTORY_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation};
 
-/// The label of such a volume that names its node, so that the agent can watch its own ones.
+/// The label that names the node of an agent-provisioned volume, so that the agent can watch its own volumes.
 pub const NODE_LABEL: &str = "naru.dev/node";
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Keeps a PersistentVolume until its files are deleted. Every provisioner uses the same one.

@@ -41,15 +41,15 @@ pub const SYSTEM_PRIORITY_CLASSES: [(&str, i32, &str); 2] = [
 /// Amounts by resource name (`cpu`, `memory`, `ephemeral-storage`, …).
 pub type Resources = BTreeMap<String, Quantity>;
 
-/// [`compact`] for an `object` that may be of any kind; nothing happens to others than pods.
+/// Calls [`compact`] if `object` is a pod; does nothing for other kinds.
 pub fn compact_if_pod(object: &mut dyn Any) {
     if let Some(pod) = object.downcast_mut() {
         compact(pod);
     }
 }
 
-/// Frees the spare capacity of a decoded pod's lists. serde reserves room for four items even if there is
-/// one, which would be most of the memory that a cached pod takes.
+/// Frees the spare capacity of a decoded pod's lists. serde allocates for four items even if there is one, which would
+/// be most of the memory that a cached pod takes.
 pub fn compact(pod: &mut Pod) {
     fn list<T>(items: &mut Option<Vec<T>>) {
         items.iter_mut().for_each(Vec::shrink_to_fit);
@@ -196,8 +196,8 @@ pub fn may_restart_all(spec: &PodSpec) -> bool {
     rules.any(|rule| RestartAction::of(rule) == Some(RestartAction::AllContainers))
 }
 
-/// Whether a container is restarted after it ended with this exit code. Its restart rules come first, then
-/// its own restart policy, then the pod's.
+/// Whether a container is restarted after it exited with this code. Its restart rules come first, then its own restart
+/// policy, then the pod's.
 pub fn restarts_after(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
     let policy = container.restart_policy.as_deref().or(spec.restart_policy.as_deref());
     restart_action(container, exit_code).is_some()

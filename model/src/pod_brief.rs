@@ -28,7 +28,7 @@ pub struct PodBrief {
     pub has_succeeded: bool,
     /// Restarts of all its containers together.
     pub restarts: i32,
-    /// When its last container ended, if all have ended. Init containers are not counted.
+    /// When the pod's last container exited, if all have exited. Init containers are not counted.
     pub ended: Option<Timestamp>,
     /// As [`is_ready`](crate::pod::is_ready).
     pub is_ready: bool,
@@ -91,7 +91,8 @@ impl PodBrief {
     }
 }
 
-/// The [`PodBrief`] of `object` as its JSON will tell it, for the store to keep beside the object; `None` for other kinds.
+/// The [`PodBrief`] of `object`, with times in whole seconds as in its JSON, for the store to keep beside the object;
+/// `None` for other kinds.
 pub fn of_object(object: &dyn Any) -> Option<Arc<dyn Any + Send + Sync>> {
     let mut brief = PodBrief::from(object.downcast_ref::<Pod>()?);
     brief.ended = brief.ended.and_then(whole_seconds);
@@ -258,7 +259,7 @@ struct Status {
     pod_ips: Option<Vec<Address>>,
 }
 
-/// A container's status, reduced to its restarts and its end.
+/// A container's status, reduced to its restart count and its termination.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ContainerOutcome {

@@ -1,4 +1,4 @@
-//! Parses times with the rules and error texts of Go, which Kubernetes passes on to clients.
+//! Parses times with the rules and error messages of Go, which Kubernetes returns to clients.
 
 use k8s_openapi::jiff::{
     SignedDuration, Timestamp,

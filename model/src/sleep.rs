@@ -1,21 +1,21 @@
-//! Workloads that have no pods while nobody needs them.
+//! Workloads that scale to zero while they are idle.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::duration;
 
-/// The annotation of a workload with the time without requests after which it goes to zero replicas: `30s`.
+/// The workload annotation that sets the idle time after which it scales to zero: `30s`.
 pub const IDLE_TIMEOUT: &str = "autoscaling.naru.dev/idle-timeout";
 
-/// The label of the EndpointSlices of such a workload's Services. While they have no endpoints, connections to the Service wait,
-/// and tell the control plane that it is wanted.
+/// The label on the EndpointSlices of a workload that scales to zero. While they have no endpoints, connections to the
+/// Service wait and trigger a wake-up request to the control plane.
 pub const WAKES_UP: &str = "autoscaling.naru.dev/wakes-up";
 
-/// The label of the EndpointSlices of Services whose requests an autoscaler needs to know. Nodes pass their connections on
-/// themselves, because the kernel counts no requests.
+/// The label on the EndpointSlices of Services whose request counts an autoscaler needs. Nodes proxy their connections
+/// in user space, because the kernel does not count requests.
 pub const COUNTS_REQUESTS: &str = "autoscaling.naru.dev/counts-requests";
 
-/// With shorter times, a workload would go up and down all the time.
+/// The minimum idle timeout. With less, a workload would scale up and down constantly.
 const SHORTEST: Duration = Duration::from_secs(1);
 
 /// The time that the annotation [`IDLE_TIMEOUT`] sets; `None` without a duration of at least a second, such as `30s`.

@@ -31,7 +31,7 @@ pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 pub const BETA_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 /// On a claim: the node on which its pod will run.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The provisioner of folders on nodes, which is part of the node agent.
+/// The provisioner of directories on nodes, which is part of the node agent.
 pub const DIRECTORY_PROVISIONER: &str = "naru.dev/directory";
 /// The provisioner of classes whose volumes are only made by hand.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -71,7 +71,7 @@ pub fn is_allowed_in(class: &StorageClass, labels: Option<&BTreeMap<String, Stri
         })
 }
 
-/// The size that the claim asks for.
+/// The size that the claim requests.
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let storage = requests.and_then(|requests| requests.get("storage"));

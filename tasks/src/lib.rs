@@ -1,12 +1,11 @@
-//! Restarts the long-running parts of a process when they fail.
+//! Restarts the long-running tasks of a process when they fail.
 //!
-//! A part is a task that lives as long as its process: the scheduler, a controller, a node's lease. If it
-//! panics or ends early, the [`Supervisor`] logs and counts the failure and starts it again, after a delay
-//! that grows while it keeps failing. A part that cannot be restarted ends the process instead: see
-//! [`Supervisor::failed`].
+//! A supervised task lives as long as its process: the scheduler, a controller, a node's lease. If it panics or exits
+//! early, the [`Supervisor`] logs and counts the failure and restarts it, after a back-off that grows while it keeps
+//! failing. A task that cannot be restarted stops the process instead: see [`Supervisor::failed`].
 //!
-//! **Invariant:** a part that is started again relies on nothing that its last run may have left half done.
-//! Not here: tasks that answer one request or serve one connection. If they fail, only that request does.
+//! **Invariant:** a restarted task relies on nothing that its last run may have left half done. Not here: tasks that
+//! handle one request or serve one connection. If they fail, only that request does.
 
 mod test_panics; // Panics on request, for tests.
 
@@ -24,13 +23,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use test_panics::run_with_test_panics;
 
-/// The delay before a failed part is started again. It doubles with each further failure.
+/// The back-off before a failed task is restarted. It doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// A part that ran this long is healthy again: the delay after its next failure is the shortest.
+/// A task that ran this long is healthy again, and its back-off is reset.
 const WELL_AFTER: Duration = Duration::from_mins(1);
 
-/// Starts the parts of a process and restarts them until its shutdown. Clones share one state.
+/// Starts the tasks of a process and restarts them until its shutdown. Clones share one state.
 #[derive(Clone, Default)]
 pub struct Supervisor(Arc<Shared>);
 
@@ -38,19 +37,20 @@ pub struct Supervisor(Arc<Shared>);
 struct Shared {
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    /// Failures by part. The lock is held for single statements only.
+    /// Failures by task. The lock is held for single statements only.
     failures: Arc<Mutex<BTreeMap<String, u64>>>,
-    /// Why the process must end; `None` while it can go on.
+    /// Why the process must exit; `None` while it can keep running.
     fatal: watch::Sender<Option<String>>,
 }
 
 impl Supervisor {
-    /// A supervisor that ends its parts when `shutdown` is cancelled.
+    /// A supervisor that stops its tasks when `shutdown` is cancelled.
     pub fn new(shutdown: CancellationToken) -> Self {
         Self(Arc::new(Shared { shutdown, ..Shared::default() }))
     }
 
-    /// A supervisor for parts that may end before the others, when its own token is cancelled. Their failures count for both.
+    /// A supervisor for tasks that may stop before the others, when its own token is cancelled. Their failures count
+    /// for both supervisors.
     #[must_use]
     pub fn section(&self) -> Self {
         let shared = &self.0;
@@ -62,13 +62,13 @@ impl Supervisor {
         }))
     }
 
-    /// The token that is cancelled when all parts must end.
+    /// The token that is cancelled when all tasks must stop.
     pub fn shutdown(&self) -> &CancellationToken {
         &self.0.shutdown
     }
 
-    /// Spawns a part that runs until the shutdown. `start` creates its future, and is called again whenever
-    /// that panics or ends early. It gets the token that is cancelled at the shutdown.
+    /// Spawns a task that runs until the shutdown. `start` creates its future, and is called again whenever the future
+    /// panics or returns early. It gets the token that is cancelled at the shutdown.
     pub fn keep<F, P>(&self, part: impl Into<String>, mut start: F)
     where
         F: FnMut(CancellationToken) -> P + Send + 'static,
@@ -81,7 +81,7 @@ impl Supervisor {
         });
     }
 
-    /// As [`Supervisor::keep`], for a future that never ends by itself and can be dropped at any `.await`.
+    /// As [`Supervisor::keep`], for a future that never completes and can be dropped at any `.await`.
     pub fn keep_endless<F, P>(&self, part: impl Into<String>, mut start: F)
     where
         F: FnMut() -> P + Send + 'static,
@@ -95,14 +95,14 @@ impl Supervisor {
         });
     }
 
-    /// Runs a task to its end on the caller's task, and starts it again if it panics. For tasks that have
-    /// another owner, such as the worker of one pod.
+    /// Runs a future to completion on the caller's task, and restarts it if it panics. For tasks that have another
+    /// owner, such as the worker of one pod.
     pub async fn finish<P: Future<Output = ()>>(&self, part: &str, start: impl FnMut() -> P) {
         self.run(part, start, || true).await;
     }
 
-    /// Spawns a part that cannot be restarted. If it panics, or ends early with a reason, the process must
-    /// end: see [`Supervisor::failed`].
+    /// Spawns a task that cannot be restarted. If it panics, or returns early with a reason, the process must exit: see
+    /// [`Supervisor::failed`].
     pub fn rely_on(&self, part: impl Into<String>, work: impl Future<Output = String> + Send + 'static) {
         let (own, part) = (self.clone(), part.into());
         self.0.tasks.spawn(async move {
@@ -119,24 +119,24 @@ impl Supervisor {
         });
     }
 
-    /// Why the process must end; `None` while it can go on.
+    /// Why the process must exit; `None` while it can keep running.
     pub fn failure(&self) -> Option<String> {
         self.0.fatal.borrow().clone()
     }
 
-    /// Waits for a failure that ends the process, and returns its reason.
+    /// Waits for a fatal failure, and returns its reason.
     pub async fn failed(&self) -> String {
         let mut fatal = self.0.fatal.subscribe();
         let failure = fatal.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
         failure.expect("the sender lives as long as this, and it was waited for")
     }
 
-    /// The number of failures of each part that has failed.
+    /// The number of failures of each task that has failed.
     pub fn failures(&self) -> BTreeMap<String, u64> {
         self.0.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until all parts have ended. Call it after the shutdown.
+    /// Waits until all tasks have stopped. Call it after the shutdown.
     pub async fn ended(&self) {
         self.0.tasks.close();
         self.0.tasks.wait().await;
@@ -148,7 +148,7 @@ impl Supervisor {
         *failures.entry(part.into()).or_default() += 1;
     }
 
-    /// Runs a future of `start` to its end, and another one if it panicked or if `is_over` is still false.
+    /// Runs a future of `start` to completion, and another one if it panicked or if `is_over` is still false.
     async fn run<P: Future<Output = ()>>(
         &self,
         part: &str,
@@ -158,8 +158,8 @@ impl Supervisor {
         let mut pause = FIRST_PAUSE;
         loop {
             let started = Instant::now();
-            // Boxed, because its wrappers have room for the future several times, and some parts exist ten
-            // thousand times.
+            // Boxed, because its wrappers reserve space for the future several times, and some tasks exist ten thousand
+            // times.
             let life = run_with_test_panics(part, Box::pin(async { start().await }));
             let reason = match AssertUnwindSafe(life).catch_unwind().await {
                 Ok(()) if is_over() => return,

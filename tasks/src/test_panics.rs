@@ -1,7 +1,7 @@
 //! Panics on request, with which tests check that a process survives them.
 //!
-//! In a process that was started with `NARU_PANICS=FOLDER`, a part panics when a file with its name appears
-//! in that folder. Without the variable, which is read once, this module does nothing.
+//! In a process that was started with `NARU_PANICS=FOLDER`, a task panics when a file with its name appears in that
+//! directory. Without the variable, which is read once, this module does nothing.
 
 use std::{convert::Infallible, env, fs, path::PathBuf, sync::OnceLock, time::Duration};
 

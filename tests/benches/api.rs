@@ -1,9 +1,9 @@
-//! The API server under 1, 16 and 64 clients: create, get, update, patch, apply, list and watch, with pods of
-//! 2 KiB and of about 5 kB and ConfigMaps of 1 kB; beside etcd, which makes raw puts of 1 kB durable on the same disk,
-//! and beside a server that does nothing but to answer what a GET of a pod answers.
+//! The API server under 1, 16 and 64 clients: create, get, update, patch, apply, list and watch, with pods of 2 KiB and
+//! of about 5 kB and ConfigMaps of 1 kB. Compared with etcd, which makes raw puts of 1 kB durable on the same disk, and
+//! with a server that only replays the response to a GET of a pod.
 //!
 //! `NARU_BENCH_KUBECONFIG` names another Kubernetes-compatible server to drive (client certificates in its kubeconfig);
-//! then nothing is said about memory and CPU.
+//! then memory and CPU are not reported.
 
 use std::{
     path::PathBuf,
@@ -36,7 +36,7 @@ const SMALL_PADDING: usize = 1840;
 const LISTED_PADDING: usize = 2950;
 const CONFIG_MAP_BYTES: usize = 1000;
 const PODS: &str = "/api/v1/namespaces/default/pods";
-/// A namespace of their own, because lists of the others should not become longer.
+/// Small pods have their own namespace, so that lists of the other pods do not grow.
 const SMALL_PODS: &str = "/api/v1/namespaces/kube-system/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -112,7 +112,7 @@ impl Server {
         }
     }
 
-    /// A server that answers every request as `target` answers a GET of a pod, on threads of its own.
+    /// A server that replays the response of `target` to a GET of a pod for every request, on threads of its own.
     async fn that_answers(target: &Target, clients: usize) -> Self {
         let (method, path, content_type, body) = Request::Get.parts(clients, 0);
         let (_, answer) = target.connect().await.read(method, &path, content_type, body).await;
@@ -132,14 +132,14 @@ impl Server {
         Self { target: Target::of_server(&server), cluster: None }
     }
 
-    /// Resident memory in MiB some time after the last request. `NAN` for a server elsewhere.
+    /// Resident memory in MiB some time after the last request. `NAN` for an external server.
     async fn resident_at_rest(&self) -> f64 {
         let Some(cluster) = &self.cluster else { return f64::NAN };
         tokio::time::sleep(REST).await;
         resident_mib(cluster.pid())
     }
 
-    /// CPU time that it used so far; zero for a server elsewhere.
+    /// The server's CPU time so far; zero for an external server.
     fn cpu(&self) -> Duration {
         self.cluster.as_ref().map(|cluster| cpu(cluster.pid())).unwrap_or_default()
     }
@@ -309,7 +309,7 @@ async fn one_client(
     latencies
 }
 
-/// The peer's part: every client has a connection of its own.
+/// Measures etcd puts for comparison. Every client has its own connection.
 async fn etcd_puts(etcd: &Etcd, clients: usize) -> Load {
     let next = Arc::new(AtomicUsize::new(0));
     let mut connections = Vec::new();

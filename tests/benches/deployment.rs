@@ -95,7 +95,7 @@ struct Crowd {
     runtime: Samples,
 }
 
-/// One roll-out of as many pods as a node takes; each is asked once, and then they are left alone.
+/// One roll-out of as many pods as a node takes; each gets one request, and then they are left idle.
 async fn crowd() -> Crowd {
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);

@@ -1,7 +1,8 @@
-//! Requests through a Gateway, to a WebAssembly service and to a native server, beside `nginx` and `haproxy` as reverse proxies
-//! for the same native server. Then the same with many routes, and the time until a change of a route acts.
+//! Requests through a Gateway, to a WebAssembly service and to a native server, compared with `nginx` and `haproxy` as
+//! reverse proxies for the same native server. Also measured with many routes, along with the time until a route change
+//! takes effect.
 //!
-//! All in one run on one machine, in turn, as the machine's speed drifts. The load comes from wrk.
+//! All servers are measured in turn, in one run on one host, as the host's speed drifts. The load comes from wrk.
 
 use std::{
     fs,
@@ -133,7 +134,7 @@ fn route_spec(host: &str, service: &str) -> Value {
     json!({ "parentRefs": [{ "name": "edge" }], "hostnames": [host], "rules": [{ "backendRefs": [backend] }] })
 }
 
-/// A way to a server, and its figures.
+/// A benchmark target and its results.
 struct Measured {
     name: String,
     url: String,
@@ -223,7 +224,7 @@ impl Server {
         let began = Instant::now();
         while TcpStream::connect(address).is_err() {
             assert!(began.elapsed() < Duration::from_secs(30), "nobody listens on {address}");
-            std::thread::sleep(Duration::from_millis(20)); // Another process: there is nothing to wait on.
+            std::thread::sleep(Duration::from_millis(20)); // Another process can only be polled.
         }
         Self { address, process }
     }
@@ -235,7 +236,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its workers end with it, unlike after SIGKILL.
+        // With SIGTERM, unlike SIGKILL, the server's workers exit, too.
         naru_tests::signal(self.process.id(), rustix::process::Signal::TERM);
         let _ = self.process.wait();
     }

@@ -1,8 +1,8 @@
-//! wasi:http requests per second: through the ClusterIP and directly, beside `wasmtime serve` and plain hyper.
+//! wasi:http requests per second: through the ClusterIP and directly, compared with `wasmtime serve` and plain hyper.
 //!
 //! Once with a service of WASI 0.2, and once with one of 0.3.
 //!
-//! All in one run on one machine, in turn, as the machine's speed drifts. The load comes from wrk.
+//! All servers are measured in turn, in one run on one host, as the host's speed drifts. The load comes from wrk.
 
 use std::{
     convert::Infallible,
@@ -141,14 +141,14 @@ fn measure(servers: &[(&str, String)], connections: usize, has_peer: bool, table
     }
 }
 
-/// The peer: the `wasmtime` command with the same component.
+/// The baseline: the `wasmtime` command with the same component.
 struct WasmtimeServe {
     address: SocketAddr,
     process: Child,
 }
 
 impl WasmtimeServe {
-    /// `None`, with a word of why, where the command is not installed.
+    /// Prints the reason and returns `None` if the command is not installed.
     fn start(component: &str, flags: &[&str]) -> Option<Self> {
         let tools = std::env::var_os("NARU_TOOLS").map(PathBuf::from);
         let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/naru/tools");
@@ -171,7 +171,7 @@ impl WasmtimeServe {
         let started = std::time::Instant::now();
         while std::net::TcpStream::connect(port).is_err() {
             assert!(started.elapsed() < Duration::from_secs(30), "wasmtime serve does not listen");
-            std::thread::sleep(Duration::from_millis(20)); // Another process: there is nothing to wait on.
+            std::thread::sleep(Duration::from_millis(20)); // Another process can only be polled.
         }
         Some(Self { address: port, process })
     }
@@ -184,7 +184,7 @@ impl Drop for WasmtimeServe {
     }
 }
 
-/// The ceiling: hyper with the same answer and no wasm, on threads of its own.
+/// The upper bound: hyper with the same response and no wasm, on threads of its own.
 fn plain_hyper() -> SocketAddr {
     let (tell, told) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

@@ -1,5 +1,5 @@
-//! Linux containers: the time until a pod is Ready, a full node, and a container's life through CRI beside containerd. Also
-//! wasm pods in network mode `host` beside those in `loopback`.
+//! Linux containers: the time until a pod is Ready, a full node, and a container's lifecycle through CRI compared with
+//! containerd. Also compares wasm pods in network mode `host` with those in `loopback`.
 //!
 //! Needs root, and what `tools/setup.sh bench` installs.
 
@@ -33,7 +33,7 @@ const WASM_PODS: usize = 1000;
 const LINUX_PODS: usize = 50;
 const LIVES: usize = 50;
 const LOAD_ROUNDS: usize = 7;
-/// The image of the containers that hold containerd's pods together.
+/// The image of containerd's sandbox containers.
 const PAUSE: &str = "pause";
 
 #[tokio::main(flavor = "current_thread")]
@@ -51,7 +51,7 @@ async fn main() {
     linux.cluster.stop();
     let dir = linux.cluster.temp_dir().join("cri");
     push_pause_image(&linux, &dir);
-    // Turns, so that both have the same share of a machine's good and bad moments.
+    // The engines alternate, so that noise on the host affects both equally.
     let mut naru = Lives::of(Engine::naru(&dir)).await;
     let mut containerd = Lives::of(Engine::containerd(&dir)).await;
     for _ in 0..LIVES {
@@ -95,7 +95,7 @@ async fn ready_times(cluster: &Cluster, image: &str, command: &[&str]) -> Sample
         let started = Instant::now();
         api.create(&PostParams::default(), &pod).await.expect("a pod");
         while !events.try_next().await.expect("an event").is_some_and(|event| is_ready(&event)) {}
-        // The first has its image to fetch.
+        // The first pod has to pull its image.
         if index > 0 {
             samples.push(started.elapsed().as_secs_f64() * 1000.0);
         }
@@ -104,7 +104,7 @@ async fn ready_times(cluster: &Cluster, image: &str, command: &[&str]) -> Sample
     samples
 }
 
-/// The requests per second that a wasm Service answers on 64 connections, in each cluster in turn.
+/// The requests per second that a wasm Service serves on 64 connections, in each cluster in turn.
 fn request_rates(clusters: [&Cluster; 2]) -> [Samples; 2] {
     let urls = clusters.map(|cluster| {
         let kubectl = cluster.kubectl();
@@ -131,7 +131,7 @@ fn is_ready(event: &WatchEvent<Pod>) -> bool {
     conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// The time until a full node's pods are Ready, and how many of them answer.
+/// The time until a full node's pods are Ready, and how many of them respond.
 async fn crowd(linux: &LinuxCluster) -> (Duration, usize) {
     let kubectl = linux.cluster.kubectl();
     let script = "echo hello > index.html; exec httpd -f -p 8080";
@@ -201,13 +201,13 @@ impl Drop for Engine {
     }
 }
 
-/// The measured lives of an engine's containers and pods.
+/// The measured lifecycle times of an engine's containers and pods.
 struct Lives {
     client: RuntimeServiceClient<Channel>,
     count: u32,
-    /// From CreateContainer until RemoveContainer has answered.
+    /// From CreateContainer until RemoveContainer has returned.
     containers: Samples,
-    /// The same with the pod's sandbox.
+    /// Lifecycle times including the pod's sandbox.
     pods: Samples,
     _engine: Engine,
 }
@@ -226,7 +226,8 @@ impl Lives {
         Self { client, count: 0, containers, pods, _engine: engine }
     }
 
-    /// One container's life in one pod's life, in the host's network, which both engines have without plugins.
+    /// Runs one pod with one container through its lifecycle, in the host's network, which both engines have without
+    /// plugins.
     async fn live(&mut self) {
         self.count += 1;
         let name = format!("pod-{}", self.count);

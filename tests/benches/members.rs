@@ -1,5 +1,5 @@
-//! A control plane with three members: its writes beside those of one member, and of three of etcd, which make raw puts
-//! durable on the same disk; and the time without writes after the leader was killed.
+//! A control plane with three members: its writes compared with those of one member, and of three etcd members, which
+//! make raw puts durable on the same disk; and the time without writes after the leader was killed.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 1000;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 fn main() {
-    // The threads of the runtime come later, so that they are in the same network.
+    // The async runtime's threads start later, so that they are in the same network namespace.
     let network = Network::start();
     tokio::runtime::Runtime::new().expect("a runtime").block_on(measure(network));
 }
@@ -65,7 +65,7 @@ struct Load {
 }
 
 impl Load {
-    /// The figures of clients that began at `started` and answer how long each write took.
+    /// The results of clients that began at `started` and return the duration of each write.
     async fn of(started: Instant, clients: Vec<JoinHandle<Vec<Duration>>>) -> Self {
         let latencies = join_all(clients).await.into_iter().map(|client| client.expect("a client"));
         let latencies = latencies.collect::<Vec<_>>().concat();
@@ -106,7 +106,7 @@ async fn writes(round: &str, members: &[Machine]) -> Load {
     Load::of(started, clients).await
 }
 
-/// The peer's part.
+/// Measures etcd puts for comparison.
 async fn puts(etcd: &Etcd, members: usize) -> Load {
     let mut connections = Vec::new();
     for client in 0..CLIENTS {
@@ -139,7 +139,7 @@ fn config_map(name: &str) -> String {
     .to_string()
 }
 
-/// Waits until all members have a vote, and answers which one leads.
+/// Waits until all members are voters, and returns the leader's index.
 async fn leader(machines: &[Machine]) -> usize {
     eventually("all members vote, and one leads", async || {
         let answer = machines[0].naru(&["member", "ls"]);
@@ -155,13 +155,13 @@ async fn leader(machines: &[Machine]) -> usize {
     .await
 }
 
-/// Kills the leader and starts it again. Answers the time from the kill until another member has acknowledged a write.
+/// Kills the leader and starts it again. Returns the time from the kill until another member has acknowledged a write.
 async fn kill_leader(machines: &mut [Machine], number: usize) -> Duration {
     let leader = leader(machines).await;
     let mut others = Vec::new();
     for (member, machine) in machines.iter().enumerate().filter(|(member, _)| *member != leader) {
         let api = Api::with(&machine.kubeconfig()).await;
-        // Now it has a connection, as clients have that are at work.
+        // Opens the client's connection beforehand, as an active client would have one.
         create(&api, &format!("before-{number}-{member}")).await;
         others.push((api, format!("after-{number}-{member}")));
     }
@@ -182,10 +182,10 @@ async fn create(api: &Api, name: &str) {
     let object = config_map(name);
     loop {
         let reply = api.try_send("POST", CONFIG_MAPS, object.clone(), Duration::from_secs(1)).await;
-        // An earlier attempt without an answer may have created it.
+        // An earlier attempt without a response may have created the ConfigMap.
         if reply.is_some_and(|reply| matches!(reply.status, 201 | 409)) {
             return;
         }
-        sleep(Duration::from_millis(5)).await; // Before the next attempt.
+        sleep(Duration::from_millis(5)).await; // Retry delay.
     }
 }

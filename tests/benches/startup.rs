@@ -1,4 +1,5 @@
-//! From `naru up` to ready: on an empty folder, and on one with a cluster in it. And what it takes when idle.
+//! The time from `naru up` to ready, with an empty data directory and with an existing cluster. Also the resource usage
+//! when idle.
 
 use std::time::Instant;
 

@@ -37,7 +37,7 @@ fn manifest(name: &str) -> String {
         .replace("app: web", &format!("app: {name}"))
 }
 
-/// Notes the time of the first object for which `step` names a Deployment and a step.
+/// Records the time of the first object for which `step` names a Deployment and a step.
 fn watch<K>(
     client: &kube::Client,
     steps: &Steps,
@@ -110,7 +110,7 @@ async fn main() {
             .into_iter()
             .collect()
     });
-    tokio::time::sleep(Duration::from_secs(1)).await; // The watches and the image's first compilation.
+    tokio::time::sleep(Duration::from_secs(1)).await; // Wait for the watches and the image's first compilation.
 
     let http = cluster.http();
     let mut total = Samples::default();
@@ -121,7 +121,7 @@ async fn main() {
         assert!(answer.status().is_success());
         let took = began.elapsed();
         total.push(took.as_secs_f64() * 1000.0);
-        tokio::time::sleep(Duration::from_millis(100)).await; // For the last events.
+        tokio::time::sleep(Duration::from_millis(100)).await; // Wait for the last events.
         for ((_, step), at) in steps.lock().expect("nobody panics").iter().filter(|((of, _), _)| of == name) {
             by_step.entry(step).or_default().push(at.saturating_duration_since(began).as_secs_f64() * 1000.0);
         }
@@ -152,7 +152,7 @@ async fn main() {
             .apply(&chunk.iter().map(|index| manifest(&format!("s{index}")) + "---\n").collect::<String>());
     }
     sleeping(&kubectl, RUNS + SLEEPING).await;
-    tokio::time::sleep(Duration::from_secs(5)).await; // What was needed to make them settles.
+    tokio::time::sleep(Duration::from_secs(5)).await; // Let memory use settle after the creation.
     let kib = (memory() - before) * 1024.0 / SLEEPING as f64;
     table.row(&[
         "a sleeping Deployment with its Service, in all processes".into(),
@@ -163,7 +163,7 @@ async fn main() {
     report("wake", "cargo bench -p naru-tests --bench wake", &table);
 }
 
-/// The addresses of all Services, once so many are known to sleep.
+/// The addresses of all Services, once the given number of them are known to sleep.
 async fn sleeping(kubectl: &naru_tests::Kubectl, count: usize) -> BTreeMap<String, String> {
     eventually("all Services sleep", async || {
         let slices =

@@ -14,7 +14,7 @@ pub const JSON: &str = "application/json";
 pub const MERGE: &str = "application/merge-patch+json";
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// Requests of a cluster's administrator.
+/// An API client with the credentials of the cluster's administrator.
 pub struct Api(kube::Client);
 
 /// A complete response.
@@ -30,7 +30,7 @@ impl Api {
         Self::with(&cluster.kubeconfig()).await
     }
 
-    /// Requests of the user that a kubeconfig names.
+    /// A client for the user that a kubeconfig names.
     pub async fn with(kubeconfig: &Path) -> Self {
         // The client must not retry, because tests check temporary errors, too.
         let mut config = client_config(kubeconfig).await;
@@ -100,7 +100,7 @@ impl Api {
         self.send("DELETE", path, &[("content-type", JSON)], options.to_string()).await
     }
 
-    /// A watch that began, in the form that `accept` asks for.
+    /// Starts a watch in the format that `accept` requests.
     pub async fn watch(&self, path: &str, accept: &str) -> Frames {
         let response = self.begin("GET", path, &[("accept", accept)], "").await;
         assert_eq!(response.status().as_u16(), 200, "{path}");
@@ -123,7 +123,7 @@ impl Reply {
             .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&self.bytes).into_owned()))
     }
 
-    /// The answer's object, which must have been given with `status`.
+    /// The response's object. Asserts that the response has `status`.
     pub fn expect(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{}", self.json());
         self.json()

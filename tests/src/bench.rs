@@ -70,7 +70,7 @@ fn millis(text: &str) -> f64 {
     number.parse::<f64>().expect("a number") * factor
 }
 
-/// CPU time that a process and its children have used, in seconds. Children that ended do not count.
+/// CPU time that a process and its children have used, in seconds. Children that have exited do not count.
 pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name in parentheses may have spaces. User and system time are the 12th and 13th field after it, in 1/100 s.
@@ -137,7 +137,8 @@ pub fn private_mib(pid: u32) -> f64 {
     rollup_mib(pid, "Private_")
 }
 
-/// Resident memory of a process where a page that several share counts in parts: the sum over processes counts it once.
+/// The proportional set size of a process in MiB: shared pages are divided among their processes, so that the sum
+/// counts each once.
 pub fn proportional_mib(pid: u32) -> f64 {
     rollup_mib(pid, "Pss:")
 }

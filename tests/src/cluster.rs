@@ -15,7 +15,7 @@ use crate::{
     naru_binary, sample,
 };
 
-/// Has nodes run pods however full the disk of this machine is.
+/// Flags that let nodes run pods however full the host's disk is.
 pub const ANY_DISK: [&str; 2] = ["--eviction-hard", "nodefs.available<0%"];
 
 /// The options of a test cluster.
@@ -28,7 +28,7 @@ pub struct Options {
     pub is_on_host: bool,
     /// Environment variables of `naru up`.
     pub env: Vec<(&'static str, &'static str)>,
-    /// Whether [`Cluster::fail`] may make parts of it panic.
+    /// Whether [`Cluster::fail`] may make the cluster's tasks panic.
     pub may_fail: bool,
 }
 
@@ -59,7 +59,7 @@ impl Cluster {
 
     /// A cluster that is not started yet, for tests that prepare its empty data directory.
     pub fn prepare(options: Options) -> Self {
-        // Several libraries of this process bring TLS. This settles which one all clients of the test use.
+        // Several libraries of this process bring TLS providers. This selects the one that all clients of the test use.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::Builder::new().prefix("naru-test-").tempdir().expect("a temp dir");
         let cluster = Self { dir, options, process: None };
@@ -67,7 +67,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts `naru up` on this cluster's folder (again) and waits until it is ready.
+    /// Starts `naru up` on this cluster's directory (again) and waits until it is ready.
     pub fn up(&mut self) {
         assert!(self.process.is_none(), "the cluster runs already");
         let log = File::options().create(true).append(true).open(self.log_file()).expect("a log file");
@@ -98,17 +98,17 @@ impl Cluster {
             let ended = self.process.as_mut().and_then(|child| child.try_wait().ok().flatten());
             assert!(ended.is_none(), "naru up ended with {ended:?}:\n{}", self.log());
             assert!(started.elapsed() < Duration::from_mins(1), "naru up is not ready:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(5)); // Another process: there is nothing to wait on.
+            std::thread::sleep(Duration::from_millis(5)); // Another process can only be polled.
         }
     }
 
-    /// Unless a test has a disk of its own.
+    /// Flags that disable disk eviction, unless a test sets its own threshold.
     fn eviction_args(&self) -> &[&str] {
         let is_chosen = self.options.args.iter().any(|arg| arg == "--eviction-hard");
         if is_chosen { &[] } else { &ANY_DISK }
     }
 
-    /// Single nodes on the host's network would share one folder by default.
+    /// Single nodes on the host's network would share one kubelet directory by default.
     fn kubelet_args(&self) -> Vec<String> {
         let folder = self.kubelet_dir().display().to_string();
         if self.options.nodes == 1 { vec!["--kubelet-dir".into(), folder] } else { Vec::new() }
@@ -123,7 +123,7 @@ impl Cluster {
         self.dir.path().join("data")
     }
 
-    /// A folder of this test's own, beside the cluster's.
+    /// The test's own directory, beside the cluster's.
     pub fn temp_dir(&self) -> &Path {
         self.dir.path()
     }
@@ -182,7 +182,7 @@ impl Cluster {
         let mut command = Command::new(language);
         command.arg(checkout("tests/clients").join(name));
         match language {
-            // Programs import each other; what Python makes of them has no place in the checkout.
+            // Programs import each other; their Python bytecode must not be written to the checkout.
             "python3" => command.env("PYTHONPATH", tool("python")).env("PYTHONDONTWRITEBYTECODE", "1"),
             _ => command.env("NODE_MODULES", tool("javascript")),
         };
@@ -219,7 +219,7 @@ impl Cluster {
         self.naru(&["image", "import", &file.to_string_lossy(), "--name", name]).ok();
     }
 
-    /// An HTTP client that gives up soon.
+    /// An HTTP client with a short timeout.
     pub fn http(&self) -> reqwest::Client {
         reqwest::Client::builder()
             .timeout(Duration::from_secs(10))
@@ -228,14 +228,14 @@ impl Cluster {
             .expect("an HTTP client")
     }
 
-    /// Stops it as Ctrl-C would, and waits until it ended. Answers its exit code.
+    /// Stops the cluster as Ctrl-C would, and waits until it has exited. Returns its exit code.
     pub fn stop(&mut self) -> i32 {
         let mut child = self.process.take().expect("the cluster runs");
         signal(child.id(), rustix::process::Signal::TERM);
         child.wait().expect("naru ends").code().unwrap_or(-1)
     }
 
-    /// Waits until it has ended by itself. Answers its exit code.
+    /// Waits until the cluster has exited by itself. Returns its exit code.
     pub async fn ended(&mut self) -> i32 {
         let mut child = self.process.take().expect("the cluster runs");
         let ended = async || child.try_wait().expect("a child").ok_or("it runs");
@@ -261,7 +261,7 @@ impl Drop for Cluster {
                     let _ = child.wait();
                     break;
                 }
-                std::thread::sleep(Duration::from_millis(10)); // Another process: there is nothing to wait on.
+                std::thread::sleep(Duration::from_millis(10)); // Another process can only be polled.
             }
         }
         if std::thread::panicking() {

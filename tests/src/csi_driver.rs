@@ -1,4 +1,5 @@
-//! A storage driver for tests. Its volumes are folders, which it mounts where it is told. It fails as it is told, too.
+//! A storage driver for tests. Its volumes are directories, which it mounts at the requested paths. Tests can inject
+//! faults.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +32,7 @@ const ZONE: &str = "topology.naru.test/zone";
 /// The fault of one method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// No answer.
+    /// No response.
     Hang,
     Refuse,
     /// Success, without doing anything.
@@ -67,7 +68,7 @@ struct State {
 }
 
 impl TestDriver {
-    /// `folder` has the volumes; `kubelet` is the node's kubelet folder.
+    /// `folder` has the volumes; `kubelet` is the node's kubelet directory.
     pub fn start(folder: &Path, kubelet: &Path, abilities: Abilities) -> Self {
         fs::create_dir_all(folder.join("volumes")).expect("a folder");
         fs::create_dir_all(folder.join("snapshots")).expect("a folder");
@@ -78,7 +79,7 @@ impl TestDriver {
         driver
     }
 
-    /// Stops answering, as if killed: its sockets stay.
+    /// Stops responding, as if killed: its sockets stay.
     pub fn die(&mut self) {
         if let Some((stop, server)) = self.server.take() {
             drop(stop);
@@ -125,7 +126,7 @@ impl TestDriver {
         self.state.faults.lock().unwrap().clear();
     }
 
-    /// The methods that were called since the last time, apart from those that only ask.
+    /// The methods that were called since the last time, except read-only ones.
     pub fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.state.calls.lock().unwrap())
     }
@@ -136,7 +137,7 @@ impl TestDriver {
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
-    /// The folder with a volume's files.
+    /// The directory with a volume's files.
     pub fn files(&self, volume: &str) -> PathBuf {
         self.state.volume(volume).join("files")
     }
@@ -166,7 +167,7 @@ impl State {
         if volume.exists() { Ok(volume) } else { Err(Status::not_found(format!("no volume {id}"))) }
     }
 
-    /// Notes the call, and does what should go wrong. True if the method should only pretend.
+    /// Records the call, and injects its fault. True if the method should only pretend to succeed.
     async fn begin(&self, method: &str) -> Result<bool, Status> {
         self.calls.lock().unwrap().push(method.into());
         let fault = self.faults.lock().unwrap().get(method).copied();
@@ -499,7 +500,7 @@ impl v1::node_server::Node for State {
     }
 }
 
-/// Mounts a folder at another path. Once is enough.
+/// Bind-mounts a directory at another path. Idempotent.
 fn bind(source: &Path, target: &Path, is_read_only: bool) -> Result<(), Status> {
     fs::create_dir_all(target)?;
     if is_mounted(target)? {
@@ -523,7 +524,7 @@ fn unmount(target: &Path) -> Result<(), Status> {
 }
 
 fn is_mounted(target: &Path) -> Result<bool, Status> {
-    // This thread's mounts: the others of the process may have others.
+    // This thread's mounts: other threads may be in other mount namespaces.
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     Ok(mounts.lines().any(|line| line.split(' ').nth(4).map(Path::new) == Some(target)))
 }

@@ -1,4 +1,4 @@
-//! An HTTP server inside the test, as a backend that says what it got.
+//! An HTTP server inside the test, as a backend that echoes its requests.
 
 use std::{
     io,
@@ -28,14 +28,14 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// Answers each request with its method, path, headers and body, as JSON. It ends with the value.
+/// Responds to each request with its method, path, headers and body, as JSON. Stops when dropped.
 ///
-/// A request to change the protocol is granted, and what comes then is sent back. Some ends of paths have other answers:
+/// A protocol upgrade is accepted, and the data that follows is echoed. Some path suffixes have other responses:
 /// - `/status/503`: that status.
 /// - `/slow`: after five seconds.
-/// - `/stall`: a body that begins and never goes on.
+/// - `/stall`: a body that begins and never continues.
 /// - `/drip`: a body of thirty dots in three seconds.
-/// - `/back`: each part of the request's body as it arrives, then the trailers of a successful gRPC call.
+/// - `/back`: each chunk of the request's body as it arrives, then the trailers of a successful gRPC call.
 pub struct Echo {
     pub address: SocketAddr,
     state: Arc<State>,
@@ -73,7 +73,7 @@ impl Echo {
         self.state.requests.load(Relaxed)
     }
 
-    /// The body of the last request that had one. For `/back`, its last part.
+    /// The body of the last request that had one. For `/back`, its last chunk.
     pub fn last_body(&self) -> String {
         String::from_utf8_lossy(&self.state.last_body.lock().unwrap()).into_owned()
     }
@@ -83,7 +83,7 @@ impl Echo {
         self.state.fails_next.store(true, Relaxed);
     }
 
-    /// A Service `name` with port 80 that leads here.
+    /// A Service `name` whose port 80 routes to this server.
     pub fn service(&self, name: &str) -> String {
         let (ip, port) = (self.address.ip(), self.address.port());
         format!(

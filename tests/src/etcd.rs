@@ -10,7 +10,7 @@ use http::uri::PathAndQuery;
 use tonic::{client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
-/// An etcd cluster. Ended when dropped.
+/// An etcd cluster. Stopped when dropped.
 pub struct Etcd {
     members: Vec<Member>,
     data: tempfile::TempDir,
@@ -39,7 +39,7 @@ impl Etcd {
         Self::start_members(1).await
     }
 
-    /// The same with `count` members.
+    /// Starts a cluster with `count` members.
     pub async fn start_members(count: usize) -> Option<Self> {
         let data = tempfile::tempdir().expect("a temporary directory");
         let mut etcd = Self { members: Vec::new(), data };
@@ -68,7 +68,7 @@ impl Etcd {
             let started = Instant::now();
             while !etcd.answers(member).await {
                 assert!(started.elapsed() < Duration::from_secs(30), "etcd does not answer");
-                // Another process: there is nothing to wait on.
+                // Another process can only be polled.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -90,7 +90,7 @@ impl Etcd {
     /// A connection to the first member.
     ///
     /// # Errors
-    /// It does not listen.
+    /// The member does not listen.
     pub async fn connect(&self) -> Result<Connection, tonic::transport::Error> {
         self.connect_to(0).await
     }

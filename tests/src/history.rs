@@ -1,14 +1,14 @@
-//! Checks that several API servers answer like one: that requests and watches could have seen what they saw of a single
-//! copy of the objects (linearizability).
+//! Checks that several API servers respond like one: that everything requests and watches saw is consistent with a
+//! single copy of the objects (linearizability).
 //!
-//! In general, a checker has to search for an order of the requests that explains all answers. Here the order of the
-//! writes is known, because each has a revision of its own (`resourceVersion`). Only the revisions at which the answers
-//! were true have to be found:
+//! In general, a checker has to search for an order of the requests that explains all responses. Here the order of the
+//! writes is known, because each has a revision of its own (`resourceVersion`). Only the revisions at which the
+//! responses were true have to be found:
 //!
-//! - An answer is true at some revisions: an object until its next change, `NotFound` while there was no object, a list
-//!   at its own revision.
-//! - A request sees the cluster between its beginning and its end, so its revision is none before those that others had
-//!   seen when it began.
+//! - A response is true at some revisions: an object until its next change, `NotFound` while there was no object, a
+//!   list at its own revision.
+//! - A request sees the cluster between its beginning and its end, so its revision is no earlier than those that others
+//!   had seen when it began.
 //!
 //! The earliest revision that fulfils both never excludes a solution for later requests. So one pass in the order of time
 //! decides, and there is nothing to search for.
@@ -34,7 +34,7 @@ pub struct Object {
     pub name: String,
     pub uid: String,
     pub revision: Revision,
-    /// Tells which write made it.
+    /// Identifies the write that produced this state.
     pub value: u64,
 }
 
@@ -76,17 +76,17 @@ pub enum Answer {
     Conflict,
     /// An error that promises that nothing was written.
     Refused,
-    /// No answer, or one that leaves open whether something was written.
+    /// No response, or one that leaves open whether something was written.
     Unknown,
 }
 
-/// A request, and what became of it. Times count from the beginning of the test.
+/// A request and its outcome. Times count from the beginning of the test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// The member of the control plane that was asked.
+    /// The member of the control plane that the request was sent to.
     pub member: usize,
     pub began: Duration,
-    /// When the answer was there, or the client gave up.
+    /// When the response arrived, or the client gave up.
     pub ended: Duration,
     pub request: Request,
     pub answer: Answer,
@@ -116,7 +116,7 @@ pub struct History {
     pub watches: Vec<Vec<Event>>,
 }
 
-/// Something that one copy of the objects would never have shown.
+/// A violation: an observation that a single copy of the objects could not have produced.
 #[derive(Debug)]
 pub struct Fault {
     reason: String,
@@ -208,7 +208,7 @@ impl History {
         Ok(timeline)
     }
 
-    /// Each deletion must be the work of one request. Which one is not known if there was no answer.
+    /// Each deletion must be caused by one request. Which one is unknown if there was no response.
     fn check_deletions(&self, timeline: &Timeline, places: &[Revision]) -> Result<(), Fault> {
         let mut unexplained: BTreeMap<Revision, &Event> =
             timeline.deletions.values().map(|event| (event.object.revision, *event)).collect();
@@ -297,11 +297,11 @@ struct Seen {
 struct Timeline<'a> {
     /// The changes of each object.
     objects: HashMap<&'a str, BTreeMap<Revision, &'a Event>>,
-    /// Where each value was written.
+    /// The revision at which each value was written.
     writes: HashMap<u64, Revision>,
     /// The deletion of each UID.
     deletions: HashMap<&'a str, &'a Event>,
-    /// When the request began that made a change, if it is known. There was no such revision before.
+    /// The start time of the request that made each change, if known. The revision did not exist before then.
     begun: HashMap<Revision, Duration>,
 }
 
@@ -344,13 +344,13 @@ impl<'a> Timeline<'a> {
             (Request::Delete { .. }, Answer::Deleted(uid)) => {
                 self.deletions.get(&**uid).map(|event| event.object.revision)
             }
-            // Deletions without an answer are examined later.
+            // Deletions without a response are examined later.
             (Request::Delete { .. } | Request::Get { .. } | Request::List, _) => None,
         }
     }
 
-    /// The revision of a request that began when others had seen the revision `seen`: that of its write, or the first at
-    /// which its answer is true. An error says why there is none.
+    /// The revision of a request that began when others had seen the revision `seen`: that of its write, or the first
+    /// at which its response is true. An error says why there is none.
     fn place(&self, operation: &Operation, seen: Revision) -> Result<Revision, String> {
         let is_write = !matches!(operation.request, Request::Get { .. } | Request::List);
         match (&operation.answer, self.revision_of(operation)) {
@@ -393,7 +393,7 @@ impl<'a> Timeline<'a> {
         Err(format!("a write replaced {replaced}, which its precondition excludes:"))
     }
 
-    /// The place of an answer that only says how things were, as refusals do, too.
+    /// The revision of a response that only reports state: a read or a rejected write.
     fn place_read(&self, operation: &Operation, seen: Revision) -> Result<Revision, String> {
         let found = match (&operation.answer, &operation.request) {
             (Answer::List { revision, objects }, _) => return self.place_list(*revision, objects, seen),
@@ -413,7 +413,7 @@ impl<'a> Timeline<'a> {
         found.ok_or_else(|| format!("an answer was not true at revision {seen} or later:"))
     }
 
-    /// The first revision from `seen` on, and before the end of the request, at which its object is as `is_so` says.
+    /// The first revision from `seen` on, and before the end of the request, at which its object satisfies `is_so`.
     fn first(
         &self,
         operation: &Operation,
@@ -558,7 +558,7 @@ mod tests {
         Answer::Deleted(format!("uid of {name}"))
     }
 
-    /// One request after the other, and two watches that agree.
+    /// A valid history: sequential requests, and two watches that agree.
     fn sound() -> History {
         use EventKind::*;
         let [first, second, other] = [object("a", 11, 1), object("a", 12, 2), object("b", 13, 3)];
@@ -631,7 +631,7 @@ mod tests {
             history.operations.push(operation(0, 1, create("c", 9), Answer::Unknown));
             history.operations.push(operation(0, 1, delete("b", None), Answer::Unknown));
         });
-        // What began later can't have been the cause.
+        // A request that began later can't have been the cause.
         is_fault("no request can have caused", |history| {
             let late = Duration::from_millis(200);
             let deletion = &mut history.operations[5];
@@ -648,7 +648,7 @@ mod tests {
         is_fault("an acknowledged write is lost", |history| {
             history.operations.push(operation(140, 150, delete("b", None), deleted("b")));
         });
-        // It was written, but not at the revision that the client knows.
+        // The value was written, but not at the revision that the client knows.
         is_fault("differs from what was written", |history| {
             history.operations[0].answer = Answer::Object(object("a", 10, 1));
         });

@@ -37,7 +37,7 @@ pub fn signed_token(key: &rcgen::KeyPair, mut header: Value, claims: &Value) -> 
     header["alg"] = "ES256".into();
     let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
     let text = format!("{}.{}", part(&header), part(claims));
-    // Two numbers of any length, where tokens have 32 bytes for each.
+    // The signature has two integers of variable length, but a JWT needs 32 bytes for each.
     let signature = key.sign(text.as_bytes()).expect("a signature");
     let (first, second) = signature[4..].split_at(signature[3].into());
     let numbers = [first, &second[2..]].map(|number| {
@@ -50,12 +50,12 @@ pub fn signed_token(key: &rcgen::KeyPair, mut header: Value, claims: &Value) -> 
 /// A server that runs for as long as the test does.
 pub struct HttpsServer {
     pub port: u16,
-    /// Its own certificate, PEM.
+    /// The server's certificate, in PEM.
     pub certificate: String,
 }
 
 impl HttpsServer {
-    /// Serves under `name`. With the PEM of an authority, only clients with its certificates are answered.
+    /// Serves under `name`. Given a CA in PEM, only clients with certificates from that CA are served.
     pub async fn start<A>(
         name: &str,
         authority: Option<&str>,
@@ -68,7 +68,7 @@ impl HttpsServer {
         Self::start_as(&identity, authority, answer).await
     }
 
-    /// The same with a certificate of the caller's.
+    /// Starts a server with the caller's certificate.
     pub async fn start_as<A>(
         identity: &rcgen::CertifiedKey<rcgen::KeyPair>,
         authority: Option<&str>,
@@ -120,7 +120,7 @@ impl HttpsServer {
         BASE64.encode(&self.certificate)
     }
 
-    /// Makes it a backend of Service `name`, which listens on `port`.
+    /// Makes this server a backend of Service `name`, which listens on `port`.
     pub fn behind_service(&self, kubectl: &Kubectl, namespace: &str, name: &str, port: u16) {
         let target = self.port;
         kubectl.apply(&format!(

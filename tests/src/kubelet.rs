@@ -15,7 +15,7 @@ use crate::{ANY_DISK, Cluster, eventually, kubectl::tool, linux::run, naru_binar
 pub const NODE: &str = "stock";
 /// The node's address. A cluster of Naru could have the same, so the runtime must not take it for one of its own.
 const NODE_IP: &str = "10.4.0.1";
-/// The values below `/proc/sys` that a kubelet sets for the whole machine.
+/// The values below `/proc/sys` that a kubelet sets for the whole host.
 const SYSCTLS: [&str; 6] = [
     "vm/overcommit_memory",
     "vm/panic_on_oom",
@@ -25,7 +25,7 @@ const SYSCTLS: [&str; 6] = [
     "kernel/keys/root_maxbytes",
 ];
 
-/// A kubelet and its runtime. Both end with this value, and so do their containers.
+/// A kubelet and its runtime. Dropping this stops both, and their containers.
 pub struct Kubelet {
     pub folder: PathBuf,
     /// The name of the cgroup above all of its pods.
@@ -87,7 +87,7 @@ impl Kubelet {
         Self { folder, cgroup, runtime, kubelet }
     }
 
-    /// `kill -9` of the runtime, and a new one.
+    /// Kills the runtime with `kill -9`, and starts a new one.
     pub fn restart_runtime(&mut self) {
         self.runtime.kill().expect("it can be killed");
         self.runtime.wait().expect("it ends");
@@ -140,7 +140,8 @@ fn start(command: &mut Command, folder: &Path, log: &str) -> Child {
         .expect("it starts")
 }
 
-/// Puts files of the test's own in the place of those that a kubelet writes. So its folder is on another file system than the runtime's.
+/// Puts the test's own files in the place of those that a kubelet writes. So the kubelet's directory is on another file
+/// system than the runtime's.
 fn shield_machine(folder: &Path) {
     for place in ["/var/lib", "/var/log"] {
         run("mount", &["-t", "tmpfs", "tmpfs", place]);
@@ -167,11 +168,11 @@ fn make_cgroup(name: &str) {
     }
 }
 
-/// The kubeconfig with which a kubelet asks for its certificate.
+/// The kubeconfig with which a kubelet requests its certificate.
 fn bootstrap_config(cluster: &Cluster, authority: &Path) -> serde_json::Value {
     let command = cluster.naru(&["token", "create"]).ok();
     let after = |flag| command.split_whitespace().skip_while(|word| *word != flag).nth(1).expect("a value");
-    // Its last part is the hash of the cluster's CA, which only `naru node` takes.
+    // The token's last segment is the hash of the cluster's CA, which only `naru node` accepts.
     let (token, _) = after("--token").rsplit_once('.').expect("a token");
     json!({
         "apiVersion": "v1",

@@ -1,7 +1,7 @@
 //! The harness of the end-to-end tests: a real cluster of the real binary, driven by real clients.
 //!
-//! Each [`Cluster`] lives in a folder of its own, on free ports and on loopback addresses of its own, and ends, with
-//! every process it started, when the value goes. Tests wait for states, with a deadline, never for a time.
+//! Each [`Cluster`] has its own directory, free ports and its own loopback addresses. Dropping it stops every process
+//! that it started. Tests wait for states, with a deadline, never for a time.
 
 pub mod api;
 pub mod bench;
@@ -42,14 +42,14 @@ pub fn naru_binary() -> PathBuf {
     binary
 }
 
-/// A folder at the top of the checkout.
+/// A directory at the top of the checkout.
 pub fn checkout(path: &str) -> PathBuf {
-    // Asked at run time: checkouts that share what is built may run what another one compiled.
+    // Read at run time: checkouts that share a build directory may run each other's binaries.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     PathBuf::from(package).join("..").join(path)
 }
 
-/// The Deployment `web` of the sample `hello`, with so many replicas, and its Service on port 80.
+/// The Deployment `web` of the sample `hello`, with the given number of replicas, and its Service on port 80.
 pub fn web(replicas: u32) -> String {
     format!(
         "\

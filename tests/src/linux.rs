@@ -1,4 +1,4 @@
-//! Clusters with Linux containers: a network of the test's own, and a registry in it with images of this machine's
+//! Clusters with Linux containers: a network of the test's own, and a registry in it with images of this host's
 //! programs (`samples/build-linux.sh`).
 
 use std::{
@@ -39,19 +39,19 @@ pub struct LinuxCluster {
 }
 
 impl LinuxCluster {
-    /// Must be called first in a test: its thread gets a network namespace of its own, without a way out, and so does
-    /// everything that it starts. Needs root.
+    /// Must be called first in a test: its thread gets a network namespace of its own, without a default route, and so
+    /// does everything that it starts. Needs root.
     pub async fn start() -> Self {
         Self::start_with(&[], |_| ()).await
     }
 
-    /// The same, with more arguments for `naru up`, and a data directory that `prepare` has changed.
+    /// Starts a cluster with more arguments for `naru up`, and a data directory that `prepare` has changed.
     pub async fn start_with(args: &[&str], prepare: impl FnOnce(&Cluster)) -> Self {
         let args = args.iter().map(ToString::to_string).collect();
         Self::start_as(Options { args, ..Options::default() }, prepare).await
     }
 
-    /// The same with any options.
+    /// Starts a cluster with the given options.
     pub async fn start_as(options: Options, prepare: impl FnOnce(&Cluster)) -> Self {
         leave_network();
         let cluster = Cluster::prepare(Options { is_on_host: true, ..options });
@@ -71,8 +71,8 @@ impl LinuxCluster {
         self.start_registry(PRIVATE_REGISTRY, "", &auth).await;
     }
 
-    /// Starts another registry with the same images. `http` is added to that part of its settings: `, tls: {…}`. `more` are
-    /// further lines.
+    /// Starts another registry with the same images. `http` is added to that section of its settings: `, tls: {…}`.
+    /// `more` are further lines.
     pub async fn start_registry(&mut self, address: &str, http: &str, more: &str) {
         let folder = self.cluster.temp_dir();
         let settings = folder.join(format!("registry-{}.yml", self.registries.len()));
@@ -102,17 +102,17 @@ impl LinuxCluster {
         }
     }
 
-    /// Runs `buildah` with a store in the test's folder. Answers its output.
+    /// Runs `buildah` with a store in the test's directory. Returns its output.
     pub fn buildah(&self, args: &[&str]) -> String {
         let [root, state] =
             ["buildah", "buildah-state"].map(|name| self.cluster.temp_dir().join(name).display().to_string());
-        // It leaves a mount behind, which goes with this namespace.
+        // buildah leaves a mount behind, which is removed with this namespace.
         let buildah =
             ["--mount", "buildah", "--storage-driver=overlay", "--root", &root, "--runroot", &state];
         run("unshare", &[&buildah, args].concat())
     }
 
-    /// The folder with the files that [`Self::build`] can copy.
+    /// The directory with the files that [`Self::build`] can copy.
     pub fn build_context(&self) -> PathBuf {
         let folder = self.cluster.temp_dir().join("context");
         std::fs::create_dir_all(&folder).expect("a folder");
@@ -133,7 +133,7 @@ impl LinuxCluster {
         self.buildah(&[&["push", "--quiet", "--tls-verify=false"], args, &[name, &image(name)]].concat());
     }
 
-    /// Ends everything that runs and unmounts everything, as a reboot of the machine does, and starts the cluster again.
+    /// Kills all processes and unmounts everything, as a reboot of the host does, and starts the cluster again.
     pub fn reboot(&mut self) {
         let folder = self.cluster.temp_dir().display().to_string();
         let mut processes: Vec<u32> = std::fs::read_dir("/proc")
@@ -145,7 +145,7 @@ impl LinuxCluster {
                 program == naru_binary() && String::from_utf8_lossy(&arguments).contains(&folder)
             })
             .collect();
-        // A killed process leaves its children to others, so they are looked up first.
+        // The children of a killed process are reparented, so they are looked up first.
         let mut next = 0;
         while let Some(process) = processes.get(next) {
             let more: Vec<_> =
@@ -181,7 +181,7 @@ impl Drop for LinuxCluster {
     }
 }
 
-/// A way to the test's registry with a limit on each connection's speed, in both directions.
+/// A proxy to the test's registry that limits each connection's speed, in both directions.
 pub struct SlowRegistry {
     /// Bytes per second; 0 for no limit.
     speed: Arc<AtomicUsize>,
@@ -194,7 +194,7 @@ impl SlowRegistry {
         let listener = TcpListener::bind(Self::ADDRESS).expect("a port of this test's own");
         let speed = Arc::new(AtomicUsize::new(bytes_per_second));
         let shared = speed.clone();
-        // Threads, since the test's own is blocked while kubectl runs. They end with the process.
+        // Separate threads, since the test's own is blocked while kubectl runs. They exit with the process.
         thread::spawn(move || {
             for client in listener.incoming().flatten().map(Arc::new) {
                 let server = Arc::new(TcpStream::connect(REGISTRY).expect("the registry runs"));
@@ -217,14 +217,14 @@ impl SlowRegistry {
             && to.write_all(&piece[..length]).is_ok()
         {
             if let Some(millis) = (length * 1000).checked_div(speed.load(Ordering::Relaxed)) {
-                thread::sleep(Duration::from_millis(millis as u64)); // This pause is the limit.
+                thread::sleep(Duration::from_millis(millis as u64)); // This delay enforces the limit.
             }
         }
         let _ = to.shutdown(Shutdown::Both);
     }
 }
 
-/// A small disk in memory. Unmounted with this value.
+/// A small disk in memory. Unmounted when dropped.
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -240,8 +240,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Network interfaces, mounts, monitors and runtime folders of the pods of nodes with their data in `folder`. Empty without
-/// Linux pods.
+/// Network interfaces, mounts, monitors and runtime directories of the pods of nodes with their data in `folder`. Empty
+/// without Linux pods.
 pub fn leftovers(folder: &Path) -> BTreeSet<String> {
     let folder = folder.to_string_lossy();
     let links = run("ip", &["-brief", "link"]);
@@ -254,8 +254,8 @@ pub fn leftovers(folder: &Path) -> BTreeSet<String> {
     links.chain(mounts).chain(monitors.lines()).chain(folders.lines()).map(str::to_owned).collect()
 }
 
-/// Waits until nothing is left of the pods that the namespace `default` ever had: no [`leftovers`], and no cgroup or folder with
-/// the uid of one. The kernel keeps a cgroup as long as a process is in it.
+/// Waits until nothing is left of the pods that the namespace `default` ever had: no [`leftovers`], and no cgroup or
+/// directory with a pod's uid. The kernel keeps a cgroup as long as a process is in it.
 pub async fn leaves_nothing(kubectl: &Kubectl, folder: &Path) {
     let of_pods = ["get", "events", "--field-selector", "involvedObject.kind=Pod"];
     let uids = kubectl.run(&[&of_pods[..], &["-o", "jsonpath={.items[*].involvedObject.uid}"]].concat()).ok();
@@ -273,13 +273,14 @@ pub async fn leaves_nothing(kubectl: &Kubectl, folder: &Path) {
     .await;
 }
 
-/// The output of a program that fails if it finds nothing, or if something goes while it looks.
+/// The output of a program that fails if it finds nothing, or if something disappears during the search.
 fn found(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).output().expect("the program is installed");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Gives the calling thread, and everything that it starts, a network namespace of its own, without a way out. Needs root.
+/// Gives the calling thread, and everything that it starts, a network namespace of its own, without a default route.
+/// Needs root.
 pub fn leave_network() {
     assert!(rustix::process::geteuid().is_root(), "Linux containers need root");
     unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace");
@@ -300,7 +301,7 @@ pub fn image(name: &str) -> String {
     format!("{REGISTRY}/{name}:v1")
 }
 
-/// Runs a program that must succeed. Answers its output.
+/// Runs a program that must succeed. Returns its output.
 pub fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));
@@ -309,7 +310,7 @@ pub fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Gets `url` with curl, which must answer before the [`DEADLINE`].
+/// Gets `url` with curl. The server must respond before the [`DEADLINE`].
 pub fn get(url: &str) -> String {
     let timeout = DEADLINE.as_secs().to_string();
     run("curl", &["-sS", "--fail", "--max-time", &timeout, url])

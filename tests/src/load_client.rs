@@ -1,5 +1,5 @@
-//! A client for load generators, which share two cores with what they measure: it writes a request in one piece, and
-//! looks at no more of an answer than its status and where it ends. An HTTP library took half of both cores.
+//! A client for load generators, which share two cores with what they measure: it sends a request in one write, and
+//! parses only the status and the end of a response. An HTTP library took half of both cores.
 
 use std::{io::Write as _, str::from_utf8};
 
@@ -14,7 +14,7 @@ use crate::raw_client::Target;
 /// The largest content of a TLS record, in bytes. This much buffer is always free.
 const RECORD: usize = 16 << 10;
 
-/// Enough for the head of an answer, and the metadata of a list.
+/// Enough bytes for the head of a response, and the metadata of a list.
 const BEGINNING: usize = 2 << 10;
 /// The end of a chunked response.
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
@@ -27,7 +27,7 @@ pub struct LoadConnection {
     answer: Vec<u8>,
 }
 
-/// An answer: its status, and its body as it was sent.
+/// A response: its status, and its body as it was sent.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer<'a> {
     pub status: u16,
@@ -56,7 +56,7 @@ impl Target {
 }
 
 impl LoadConnection {
-    /// Sends a request and waits for the whole answer.
+    /// Sends a request and waits for the whole response.
     pub async fn ask(&mut self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Answer<'_> {
         self.send(method, path, content_type, body).await;
         let mut head = None;
@@ -71,8 +71,8 @@ impl LoadConnection {
         }
     }
 
-    /// Gets `path` and drops each piece when it arrives, because processing is up to clients. Returns the
-    /// number of bytes including headers, and the first of them.
+    /// Gets `path` and drops each chunk when it arrives, because processing is up to clients. Returns the number of
+    /// bytes including headers, and the first of them.
     pub async fn take(&mut self, path: &str) -> (usize, Vec<u8>) {
         self.send("GET", path, "application/json", &[]).await;
         while self.answer.len() < BEGINNING
@@ -85,7 +85,7 @@ impl LoadConnection {
         let beginning = self.answer.clone();
         let mut taken = self.answer.len();
         while !head.ends(taken, &self.answer) {
-            // The end may lie across two pieces.
+            // The terminator may span two reads.
             let kept = self.answer.len().saturating_sub(LAST_CHUNK.len());
             self.answer.drain(..kept);
             let before = self.answer.len();
@@ -110,7 +110,7 @@ impl LoadConnection {
         self.answer.clear();
     }
 
-    /// Takes in what comes next.
+    /// Reads the next data from the connection.
     async fn receive(&mut self) {
         self.answer.reserve(RECORD);
         let read = self.stream.read_buf(&mut self.answer).await.expect("an answer");
@@ -119,7 +119,7 @@ impl LoadConnection {
 }
 
 impl Head {
-    /// None as long as it is not complete.
+    /// Parses the head of a response. None while it is incomplete.
     fn of(answer: &[u8]) -> Option<Self> {
         let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
         let text = from_utf8(&answer[..end]).expect("headers are text");
@@ -136,7 +136,7 @@ impl Head {
         self.ends(answer.len(), &answer[self.body.min(answer.len())..])
     }
 
-    /// Whether the answer ends after `taken` bytes, of which the last ones are `end`.
+    /// Whether the response ends after `taken` bytes, of which the last ones are `end`.
     fn ends(self, taken: usize, end: &[u8]) -> bool {
         match self.length {
             Some(length) => taken >= self.body + length,

@@ -1,9 +1,9 @@
-//! Several machines on one, for clusters with more than one member or node.
+//! Simulates several hosts on one, for clusters with more than one member or node.
 //!
-//! Each [`Machine`] has a network, mounts, processes and a host name of its own (Linux namespaces), an address, and a folder for
-//! its data. The test itself is an administrator's computer in the same [`Network`]: its clients, kubectl and curl reach every
-//! machine by address. Nothing has a way out. All that runs on a machine ends with its first process, and that one ends when the
-//! value is dropped, or the test is killed.
+//! Each [`Machine`] has a network, mounts, processes and a host name of its own (Linux namespaces), an address, and a
+//! data directory. The test itself is an administrator's computer in the same [`Network`]: its clients, kubectl and
+//! curl reach every host by address. There is no route to the outside. All processes of a host exit with its init
+//! process, which exits when the value is dropped or the test is killed.
 
 use std::{
     collections::BTreeMap,
@@ -30,8 +30,8 @@ const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNET
     .union(CloneFlags::CLONE_NEWUTS)
     .union(CloneFlags::CLONE_NEWPID);
 
-/// The first process of a machine, with the machine's name as its argument. It ends with its standard input, which is a pipe from
-/// the test. Until then it waits for processes that have lost their parents.
+/// The init process of a host, with the host's name as its argument. It exits when its standard input, a pipe from the
+/// test, is closed. Until then it reaps orphans.
 const INIT: &str = "\
 mount --make-rprivate / && mount --make-rshared / && mount -t proc proc /proc && mount -t tmpfs tmpfs /dev/shm &&
 ip link set lo up && hostname \"$1\" && echo ready && exec 3<&0 && { cat <&3 >/dev/null & wait $!; }
@@ -46,10 +46,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// Must be called first in a test: its thread moves to the new network, and so does everything that it starts. Threads that
-    /// exist already stay where they are, such as those of a runtime with several. Needs root.
+    /// Must be called first in a test: its thread moves to the new network, and so does everything that it starts.
+    /// Existing threads, such as those of a multi-threaded runtime, stay where they are. Needs root.
     pub fn start() -> Self {
-        // Several libraries of this process bring TLS. This settles which one all clients of the test use.
+        // Several libraries of this process bring TLS providers. This selects the one that all clients of the test use.
         let _ = rustls::crypto::ring::default_provider().install_default();
         leave_network();
         for segment in [0, 1] {
@@ -62,17 +62,17 @@ impl Network {
         Self { machines: 0 }
     }
 
-    /// A machine that runs nothing yet. The first one has the address `10.0.0.1`.
+    /// A host that runs nothing yet. The first one has the address `10.0.0.1`.
     pub fn machine(&mut self, name: &str) -> Machine {
         self.machine_on(0, name)
     }
 
-    /// A machine on the second segment, which the others reach through the router. The router knows no pod addresses.
+    /// A host on the second segment, which the others reach through the router. The router knows no pod addresses.
     pub fn machine_behind_router(&mut self, name: &str) -> Machine {
         self.machine_on(1, name)
     }
 
-    /// Gives a machine that is switched off another address.
+    /// Gives a host that is switched off another address.
     pub fn give_address(&mut self, machine: &mut Machine) {
         assert!(machine.init.is_none(), "{} runs", machine.name);
         machine.address = self.next_address(machine.address.octets()[2]);
@@ -92,8 +92,8 @@ impl Network {
         machine
     }
 
-    /// Drops all packets between two groups of machines on one segment, until [`Network::heal`]. The test itself reaches both.
-    /// Replaces an earlier partition.
+    /// Drops all packets between two groups of hosts on one segment, until [`Network::heal`]. The test itself reaches
+    /// both. Replaces an earlier partition.
     pub fn partition(&self, one: &[&Machine], other: &[&Machine]) {
         let [one, other] =
             [one, other].map(|group| group.iter().map(|of| of.link()).collect::<Vec<_>>().join(", "));
@@ -109,7 +109,7 @@ impl Network {
         );
     }
 
-    /// Lets the router forward only packets of up to `mtu` bytes. The machines are not told.
+    /// Lets the router forward only packets of up to `mtu` bytes. The hosts are not told.
     pub fn limit_router(&self, mtu: u32) {
         for segment in [0, 1] {
             run("ip", &["link", "set", &bridge(segment), "mtu", &mtu.to_string()]);
@@ -133,13 +133,13 @@ fn router(segment: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, segment, 254)
 }
 
-/// A machine of a [`Network`].
+/// A host in a [`Network`].
 pub struct Machine {
-    /// Its host name, and that of its node.
+    /// The host name, which is also the name of its node.
     pub name: String,
     pub address: Ipv4Addr,
     dir: TempDir,
-    /// The process with which everything on the machine ends. `None` while it is switched off.
+    /// The init process, with which all processes of the host exit. `None` while the host is switched off.
     init: Option<Child>,
     programs: BTreeMap<String, Program>,
 }
@@ -151,22 +151,22 @@ struct Program {
 }
 
 impl Machine {
-    /// The URL of the Kubernetes API, if this machine is a member of the control plane.
+    /// The URL of the Kubernetes API, if this host is a member of the control plane.
     pub fn url(&self) -> String {
         format!("https://{}:6443", self.address)
     }
 
-    /// The folder with the data and the logs of everything that runs here.
+    /// The directory with the data and the logs of everything that runs here.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// The administrator's kubeconfig that this member of the control plane has written. It leads to this member only.
+    /// The administrator's kubeconfig that this member of the control plane has written. It points to this member only.
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir().join("server/kubeconfig")
     }
 
-    /// kubectl on the test's own machine, which asks this member.
+    /// kubectl on the test's own host, pointed at this member.
     pub fn kubectl(&self) -> Kubectl {
         Kubectl::new("1.37", &self.kubeconfig(), self.dir())
     }
@@ -183,7 +183,7 @@ impl Machine {
         self.server_is_ready().await;
     }
 
-    /// The arguments of `naru` for a member on this machine.
+    /// The arguments of `naru` for a member on this host.
     pub fn server_arguments(&self, more: &[&str]) -> Vec<String> {
         let (listen, data) = (format!("{}:6443", self.address), self.path("server"));
         owned(&[&["server", "--listen", &listen, "--data-dir", &data][..], more].concat())
@@ -194,7 +194,7 @@ impl Machine {
         self.start(&self.node_arguments(url, token));
     }
 
-    /// The arguments of `naru` for a node on this machine.
+    /// The arguments of `naru` for a node on this host.
     pub fn node_arguments(&self, url: &str, token: &str) -> Vec<String> {
         let [data, kubelet] = ["node", "kubelet"].map(|name| self.path(name));
         let plugins = self.network_plugins().display().to_string();
@@ -203,7 +203,7 @@ impl Machine {
         owned(&[&join[..], &folders, &ANY_DISK].concat())
     }
 
-    /// The folder with the configuration of network plugins, which does not exist at first.
+    /// The directory with the configuration of network plugins, which does not exist at first.
     pub fn network_plugins(&self) -> PathBuf {
         self.dir().join("cni")
     }
@@ -231,7 +231,7 @@ impl Machine {
         self.programs.insert(name.clone(), program);
     }
 
-    /// Starts a program that has ended with the arguments that it had. Does not wait until it is ready.
+    /// Restarts a program that has exited, with the same arguments. Does not wait until it is ready.
     pub fn start_again(&mut self, program: &str) {
         let arguments = self.programs[program].arguments.clone();
         self.start(&arguments);
@@ -264,7 +264,7 @@ impl Machine {
         process.unwrap_or_else(|| panic!("naru {program} does not run on {}", self.name))
     }
 
-    /// Stops a program as `systemctl stop` would, and waits until it has ended. Answers its exit code.
+    /// Stops a program as `systemctl stop` would, and waits until it has exited. Returns its exit code.
     pub async fn stop(&mut self, program: &str) -> i32 {
         let (what, log) = (format!("naru {program} on {} ends", self.name), self.log_file(program));
         let process = self.process(program);
@@ -275,14 +275,14 @@ impl Machine {
         status.code().unwrap_or(-1)
     }
 
-    /// `kill -9`. What the program has started goes on.
+    /// `kill -9`. The program's children keep running.
     pub fn kill(&mut self, program: &str) {
         let mut process = self.take_process(program);
         process.kill().expect("it can be killed");
         process.wait().expect("it ends");
     }
 
-    /// Lets a program do nothing until [`Machine::resume`], while its connections stay open.
+    /// Suspends a program until [`Machine::resume`], while its connections stay open.
     pub fn pause(&mut self, program: &str) {
         signal(self.process(program).id(), Signal::STOP);
     }
@@ -304,21 +304,22 @@ impl Machine {
         self.dir().join(format!("{program}.out"))
     }
 
-    /// Runs a program on this machine.
+    /// Runs a program on this host.
     pub fn run(&self, program: &str, args: &[&str]) -> Answer {
         let mut command = Command::new(program);
         command.args(args).env("KUBECONFIG", self.kubeconfig()).env("HOME", self.dir());
         self.inside(move || finish(&mut command))
     }
 
-    /// Runs `naru ARGS` on this machine. It is ended after a minute, with the exit code 124.
+    /// Runs `naru ARGS` on this host. It is terminated after a minute, with the exit code 124.
     pub fn naru<S: AsRef<str>>(&self, args: &[S]) -> Answer {
         let binary = naru_binary().display().to_string();
         let args = args.iter().map(AsRef::as_ref);
         self.run("timeout", &["60", &binary].into_iter().chain(args).collect::<Vec<_>>())
     }
 
-    /// The answer of `http://AUTHORITY/` to this machine, whatever the status: `10.4.0.7:8080`.
+    /// Gets `http://AUTHORITY/` from this host and returns the response, whatever its status. An example authority is
+    /// `10.4.0.7:8080`.
     pub fn get(&self, authority: &str) -> Result<String, String> {
         let answer = self.run("curl", &["-sS", "--max-time", "5", &format!("http://{authority}/")]);
         if answer.code == 0 {
@@ -328,7 +329,7 @@ impl Machine {
         }
     }
 
-    /// A new token of this member's cluster, with which other machines join. `purpose` is `member` or `node`.
+    /// A new token of this member's cluster, with which other hosts join. `purpose` is `member` or `node`.
     pub fn token(&self, purpose: &str) -> String {
         let kubeconfig = self.kubeconfig().display().to_string();
         let line = self.naru(&["token", "create", "--for", purpose, "--kubeconfig", &kubeconfig]).ok();
@@ -348,13 +349,13 @@ impl Machine {
         self.naru(&["image", "import", &file.display().to_string(), "--name", name]).ok();
     }
 
-    /// Runs `action` in this machine's namespaces: sockets that it opens are those of this machine. Whoever starts a process this
-    /// way has to wait for it, or the machine never ends.
+    /// Runs `action` in this host's namespaces, so sockets that it opens belong to this host. The caller must reap any
+    /// process started this way, or the host never shuts down.
     pub fn inside<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
         let init = self.init.as_ref().unwrap_or_else(|| panic!("{} is switched off", self.name));
         let init = pidfd_open(Pid::from_child(init), PidfdFlags::empty()).expect("the machine runs");
         on_own_thread(move || {
-            // All threads of a process have one root folder, unless they ask for their own.
+            // All threads of a process share one root directory, unless they unshare it.
             unshare(CloneFlags::CLONE_FS).expect("a root folder of its own");
             setns(init, NAMESPACES).expect("the machine can be entered");
             action()
@@ -370,28 +371,28 @@ impl Machine {
         run("ip", &["link", "set", &self.link(), "up"]);
     }
 
-    /// The network's end of this machine's cable.
+    /// The network's end of this host's link.
     fn link(&self) -> String {
         format!("machine{}", self.address.octets()[3])
     }
 
-    /// Cuts the power: everything on the machine ends at once. Its folder stays.
+    /// Cuts the power: all processes of the host are killed at once. Its directory stays.
     pub fn crash(&mut self) {
         let Some(mut init) = self.init.take() else { return };
         let _ = init.kill();
-        // The first process is gone only when somebody has waited for all others, and these are children of the test.
+        // The init process exits only when all others are reaped, and these are children of the test.
         for program in self.programs.values_mut() {
             if let Some(mut process) = program.process.take() {
                 let _ = process.wait();
             }
         }
         let _ = init.wait();
-        // The kernel would remove it, too, some time later.
+        // The kernel would remove the link, too, some time later.
         let _ = finish(Command::new("ip").args(["link", "delete", &self.link()]));
         self.remove_cgroups();
     }
 
-    /// Removes the cgroups of this machine's pods, which no namespace keeps apart.
+    /// Removes the cgroups of this host's pods, which no namespace isolates.
     fn remove_cgroups(&self) {
         for pod in std::fs::read_dir(self.dir().join("node/pods")).into_iter().flatten().flatten() {
             let folders = format!("*/pod{}*", pod.file_name().display());
@@ -400,7 +401,7 @@ impl Machine {
         }
     }
 
-    /// Switches the machine on (again), with its address and its folder. Its programs need [`Machine::start_again`].
+    /// Switches the host on (again), with its address and its directory. Its programs need [`Machine::start_again`].
     pub fn boot(&mut self) {
         assert!(self.init.is_none(), "{} runs already", self.name);
         let mut command = Command::new("sh");
@@ -416,14 +417,15 @@ impl Machine {
 
         let [.., segment, number] = self.address.octets();
         let (link, pid) = (self.link(), init.id().to_string());
-        // Others remember the hardware address, so it stays the same.
+        // Other hosts cache the MAC address, so it stays the same.
         let hardware = format!("02:00:00:00:00:{number:02x}");
         let inner = ["peer", "name", "eth0", "address", &hardware, "netns", &pid];
         run("ip", &[&["link", "add", &link, "type", "veth"][..], &inner].concat());
         run("ip", &["link", "set", &link, "master", &bridge(segment), "up"]);
         self.init = Some(init);
         let (address, router, other) = (self.address, router(segment), 1 - segment);
-        // Without the search for duplicates, the IPv6 address counts at once, and does not come in the middle of a test.
+        // Without duplicate address detection, the IPv6 address is valid at once, and does not appear in the middle of
+        // a test.
         let set_up = format!(
             "echo 0 > /proc/sys/net/ipv6/conf/eth0/accept_dad && ip address add {address}/24 dev eth0 && \
              ip link set eth0 up && ip route add 10.0.{other}.0/24 via {router}"
@@ -446,7 +448,7 @@ impl Drop for Machine {
     }
 }
 
-/// Runs `action` on a thread that may change its namespaces, since it ends afterwards.
+/// Runs `action` on a thread that may change its namespaces, since it exits afterwards.
 fn on_own_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
     match std::thread::scope(|scope| scope.spawn(action).join()) {
         Ok(value) => value,

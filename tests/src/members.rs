@@ -35,7 +35,7 @@ pub fn members(asked: &Machine) -> Result<Vec<String>, String> {
     if answer.code == 0 { Ok(lines) } else { Err(answer.stderr) }
 }
 
-/// Waits until there are this many members, all with a vote, and one of them leads. Answers the line about that one.
+/// Waits until there are this many members, all voters, and one of them is the leader. Returns the leader's line.
 pub async fn leader(asked: &Machine, voters: usize) -> String {
     eventually(&format!("{} knows {voters} voters and their leader", asked.name), async || {
         let lines = members(asked)?;
@@ -46,7 +46,7 @@ pub async fn leader(asked: &Machine, voters: usize) -> String {
     .await
 }
 
-/// Waits as [`leader`] does, and answers the leader's place in `machines`, which are all voters.
+/// Waits as [`leader`] does, and returns the leader's index in `machines`, which are all voters.
 pub async fn leader_among(machines: &[Machine]) -> usize {
     let line = leader(&machines[0], machines.len()).await;
     let is_leader = |machine: &Machine| line.contains(&format!("{}:", machine.address));
@@ -57,7 +57,7 @@ pub fn config_map(name: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name, "labels": { "app": "test" } } })
 }
 
-/// Creates a ConfigMap, unless an earlier request that got no answer has done so.
+/// Creates a ConfigMap, unless an earlier request that got no response has done so.
 pub async fn create(api: &Api, name: &str) -> Result<(), String> {
     let reply = api.post(CONFIG_MAPS, &config_map(name)).await;
     if [201, 409].contains(&reply.status) { Ok(()) } else { Err(reply.json().to_string()) }

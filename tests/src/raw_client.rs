@@ -129,7 +129,7 @@ impl Connection {
         self.sender.send_request(request).await.expect("an answer")
     }
 
-    /// Sends, reads the whole answer, and answers its status and body.
+    /// Sends a request, reads the whole response, and returns its status and body.
     pub async fn read(&mut self, method: &str, path: &str, content_type: &str, body: Bytes) -> (u16, Bytes) {
         let response = self.send(method, path, content_type, body).await;
         let status = response.status().as_u16();

@@ -1,4 +1,4 @@
-//! Admission webhooks for tests: a server that answers reviews, and its configurations.
+//! Admission webhooks for tests: a server that responds to reviews, and its configurations.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::https::HttpsServer;
 
-/// An HTTPS server that answers reviews and remembers them.
+/// An HTTPS server that responds to reviews and records them.
 pub struct ReviewServer {
     pub https: HttpsServer,
-    /// Paths and reviews, as they came.
+    /// The received reviews with their paths.
     asked: Asked,
 }
 
@@ -27,7 +27,7 @@ impl ReviewServer {
         Self::start_as("localhost", answer).await
     }
 
-    /// The same with a certificate for another name.
+    /// Starts a server with a certificate for another name.
     pub async fn start_as(
         name: &str,
         answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static,
@@ -41,7 +41,7 @@ impl ReviewServer {
         Self { https: https.await, asked }
     }
 
-    /// A `clientConfig` that names it by a URL.
+    /// A `clientConfig` that refers to this server by URL.
     pub fn client(&self, path: &str) -> Value {
         let url = format!("https://localhost:{}{path}", self.https.port);
         json!({ "url": url, "caBundle": self.https.bundle() })

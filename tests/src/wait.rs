@@ -8,15 +8,15 @@ use std::{
 /// The longest time that a test waits for a state. It is generous, because many clusters share two cores.
 pub const DEADLINE: Duration = Duration::from_mins(1);
 
-/// Polls `check` until it answers `Ok`, for at most [`DEADLINE`].
+/// Polls `check` until it returns `Ok`, for at most [`DEADLINE`].
 ///
 /// # Panics
-/// With `what` and the last refusal when the deadline passes.
+/// With `what` and the last error when the deadline passes.
 pub async fn eventually<T, E: Display>(what: &str, check: impl AsyncFnMut() -> Result<T, E>) -> T {
     eventually_within(DEADLINE, what, check).await
 }
 
-/// The same with a deadline of the caller's.
+/// Polls a check until it succeeds, with the caller's deadline.
 pub async fn eventually_within<T, E: Display>(
     deadline: Duration,
     what: &str,
@@ -29,7 +29,7 @@ pub async fn eventually_within<T, E: Display>(
             Err(refusal) => refusal,
         };
         assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}; last seen: {refusal}");
-        // The pause between two looks at an outside process; nothing relies on its length.
+        // The interval for polling an external process; nothing relies on its length.
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }

@@ -2,7 +2,7 @@
 //! the latency of requests beside two endless loops, both as guests and as native processes.
 //!
 //! `cargo bench -p naru-wasi-shim --bench wasi-http -- hello.wasm [SECONDS]`, where hello.wasm is `samples/hello`
-//! (`make samples`). The load generator and the servers share the machine, so only the ratios are meaningful.
+//! (`make samples`). The load generator and the servers share the host, so only the ratios are meaningful.
 
 use std::{
     convert::Infallible,

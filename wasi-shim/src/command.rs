@@ -16,7 +16,7 @@ use crate::{
     worlds::World,
 };
 
-/// Runs the container's command to its end, and records the exit status. Must be polled on the guest threads.
+/// Runs the container's command to completion, and records the exit status. Must be polled on the guest threads.
 pub async fn run(container: Arc<ContainerState>, permit: InstancePermit) {
     container.environment.cpu.wait_for_quota().await;
     let run = GuestRun::on_guest_thread(container.environment.cpu.clone());
@@ -26,7 +26,7 @@ pub async fn run(container: Arc<ContainerState>, permit: InstancePermit) {
     container.end(&ending);
 }
 
-/// Drops the store before it returns, so that all output is in the log when the container counts as ended.
+/// Drops the store before it returns, so that all output is in the log when the container counts as exited.
 async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Ending {
     let store = match container.tiers.module().world {
         World::Preview1(_) => {
@@ -47,8 +47,8 @@ async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Ending {
     Ending::of(result)
 }
 
-/// A kill ends the guest at any point. A stop request ends it only while it waits for I/O or a timer, not for CPU
-/// time.
+/// A kill terminates the guest at any point. A stop request terminates it only while it waits for I/O or a timer, not
+/// for CPU time.
 async fn until_ended<F: Future<Output = Ending> + Send>(
     container: &ContainerState,
     mut guest: Metered<F>,

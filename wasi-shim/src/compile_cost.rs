@@ -1,4 +1,4 @@
-//! Estimates what a file takes to compile, and refuses what would harm the node.
+//! Estimates the cost of compiling a file, and rejects files that would harm the node.
 //!
 //! Compilers cannot be given a limit of time or memory. A few kilobytes can take all that a node has, for example a
 //! function with thousands of branches and thousands of variables, or nested components of which each level doubles
@@ -49,7 +49,7 @@ pub fn check(wasm: &[u8]) -> Result<(), LoadError> {
         (cost.merges, MAX_MERGES, "branch targets times local variables in one function"),
         (cost.targets, MAX_TARGETS, "branch table entries"),
         (cost.definitions, MAX_DEFINITIONS, "definitions in the instances of its components"),
-        // How often they are instantiated cannot be told from their definition. Tools create none.
+        // How often imported components are instantiated cannot be told from their definition. Tools create none.
         (cost.imported_components, 0, "components among its imports"),
     ];
     match limits.iter().find(|(has, limit, _)| has > limit) {
@@ -66,7 +66,7 @@ struct Frame {
     is_component: bool,
     /// The number of definitions in one instance of this component, and in all instances that it creates.
     definitions: u64,
-    /// That number for each component in the index space of this one.
+    /// The number of definitions for each component in the index space of this one.
     components: Vec<u64>,
 }
 
@@ -144,7 +144,7 @@ impl Cost {
                             let outer = frames.len().checked_sub(1 + count as usize)?;
                             *frames[outer].components.get(index as usize)?
                         }
-                        // Which component that is cannot be told here: assume the largest so far.
+                        // The aliased component is unknown here: assume the largest so far.
                         ComponentAlias::InstanceExport { kind: ComponentExternalKind::Component, .. } => {
                             self.definitions
                         }

@@ -12,7 +12,7 @@ use std::{
 /// The largest file for the fast lane, in bytes. It takes one or two seconds.
 const SMALL: usize = 1 << 20;
 
-/// The niceness of threads that compile large files, which makes room for small files and for guests.
+/// The niceness of threads that compile large files, which leaves CPU time for small files and for guests.
 const LARGE_NICENESS: i32 = 10;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct CompileQueue {
 
 #[derive(Default)]
 struct Lane {
-    /// Locked for a few lines.
+    /// Locked only briefly.
     queue: Mutex<Queue>,
     moved: Condvar,
 }

@@ -1,10 +1,10 @@
 //! One container. Its module runs once (a command), or once per request (wasi:http).
 //!
-//! How a container ends:
-//! - By itself: a command returns, exits or traps. A container that exceeds its memory limit ends as
-//!   [`ExitReason::OomKilled`]. That includes wasi:http containers, whose request is answered with 500.
-//! - By [`Container::stop`]. WebAssembly has no signals, so a command is ended where it waits (a sleep, a poll, a
-//!   read), and exits with 143, as a program without a handler for SIGTERM does. While it computes, it may go on
+//! How a container exits:
+//! - By itself: a command returns, exits or traps. A container that exceeds its memory limit exits as
+//!   [`ExitReason::OomKilled`]. That includes wasi:http containers, whose request gets a 500 response.
+//! - By [`Container::stop`]. WebAssembly has no signals, so a command is terminated where it waits (a sleep, a poll, a
+//!   read), and exits with 143, as a program without a handler for SIGTERM does. While it computes, it may continue
 //!   until the grace period is over, and is then killed (137). A wasi:http container serves until no requests arrive
 //!   any more (see `listen`), and exits with 0, or with 137 if that takes too long.
 //! - By being dropped: it is killed.
@@ -50,7 +50,7 @@ pub trait LogWriter: Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Mount {
     pub folder: Folder,
-    /// If only one file of the folder is mounted, its name. `guest_path` is then the path of the file.
+    /// If only one file of the directory is mounted, its name. `guest_path` is then the path of the file.
     pub file: Option<String>,
     pub guest_path: String,
     pub read_only: bool,
@@ -101,7 +101,7 @@ pub struct ContainerSpec {
 pub enum ExitReason {
     /// The exit code is 0.
     Completed,
-    /// The exit code is another one, or the container trapped or was stopped.
+    /// The exit code is not 0, or the container trapped or was stopped.
     Error,
     /// The container exceeded its memory limit.
     OomKilled,
@@ -121,7 +121,7 @@ pub struct ExitStatus {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Stats {
     pub cpu_usage: Duration,
-    /// The number of 100 ms periods in which the container was paused because of its CPU limit, and the total time.
+    /// The number of 100 ms periods in which the container was throttled by its CPU limit, and the total time.
     pub throttled_periods: u64,
     pub throttled: Duration,
     pub memory_bytes: u64,
@@ -129,7 +129,7 @@ pub struct Stats {
     pub instances: u64,
 }
 
-/// A container, running or ended. Clones share it. It is killed when the last clone is dropped.
+/// A container, running or exited. Clones share it. It is killed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Container(Arc<Handle>);
 
@@ -154,7 +154,7 @@ pub struct ContainerState {
     pub killed: CancellationToken,
     pub requests: AtomicU64,
     pub listeners: TaskTracker,
-    /// How long the container waits for more requests while it stops. Set when it is asked to stop.
+    /// How long the container waits for more requests while it stops. Set when a stop is requested.
     drain_pause: OnceLock<Duration>,
     /// The number of clients, or [`CLOSED`] if no more are accepted.
     clients: AtomicUsize,
@@ -207,7 +207,7 @@ impl Container {
         self.state().listen(ports, listen::bind)
     }
 
-    /// Also listens on `127.0.0.1`, after the pod's namespace has become the one that it listens in already.
+    /// Also listens on `127.0.0.1`, once the namespace in which the container already listens has become the pod's.
     ///
     /// # Errors
     /// As [`Container::listen`].
@@ -232,15 +232,15 @@ impl Container {
     /// Serves a request without a TCP connection. Only for wasi:http containers.
     ///
     /// # Errors
-    /// The container does not serve HTTP, or has ended.
+    /// The container does not serve HTTP, or has exited.
     pub async fn handle(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
         self.handle_observed(request, None).await
     }
 
-    /// As [`Container::handle`]. `observer` learns of the request, too.
+    /// As [`Container::handle`]. `observer` is notified of the request, too.
     ///
     /// # Errors
-    /// The container does not serve HTTP, or has ended.
+    /// The container does not serve HTTP, or has exited.
     pub async fn handle_observed(
         &self,
         request: Request<HttpBody>,
@@ -255,11 +255,11 @@ impl Container {
         Ok(serve::serve(&client, request).await)
     }
 
-    /// Serves HTTP/1.1 and HTTP/2 (prior knowledge) on an accepted connection. Does not wait for its end. `observer` learns of
-    /// the connection's requests.
+    /// Serves HTTP/1.1 and HTTP/2 (prior knowledge) on an accepted connection. Does not wait for it to close.
+    /// `observer` is notified of the connection's requests.
     ///
     /// # Errors
-    /// Returns the connection if the container does not serve HTTP, or has ended.
+    /// Returns the connection if the container does not serve HTTP, or has exited.
     pub fn serve_connection(
         &self,
         stream: TcpStream,
@@ -268,7 +268,7 @@ impl Container {
         if self.is_http() { listen::serve(&self.0.0, stream, observer) } else { Err(stream) }
     }
 
-    /// Asks the container to end, kills it after `grace`, and returns when it has ended.
+    /// Stops the container gracefully, kills it after `grace`, and returns when it has exited.
     pub async fn stop(&self, grace: Duration) -> ExitStatus {
         let container = &self.0.0;
         let _ = container.drain_pause.set(listen::DRAIN_PAUSE.min(grace / 10));
@@ -289,7 +289,7 @@ impl Container {
         self.wait().await
     }
 
-    /// Waits until the container has ended.
+    /// Waits until the container has exited.
     pub async fn wait(&self) -> ExitStatus {
         let mut ended = self.0.0.ended.subscribe();
         let status =
@@ -429,7 +429,7 @@ impl ContainerState {
         self.tiers.module().world.is_http()
     }
 
-    /// Kills all guests. A command reports its end once its guest is gone.
+    /// Kills all guests. A command reports its exit once its guest is gone.
     pub fn kill(&self) {
         self.environment.killed.store(true, Relaxed);
         if self.is_http() {
@@ -439,7 +439,7 @@ impl ContainerState {
         }
     }
 
-    /// Records the exit status, once, and ends everything that still runs.
+    /// Records the exit status, once, and stops everything that still runs.
     pub fn end(&self, ending: &Ending) {
         let status = ExitStatus::of(ending);
         self.ended.send_if_modified(|ended| {
@@ -455,7 +455,7 @@ impl ContainerState {
         self.idle_instances.close();
     }
 
-    /// Registers a source of requests, of which `observer` learns. `None` if the container has ended.
+    /// Registers a source of requests, which are reported to `observer`. `None` if the container has exited.
     pub fn add_client(self: &Arc<Self>, observer: Option<RequestObserver>) -> Option<Arc<Client>> {
         let before = self.clients.fetch_add(1, SeqCst);
         let client = Arc::new(Client { container: self.clone(), observer });

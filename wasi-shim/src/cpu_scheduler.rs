@@ -59,7 +59,7 @@ pub struct CpuScheduler {
 struct Slot(Option<Arc<CpuScheduler>>);
 
 impl Slot {
-    /// Drops it without returning it, if the caller has locked the queue and returns the slot itself.
+    /// Drops the slot without returning it, if the caller has locked the queue and returns the slot itself.
     fn defuse(mut self) {
         self.0 = None;
     }
@@ -142,12 +142,12 @@ pub struct CpuAccount {
     /// The quota per period in nanoseconds; 0 is no limit.
     quota_nanos: AtomicU64,
     used_nanos: AtomicU64,
-    /// The number of its last requests that outlasted their free slice, without a short one in between.
+    /// The number of the container's latest consecutive requests that outlasted their free slice.
     long_in_a_row: AtomicU32,
     throttle: Mutex<Throttle>,
 }
 
-/// Locked for a few lines, never across `.await`.
+/// The throttling state of a container. Locked only briefly, never across `.await`.
 struct Throttle {
     period_start: Instant,
     used: Duration,
@@ -156,7 +156,7 @@ struct Throttle {
     time: Duration,
 }
 
-/// How often and how long a container was paused because of its CPU limit.
+/// How often and how long a container was throttled by its CPU limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Throttled {
     pub periods: u64,
@@ -290,7 +290,7 @@ pub struct GuestRun {
     first_check: AtomicU64,
     /// Whether the free slice is used up.
     is_long: AtomicBool,
-    /// Whether the guest must move to the guest threads before it goes on.
+    /// Whether the guest must move to the guest threads before it continues.
     must_detach: AtomicBool,
     /// Whether the guest runs on the guest threads.
     is_detached: AtomicBool,

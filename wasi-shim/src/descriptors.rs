@@ -15,15 +15,15 @@ use std::{
 
 use rustix::process::{Resource, getrlimit};
 
-/// The most files, folders and sockets of one container.
+/// The most files, directories and sockets of one container.
 const MAX_HELD: u64 = 1024;
-/// One container may hold one in so many of the free descriptors.
+/// One container may hold the number of free descriptors divided by this.
 const SHARE: u64 = 4;
-/// One in so many of all descriptors is reserved for the runtime: for connections, logs and new pods.
+/// The divisor for the share of all descriptors that is reserved for the runtime: for connections, logs and new pods.
 const RESERVE: u64 = 8;
 /// How long a count is reused.
 const FRESH: Duration = Duration::from_millis(1);
-/// The same for kernels before 6.2, on which counting takes longer.
+/// How long a count is reused on kernels before 6.2, on which counting takes longer.
 const FRESH_WHERE_SLOW: Duration = Duration::from_millis(100);
 
 /// The number of file descriptors that this process uses, and its limit.
@@ -79,7 +79,7 @@ pub struct OpenFiles {
     /// Open files, including those that only a stream still uses. Closed ones are removed when the limit seems to be
     /// reached.
     files: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
-    /// Whether the container's log has been told about the limit.
+    /// Whether reaching the limit has been written to the container's log.
     is_told: AtomicBool,
 }
 
@@ -87,7 +87,7 @@ pub struct OpenFiles {
 pub struct FileReservation(#[allow(dead_code, reason = "it counts while it lives")] Arc<()>);
 
 impl OpenFiles {
-    /// Reserves a file or folder. `None` if the container holds as many as it may.
+    /// Reserves a file or directory. `None` if the container holds as many as it may.
     pub fn reserve(&self) -> Option<FileReservation> {
         let sockets = self.sockets.load(Relaxed) as usize;
         let allowed = (Descriptors::now().per_container() as usize).saturating_sub(sockets);
@@ -130,7 +130,7 @@ impl OpenFiles {
         own + sockets < Descriptors::now().per_container() as usize
     }
 
-    /// True for the first call only: the container's log is told once.
+    /// True for the first call only, so that the limit is logged once.
     pub fn is_first_refusal(&self) -> bool {
         !self.is_told.swap(true, Relaxed)
     }

@@ -29,7 +29,7 @@ use crate::{
 /// Settings of a runtime's engine.
 #[derive(Debug, Clone)]
 pub struct EngineSettings {
-    /// The folder for compiled modules.
+    /// The directory for compiled modules.
     pub cache_dir: PathBuf,
     /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
     /// permits, up to a default. Larger numbers are reduced to that, with a warning.
@@ -102,7 +102,7 @@ struct Shared {
     modules: Mutex<AHashMap<ModuleKey, Arc<Loading>>>,
     /// Held while a file is read to choose its engine. Many pods may start at the same time with the same large file.
     choosing: tokio::sync::Mutex<()>,
-    /// The modules that were loaded last. Locked for a few lines.
+    /// The most recently loaded modules. Locked only briefly.
     kept: Mutex<VecDeque<Arc<Module>>>,
     /// Held while a file is compiled that no container needs yet.
     preparing: tokio::sync::Mutex<()>,
@@ -129,12 +129,12 @@ const MAX_KEPT: usize = 16;
 /// The size in bytes of the largest file whose module stays loaded without a container.
 const MAX_KEPT_SIZE: u64 = 1 << 20;
 
-/// The memory limit of containers without one, in bytes. It is half of the machine's memory if that is less.
+/// The memory limit of containers without one, in bytes. It is half of the host's memory if that is less.
 const DEFAULT_MEMORY_LIMIT: u64 = 4 << 30;
 
 impl Engine {
     /// # Errors
-    /// The cache folder cannot be created, or the kernel refuses the memory for the instance pool.
+    /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
     pub fn new(settings: EngineSettings) -> Result<Self, io::Error> {
         module_cache::remove_unfinished(&settings.cache_dir);
         let functions = Arc::new(FunctionCache::new(settings.cache_dir.join("functions.redb")));
@@ -194,7 +194,7 @@ impl Engine {
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
     pub async fn prepare(&self, path: &Path, digest: &str) -> Result<(), LoadError> {
-        // One at a time, so that containers wait for one of these at most.
+        // One file at a time, so that containers wait for at most one such compilation.
         let _turn = self.0.preparing.lock().await;
         let is_in_use = self.lock_modules().keys().any(|key| key.digest == digest);
         if !is_in_use {
@@ -238,7 +238,7 @@ impl Engine {
         on_own_thread(move || shared.needs_baseline(&path, &key)).await.unwrap_or(false)
     }
 
-    /// `None` if the file has to be read for that.
+    /// Whether the module needs the baseline compiler. `None` if the file has to be read to decide.
     fn is_known_to_need_baseline(&self, key: &ModuleKey) -> Option<bool> {
         let modules = self.lock_modules();
         let is_loaded =
@@ -278,7 +278,7 @@ impl Engine {
         task.await.unwrap_or_else(|error| Err(LoadError::Invalid(error.to_string())))
     }
 
-    /// Keeps a small module loaded for containers that start after its last one has ended.
+    /// Keeps a small module loaded for containers that start after its last one has exited.
     async fn keep(&self, module: &Arc<Module>) {
         let is_small = |file: fs::Metadata| file.len() <= MAX_KEPT_SIZE;
         if tokio::fs::metadata(module.path()).await.is_ok_and(is_small) {
@@ -326,8 +326,8 @@ impl Engine {
 }
 
 impl Shared {
-    /// Whether the file is a service that takes long to compile and is not in the cache. Commands are excluded,
-    /// because they would run the slower code to their end.
+    /// Whether the file is a service that takes long to compile and is not in the cache. Commands are excluded, because
+    /// they would run the slower code until they exit.
     fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {
         let is_long = fs::metadata(path).is_ok_and(|file| file.len() > MIN_BASELINE_SIZE);
         let Some(binary) = is_long.then(|| Binary::new(fs::read(path).ok()?).ok()).flatten() else {

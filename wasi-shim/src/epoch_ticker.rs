@@ -21,7 +21,7 @@ pub const TICK: Duration = Duration::from_millis(1);
 /// The number of ticks without a running guest after which the thread goes to sleep.
 const IDLE_TICKS: u32 = 50;
 
-/// On its own cache line, so that threads do not slow each other down.
+/// A counter on its own cache line, so that threads do not slow each other down.
 #[derive(Default)]
 #[repr(align(128))]
 struct Count(AtomicUsize);
@@ -75,7 +75,7 @@ impl EpochTicker {
         self.running.iter().any(|count| count.0.load(SeqCst) > 0)
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub fn stop(&self) {
         self.ended.store(true, SeqCst);
         self.wake();

@@ -20,14 +20,15 @@ thread_local! {
     static OWN: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Started with the first connection. When dropped, the threads end, and their connections are closed.
+/// The event loops, started with the first connection. When dropped, the threads exit, and their connections are
+/// closed.
 #[derive(Default)]
 pub struct EventLoops(OnceLock<Vec<EventLoop>>);
 
 struct EventLoop {
     handle: Handle,
     connections: Arc<AtomicUsize>,
-    /// Ends the thread when dropped.
+    /// Stops the thread when dropped.
     _stop: oneshot::Sender<()>,
 }
 
@@ -83,7 +84,7 @@ impl EventLoops {
             return Ok(started);
         }
         let started = (0..count()).map(EventLoop::start).collect::<io::Result<_>>()?;
-        // If two connections are first at the same time, one set of threads ends at once.
+        // If two first connections race, one set of threads exits at once.
         Ok(self.0.get_or_init(|| started))
     }
 }

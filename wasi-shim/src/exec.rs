@@ -1,7 +1,7 @@
 //! `kubectl exec`: runs a container's module a second time.
 //!
 //! Wasm containers contain no other programs. The module runs with other arguments in a new instance, with the
-//! container's environment, mounts, network and limits. It ends with the container.
+//! container's environment, mounts, network and limits. It stops with the container.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// A program that was started in a container. Dropping `container` kills it.
 pub struct Exec {
-    /// The program itself, to wait for its end. Not the container in which it runs.
+    /// The program itself, to wait for its exit. Not the container in which it runs.
     pub container: Container,
     /// The writing end of the program's standard input. Dropping it closes the input.
     pub stdin: Option<DuplexStream>,
@@ -37,7 +37,7 @@ pub enum ExecError {
     NoRoom,
 }
 
-/// Standard streams that do not lead to the log.
+/// Standard streams that are not connected to the log.
 #[derive(Clone)]
 pub struct Streams {
     pub stdin: Option<Stdin>,

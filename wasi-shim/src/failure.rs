@@ -1,11 +1,11 @@
-//! Converts wasmtime's errors into the reason why a guest ended.
+//! Converts wasmtime's errors into the reason why a guest exited.
 
 use wasmtime::{Error, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
 use crate::memory::OutOfMemory;
 
-/// The error that ends a guest that is killed.
+/// The error that terminates a killed guest.
 #[derive(Debug, thiserror::Error)]
 #[error("the container was stopped")]
 pub struct Killed;
@@ -13,12 +13,12 @@ pub struct Killed;
 /// The result of a guest's call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// It returned, or exited with this code.
+    /// The guest returned, or exited with this code.
     Exit(i32),
-    /// It trapped, or a host function failed. With the backtrace.
+    /// The guest trapped, or a host function failed. With the backtrace.
     Trap(String),
     OutOfMemory(String),
-    /// It was asked to end while it waited.
+    /// The guest was stopped while it waited.
     Stopped,
     Killed,
 }

@@ -151,7 +151,7 @@ mod tests {
     const SLICE: u64 = 3;
     const ENDLESS: u64 = u64::MAX;
 
-    /// Times in milliseconds.
+    /// A simulated guest, with times in milliseconds.
     #[derive(Debug, Clone, Copy)]
     struct Guest {
         container: usize,
@@ -257,7 +257,7 @@ mod tests {
         guests.extend(requests);
         let outcome = simulate(&[1024; 17], &guests, 11_000);
         for took in &outcome.took[16..] {
-            // It shares the CPUs with the others until their slices end.
+            // The short request shares the CPUs with the others until their slices end.
             assert!(took.is_some_and(|took| took <= 20), "{took:?}");
         }
     }
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn a_long_request_finishes_despite_endless_short_ones() {
         let mut guests = vec![Guest { container: 0, comes_at: 0, computes: 100 }];
-        // The work of two CPUs.
+        // Enough short requests to saturate two CPUs.
         guests.extend((0..4_000).map(|at| Guest { container: 0, comes_at: at, computes: 2 }));
         assert!(simulate(&[1024], &guests, 4_000).took[0].is_some());
     }
@@ -291,7 +291,7 @@ mod tests {
         let mut guests: Vec<_> = [0, 0].map(endless).into();
         guests.extend([1, 1].map(|container| Guest { container, comes_at: 10_000, computes: ENDLESS }));
         let outcome = simulate(&[1024, 1024], &guests, 11_000);
-        // Of the 2,000 ms since its arrival.
+        // The second container gets about half of the 2,000 ms since its arrival.
         assert!((900..1_150).contains(&outcome.computed[1]), "{:?}", outcome.computed);
     }
 

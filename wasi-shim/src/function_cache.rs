@@ -46,7 +46,7 @@ pub struct FunctionCache {
     look_ups: AtomicU64,
     /// The duration of the look-ups of the current sample.
     look_up_micros: AtomicU64,
-    /// Functions since the last [`FunctionCache::save`]. Locked for a few lines.
+    /// Functions compiled since the last [`FunctionCache::save`]. Locked only briefly.
     new: Mutex<AHashMap<Vec<u8>, Vec<u8>>>,
 }
 
@@ -92,8 +92,8 @@ impl FunctionCache {
         tracing::warn!(file = %self.path.display(), ?removed, "the cache of compiled functions is damaged");
     }
 
-    /// Notes the duration of a look-up, and discards the file if look-ups take longer than compiling. With damaged pages, redb
-    /// may read hundreds of megabytes for each.
+    /// Records the duration of a look-up, and discards the file if look-ups take longer than compiling. With damaged
+    /// pages, redb may read hundreds of megabytes for each.
     fn note_look_up(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let all = self.look_up_micros.fetch_add(micros, Relaxed) + micros;
@@ -124,7 +124,7 @@ impl FunctionCache {
     }
 }
 
-/// Adds functions with a total of `size` bytes. Deletes all others first if there is too little room.
+/// Adds functions with a total of `size` bytes. Deletes all others first if the capacity would be exceeded.
 fn add(
     database: &Database,
     new: &AHashMap<Vec<u8>, Vec<u8>>,

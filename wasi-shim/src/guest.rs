@@ -1,8 +1,8 @@
-//! The data of one instance: its WASI context and its part of the container's limits.
+//! The data of one instance: its WASI context and its share of the container's limits.
 //!
-//! There may be ten thousands of new instances per second, so creating a [`Guest`] must be cheap. What all instances
-//! have in common (arguments, environment variables, network) is in the shared [`Environment`], and is copied only if
-//! the guest asks for it.
+//! There may be tens of thousands of new instances per second, so creating a [`Guest`] must be cheap. Data common to
+//! all instances (arguments, environment variables, network) is in the shared [`Environment`], and is copied only if
+//! the guest requests it.
 
 use std::{
     collections::HashMap,
@@ -52,7 +52,7 @@ pub struct Environment {
     pub streams: Streams,
     pub memory: Arc<MemoryAccount>,
     pub cpu: Arc<CpuAccount>,
-    /// When set, all instances end at the next epoch.
+    /// When set, all instances are terminated at the next epoch.
     pub killed: AtomicBool,
     pub open_files: Arc<OpenFiles>,
 }
@@ -106,9 +106,9 @@ pub struct Guest {
     sockets: Arc<AtomicU32>,
     /// The addresses that the guest knows its sockets by.
     pub names: Names,
-    /// The open mounts, once a component has asked for them.
+    /// The open mounts, once a component has requested them.
     pub mounts: Option<Arc<[OpenMount]>>,
-    /// Memory for folders that are being read, by the handle of the stream.
+    /// Memory for directories that are being read, by the handle of the stream.
     pub listings: HashMap<u32, HeldMemory>,
 }
 
@@ -122,7 +122,7 @@ enum Wasi {
 }
 
 impl Guest {
-    /// A store for a component. Its mounts are opened when it asks for them (see `files`).
+    /// A store for a component. Its mounts are opened when it requests them (see `files`).
     pub fn store(
         engine: &wasmtime::Engine,
         environment: &Arc<Environment>,
@@ -184,7 +184,8 @@ impl Guest {
         store
     }
 
-    /// Called at an epoch deadline. Ends a killed guest, and makes one that has used up its slice wait for the next.
+    /// Called at an epoch deadline. Terminates a killed guest, and makes one that has used up its slice wait for the
+    /// next.
     fn end_slice(&mut self) -> wasmtime::Result<UpdateDeadline> {
         if self.environment.killed.load(Relaxed) {
             return Err(Killed.into());
@@ -226,7 +227,7 @@ impl Guest {
         self.environment.open_socket(&self.sockets)
     }
 
-    /// Reserves a file or folder. `None` if the container has too many.
+    /// Reserves a file or directory. `None` if the container has too many.
     pub fn reserve_file(&self) -> Option<FileReservation> {
         let place = self.environment.open_files.reserve();
         if place.is_none() {
@@ -282,13 +283,13 @@ fn context(environment: &Arc<Environment>, sockets: &Arc<AtomicU32>) -> WasiCtxB
     builder
 }
 
-/// The last check of an address, after `sockets` has translated it. Guests may bind only to the pod's address, and
-/// the pod's network has already been asked about remote addresses.
+/// The last check of an address, after `sockets` has translated it. Guests may bind only to the pod's address, and the
+/// pod's network has already checked remote addresses.
 fn is_allowed(pod: &Environment, sockets: &AtomicU32, address: SocketAddr, purpose: SocketAddrUse) -> bool {
     // In a network namespace of its own, every local address is the pod's.
     let is_own = pod.network.namespace().is_some() || address.ip() == pod.network.address();
     match purpose {
-        // wasmtime asks with an empty address before it connects a socket that is not bound.
+        // wasmtime calls this with an empty address before it connects a socket that is not bound.
         SocketAddrUse::TcpBind | SocketAddrUse::UdpBind => {
             is_own || address.ip().is_unspecified() && address.port() == 0
         }

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 use crate::{container::Client, cpu_scheduler::Metered};
 
-/// How long a guest may go on after its client has received the whole response, or is gone. That is enough to write
-/// to the log or to close a file.
+/// How long a guest may keep running after its client has received the whole response, or is gone. That is enough to
+/// write to the log or to close a file.
 const GRACE: Duration = Duration::from_secs(30);
 
 type Guest = Metered<dyn Future<Output = ()> + Send>;
@@ -39,7 +39,7 @@ impl GuestTask {
     pub fn poll(&mut self, context: &mut Context<'_>) {
         let State::Inline(guest) = &mut self.state else { return };
         if guest.run().take_detach_request() {
-            // It has not started: all recent requests of its container were long.
+            // The guest has not started: all recent requests of its container were long.
             return self.detach();
         }
         if Pin::new(&mut *guest).poll(context).is_ready() {
@@ -79,7 +79,7 @@ impl Drop for GuestTask {
 
 struct OutOfTime;
 
-/// Polls the guest to its end, or until `grace` has passed since the reader was dropped.
+/// Polls the guest to completion, or until `grace` has passed since the reader was dropped.
 async fn finish(
     guest: impl Future<Output = ()>,
     reader: oneshot::Receiver<Infallible>,

@@ -38,7 +38,7 @@ impl IdleInstances {
         from.iter().chain(before).find_map(|list| lock(list).pop())
     }
 
-    /// Adds an instance. Drops it if there are enough, or if the container is ending.
+    /// Adds an instance. Drops it if there are enough, or if the container is stopping.
     pub fn put(&self, instance: Instance, container: &Arc<ContainerState>) {
         let Some(list) = self.lists.get(event_loops::own()) else { return };
         let mut list = lock(list);
@@ -69,7 +69,7 @@ fn lock(list: &Mutex<Vec<Instance>>) -> MutexGuard<'_, Vec<Instance>> {
     list.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Drops instances that were idle for too long. Ends when there are none.
+/// Drops instances that were idle for too long. Returns when there are none.
 async fn remove_expired(container: Arc<ContainerState>) {
     let idle = &container.idle_instances;
     while !container.killed.is_cancelled() {

@@ -1,7 +1,7 @@
 //! Limits the instances that a container may have at the same time.
 //!
 //! All containers share the instance pool of an engine (see `engine_config`). Each may use a quarter of its slots.
-//! Further requests wait for an instance of their own container to end, so one container can neither fill the pool
+//! Further requests wait for an instance of their own container to finish, so one container can neither fill the pool
 //! nor delay the requests of others.
 
 use std::{sync::Arc, time::Duration};

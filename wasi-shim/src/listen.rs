@@ -1,7 +1,7 @@
 //! Accepts connections for wasi:http containers, and serves HTTP/1.1 and HTTP/2 without TLS.
 //!
 //! A container that stops loses no requests. It continues to accept connections until no more arrive, because other
-//! nodes may learn late that it is ending. Clients are told to close their connections (`Connection: close`, GOAWAY),
+//! nodes may learn late that it is stopping. Clients are told to close their connections (`Connection: close`, GOAWAY),
 //! because a client cannot know whether a connection was closed before its request arrived.
 
 use std::{
@@ -40,14 +40,14 @@ use crate::{
 
 const BACKLOG: u32 = 1024;
 
-/// The pause after `accept` failed, for example because there are no free file descriptors.
+/// The back-off after `accept` failed, for example because there are no free file descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a stopping container waits for further connections, and on idle connections for further requests. It is a
 /// tenth of the grace period if that is less.
 pub const DRAIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The most of these pauses that a listener waits while connections keep arriving. Some probes never stop.
+/// The maximum number of drain delays that a listener waits while connections keep arriving. Some probes never stop.
 const PATIENCE: u32 = 5;
 
 /// Makes the listeners for a port.
@@ -112,7 +112,7 @@ async fn take(container: &Arc<ContainerState>, accepted: io::Result<(TcpStream, 
         Ok((stream, _)) if Descriptors::now().are_short() => drop(stream),
         Ok((stream, _)) => {
             let _ = stream.set_nodelay(true);
-            // This cannot fail: the container does not end before its listeners.
+            // This cannot fail: the container does not exit before its listeners.
             let _ = serve(container, stream, None);
         }
         Err(error) => {
@@ -141,7 +141,7 @@ fn close(container: &Arc<ContainerState>, listener: &TcpListener) {
 /// Serves a connection until it is closed. If the container stops, it is closed after the current requests.
 ///
 /// # Errors
-/// Returns the connection if the container has ended.
+/// Returns the connection if the container has exited.
 pub fn serve(
     container: &Arc<ContainerState>,
     stream: TcpStream,

@@ -1,7 +1,7 @@
 //! The memory limit of a container, for all of its live instances together.
 //!
-//! wasmtime asks the instance's [`MemoryMeter`] before a memory or table grows. All meters of a container take from
-//! the same [`MemoryAccount`], and return their part when the instance is dropped.
+//! wasmtime calls the instance's [`MemoryMeter`] before a memory or table grows. All meters of a container take from
+//! the same [`MemoryAccount`], and return their share when the instance is dropped.
 
 use std::sync::{
     Arc,
@@ -16,7 +16,7 @@ use wasmtime::ResourceLimiter;
 /// Bytes of host memory per table element.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
-/// The container has reached its memory limit. This error ends the guest.
+/// The container has reached its memory limit. This error terminates the guest.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "out of memory: the container may use {limit} bytes, {used} are in use and {wanted} more were asked for"

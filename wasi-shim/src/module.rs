@@ -130,7 +130,7 @@ impl Compiled {
     #[allow(unsafe_code, reason = "wasmtime runs what is in the file; the cache checked its seal")]
     pub fn map(engine: &Engine, file: &Path) -> wasmtime::Result<Self> {
         Ok(match Engine::detect_precompiled_file(file)? {
-            // SAFETY: the cache returns only files that this engine wrote, unchanged, from a folder that is private
+            // SAFETY: the cache returns only files that this engine wrote, unchanged, from a directory that is private
             // to the user.
             Some(Precompiled::Module) => {
                 Self::Core(unsafe { wasmtime::Module::deserialize_file(engine, file) }?)

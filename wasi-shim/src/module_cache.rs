@@ -4,11 +4,11 @@
 //! does not check such files, so only those that match their seal are loaded, and others are deleted and compiled
 //! again.
 //!
-//! - The folder is private to the user.
+//! - The directory is private to the user.
 //! - Files get their name when they are complete, and are never modified, since they may be mapped.
 //! - The key contains the engine's version and settings, so old files are not found after an upgrade.
-//! - Several engines and processes may share the folder.
-//! - If the folder becomes too large, the modules that were not used for the longest time are deleted.
+//! - Several engines and processes may share the directory.
+//! - If the directory becomes too large, the least recently used modules are deleted.
 
 use std::{
     fs,
@@ -93,7 +93,7 @@ impl ModuleCache {
     }
 
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        // Shared by all engines of the process, which write to the same folder.
+        // Shared by all engines of the process, which write to the same directory.
         static LAST: AtomicU64 = AtomicU64::new(0);
         let number = LAST.fetch_add(1, Relaxed);
         let temporary = self.dir.join(format!("{}-{number}.tmp", std::process::id()));
@@ -125,8 +125,8 @@ pub fn remove_unfinished(dir: &Path) {
     }
 }
 
-/// Deletes the modules that were not used for the longest time, until the others take at most `max_size` bytes.
-/// Processes that have a deleted file mapped can continue to use it.
+/// Deletes the least recently used modules, until the others take at most `max_size` bytes. Processes that have a
+/// deleted file mapped can continue to use it.
 fn make_room(dir: &Path, max_size: u64) {
     let modules = files(dir, "cwasm").filter_map(|path| {
         let file = fs::metadata(&path).ok()?;

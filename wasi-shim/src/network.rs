@@ -60,15 +60,15 @@ pub type RequestObserver = Arc<dyn Fn(RequestEvent) + Send + Sync>;
 /// The network of a pod, as its guests see it.
 #[async_trait::async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
-    /// The pod's address. Listeners and outgoing connections use it, also if the guest asks for `0.0.0.0` or
+    /// The pod's address. Listeners and outgoing connections use it, even if the guest requests `0.0.0.0` or
     /// `localhost`.
     fn address(&self) -> IpAddr;
     /// The pod's second address, on which wasi:http containers listen, too. Sockets of guests have IPv4 only.
     fn ipv6(&self) -> Option<Ipv6Addr> {
         None
     }
-    /// The pod's own network namespace, which it shares with Linux containers. There, `0.0.0.0` and `localhost` are what
-    /// they are on any machine. `None` if the pod only has an address.
+    /// The pod's own network namespace, which it shares with Linux containers. There, `0.0.0.0` and `localhost` behave
+    /// as on any host. `None` if the pod only has an address.
     fn namespace(&self) -> Option<&dyn NetworkNamespace> {
         None
     }
@@ -79,8 +79,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError>;
     /// Sends an HTTP request: by a function call to wasm containers on this node, otherwise over TCP.
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError>;
-    /// Called for each sender of datagrams that a guest receives. The guest may answer it, whatever [`PodNetwork::connect`] would say
-    /// about the address otherwise.
+    /// Called for each sender of datagrams that a guest receives. The guest may reply to it, even if
+    /// [`PodNetwork::connect`] would otherwise reject the address.
     fn note_sender(&self, _sender: SocketAddr) {}
     /// Called for every request that the pod gets.
     fn observe(&self, _event: RequestEvent) {}

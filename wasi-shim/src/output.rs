@@ -1,9 +1,9 @@
 //! Sends a guest's stdout and stderr to the container's [`LogWriter`].
 //!
-//! The output of a command is passed on at once, because somebody may be waiting for its prompt. The instances of a
-//! service write at the same time and often in small pieces (stderr is not buffered in Rust), so each instance
-//! collects its output until a line is complete. Longer lines than [`MAX_LINE`] are split. The rest is written when
-//! the instance ends. Nothing else is buffered: if the log is slow, the guest has to wait.
+//! The output of a command is forwarded at once, because somebody may be waiting for its prompt. The instances of a
+//! service write at the same time and often in small chunks (stderr is not buffered in Rust), so each instance collects
+//! its output until a line is complete. Lines longer than [`MAX_LINE`] are split. The rest is written when the instance
+//! exits. Nothing else is buffered: if the log is slow, the guest has to wait.
 
 use std::{
     pin::Pin,
@@ -20,7 +20,7 @@ use wasmtime_wasi::{
 
 use crate::{LogStream, LogWriter};
 
-/// Bytes. Container runtimes usually split lines at this length.
+/// The maximum line length in bytes. Container runtimes usually split lines at this length.
 const MAX_LINE: usize = 16 << 10;
 /// The most bytes that a guest can write in one call.
 const MAX_WRITE: usize = 64 << 10;
@@ -34,7 +34,7 @@ struct Lines {
     log: Arc<dyn LogWriter>,
     /// Whether other instances write to the same log.
     is_shared: bool,
-    /// Locked for a few lines, never across `.await`.
+    /// The incomplete line. Locked only briefly, never across `.await`.
     unfinished: Mutex<Vec<u8>>,
 }
 

@@ -1,6 +1,6 @@
 //! Standard streams of programs that are started by `exec`, or that have a standard input.
 //!
-//! A guest that writes faster than its output is read has to wait. Its output can still be read after it has ended.
+//! A guest that writes faster than its output is read has to wait. Its output can still be read after it has exited.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use wasmtime_wasi::{
 
 /// The most bytes that are buffered in each direction.
 const CAPACITY: usize = 64 << 10;
-/// The most writers that wait for room. Some of them may have given up.
+/// The most writers that wait for capacity. Some of them may have given up.
 const MAX_WAITING: usize = 1024;
 
 /// The writing end of an output stream. Clones share the stream.
@@ -36,7 +36,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Wakes `writer` when there is room. A guest may ask for that any number of times.
+    /// Wakes `writer` when there is capacity. A guest may request that any number of times.
     fn wait(&mut self, writer: &Waker) {
         if self.writers.iter().any(|waiting| waiting.will_wake(writer)) {
             return;
@@ -80,7 +80,7 @@ impl PipeWriter {
 }
 
 impl PipeReader {
-    /// Waits for output and returns it. Does not detect the end of the guest.
+    /// Waits for output and returns it. Does not detect the guest's exit.
     pub async fn read(&mut self) -> Bytes {
         std::future::poll_fn(|context| {
             let bytes = self.take();

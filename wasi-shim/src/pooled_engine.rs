@@ -42,8 +42,8 @@ pub enum EngineKind {
 /// The speed of the baseline compiler, as a multiple of the optimizing one's.
 const BASELINE_SPEEDUP: usize = 10;
 
-/// Bytes. Larger files usually contain an interpreter, whose requests take longer than what the per-request engine
-/// saves.
+/// The largest file for the per-request engine, in bytes. Larger files usually contain an interpreter, whose requests
+/// take longer than what that engine saves.
 const MAX_PER_REQUEST_SIZE: usize = 4 << 20;
 
 impl EngineKind {
@@ -86,7 +86,7 @@ pub struct Compiler {
 
 impl PooledEngine {
     /// # Errors
-    /// The cache folder cannot be created, or the kernel refuses the memory for the instance pool.
+    /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
     pub fn new(
         kind: EngineKind,
         max_instances: Option<u32>,

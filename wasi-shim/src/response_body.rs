@@ -20,7 +20,7 @@ type Read = Result<Frame<Bytes>, NetworkError>;
 /// known and sent to the client. Then no chunked encoding is needed, and HTTP/1.0 clients can keep their connection.
 pub struct ResponseBody {
     body: WasiBody,
-    /// Frames that were read before the client asked for them.
+    /// Frames that were read ahead of the client.
     ahead: VecDeque<Read>,
     /// The number of bytes that the client has not read yet, if the length is known.
     left: Option<u64>,
@@ -45,7 +45,7 @@ impl ResponseBody {
     }
 
     /// Reads all available frames to find the length. It remains unknown if there are trailers or errors, which are
-    /// passed on later.
+    /// forwarded later.
     fn measure(&mut self, context: &mut Context<'_>) {
         let mut length = 0;
         while let Poll::Ready(frame) = self.poll_body(context) {

@@ -31,7 +31,7 @@ use crate::{
 
 /// Why the guest sent no response.
 pub enum GuestError {
-    /// It returned an error code of wasi:http.
+    /// The guest returned an error code of wasi:http.
     Code(String),
 }
 
@@ -93,7 +93,7 @@ pub async fn serve(client: &Arc<Client>, request: Request<HttpBody>) -> Response
     answer
 }
 
-/// A request that is not over yet.
+/// A request in flight.
 struct Underway(Arc<Client>);
 
 impl Underway {
@@ -160,8 +160,8 @@ async fn run_guest(underway: Underway, start: Start, request: Request<HttpBody>,
         let mut respond = Some(respond);
         match instance.call(request.map(into_guest), &mut respond).await {
             Ok(()) => keep(container, instance),
-            // Log the error before dropping the instance and `respond`. That answers the client, which may then look
-            // at the log.
+            // Log the error before dropping the instance and `respond`. Dropping them responds to the client, which may
+            // then read the log.
             Err(error) => {
                 failed(&error);
                 http02::cut_off_bodies(&mut instance.store);
@@ -237,7 +237,7 @@ fn take_idle(container: &ContainerState) -> Option<Instance> {
 fn keep(container: &Arc<ContainerState>, mut instance: Instance) {
     let Reuse::Instances { max_requests } = container.reuse else { return };
     let instances = container.tiers.instances();
-    // If no other instance is free, a request may be waiting for this one to end.
+    // If no other instance is free, a request may be waiting for this one to be dropped.
     if instance.served >= max_requests || instances.are_exhausted() {
         return;
     }

@@ -4,7 +4,7 @@
 //! - A container that uses a new instance for each request starts on the per-request engine. It moves to the standard
 //!   engine if its requests compute for long, or if it needs more instances at the same time than it can have there.
 //!
-//! It never moves back. Requests that are being served end where they started.
+//! A container never moves back. Requests in flight finish on the engine where they started.
 
 use std::sync::{
     Arc, OnceLock,
@@ -20,9 +20,9 @@ use crate::{Module, container::ContainerState, instances::Instances, pooled_engi
 
 /// The number of requests per CPU sample.
 const SAMPLE: u64 = 64;
-/// The average CPU time per request in nanoseconds from which on the standard engine is better. The per-request
-/// engine saves about 50 µs per request, but computations take up to half as long again. Short requests remain well
-/// below this, even if the machine is busy and interrupts them.
+/// The average CPU time per request in nanoseconds from which on the standard engine is better. The per-request engine
+/// saves about 50 µs per request, but computations take up to half as long again. Short requests remain well below
+/// this, even if the host is busy and interrupts them.
 const LONG: u64 = 500_000;
 /// The number of consecutive samples above [`LONG`] after which a container moves. A single one may be caused by
 /// other load, and there can be hundreds per second.
@@ -98,7 +98,7 @@ impl ContainerState {
             let optimized = engine.load_optimized(&module, reuse).await;
             *cannot_optimize = optimized.is_err();
             drop(cannot_optimize);
-            // The container may have ended in the meantime.
+            // The container may have exited in the meantime.
             let Some(container) = container.upgrade() else { return };
             match optimized {
                 Ok(module) => {

@@ -1,4 +1,4 @@
-//! Container images on their way between the cluster, registries and archives, in a temporary folder.
+//! Stages container images in a temporary directory, for transfers between the cluster, registries and archives.
 
 use std::{
     fs::{self, File, Metadata, Permissions},
@@ -26,12 +26,12 @@ use crate::{
     progress::{Counted, shown},
 };
 
-/// Bytes that are sent or received at once.
+/// The chunk size for sending and receiving, in bytes.
 const PIECE: usize = 256 << 10;
-/// Pieces that wait to be sent.
+/// The capacity of the send queue, in chunks.
 const QUEUE: usize = 4;
 
-/// Images in a folder that is removed with this.
+/// Images in a temporary directory, which is removed on drop.
 pub struct LocalImages {
     images: ImageStore,
     _folder: TempDir,
@@ -49,7 +49,7 @@ impl LocalImages {
         Ok(Self { images: ImageStore::open_with(folder.path(), settings)?, _folder: folder })
     }
 
-    /// Reads the images of an archive or folder.
+    /// Reads the images of an archive or directory.
     pub async fn read(&self, file: &Path, name: Option<&str>) -> anyhow::Result<Vec<Image>> {
         let (images, path, name) = (self.images.clone(), file.to_owned(), name.map(str::to_owned));
         let reading = spawn_blocking(move || images.import_archive(&path, name.as_deref()));
@@ -81,7 +81,7 @@ impl LocalImages {
             let (images, digest, progress) = (self.images.clone(), image.digest.clone(), progress.clone());
             let write = move || images.save(&digest, BufWriter::new(Counted::new(create(&path)?, progress)));
             match spawn_blocking(write).await? {
-                Err(PullError::Io(error)) => return Err(error.into()), // Its own text would blame the store.
+                Err(PullError::Io(error)) => return Err(error.into()), // The wrapper's text would blame the store.
                 written => written?,
             }
             anyhow::Ok(replacement.map_or(Ok(()), |replacement| replace(file, replacement))?)
@@ -90,7 +90,7 @@ impl LocalImages {
         saved.with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Puts an image into the cluster's store. An older image of this name loses it.
+    /// Puts an image into the cluster's store. An older image of this name loses the name.
     pub async fn upload(&self, image: &Image, name: &str, cluster: &Cluster) -> anyhow::Result<StoredImage> {
         let progress = Progress::default();
         progress.begin(image.size);
@@ -129,11 +129,11 @@ impl LocalImages {
         received.with_context(|| format!("cannot fetch image {}", image.name))
     }
 
-    /// An image as an archive, in pieces.
+    /// Streams an image as an archive, in chunks.
     fn archive(&self, image: &Image) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin + use<> {
         let (sender, mut receiver) = mpsc::channel(QUEUE);
         let (images, digest) = (self.images.clone(), image.digest.clone());
-        // It ends when the receiver does.
+        // The task stops when the receiver is dropped.
         spawn_blocking(move || {
             let pieces = BufWriter::with_capacity(PIECE, Pieces(sender.clone()));
             if let Err(error) = images.save(&digest, pieces) {
@@ -158,8 +158,8 @@ fn create(file: &Path) -> io::Result<File> {
     }
 }
 
-/// An empty file beside `file`, with the same permissions and, if the user may give it away, owner. `None` if
-/// `file` must be written in place.
+/// Creates an empty file beside `file`, with the same permissions and, if the user may set it, the same owner. `None`
+/// if `file` must be written in place.
 fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
     let earlier = file.symlink_metadata().ok();
     if earlier.as_ref().is_some_and(|earlier| !earlier.is_file()) {
@@ -175,18 +175,18 @@ fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
     };
     if let Some(earlier) = earlier {
         _ = fchown(&replacement, Some(earlier.uid()), Some(earlier.gid()));
-        replacement.as_file().set_permissions(earlier.permissions())?; // Without the umask.
+        replacement.as_file().set_permissions(earlier.permissions())?; // Set again, so that the umask does not apply.
     }
     Ok(Some(replacement.into_temp_path()))
 }
 
 fn replace(file: &Path, replacement: TempPath) -> io::Result<()> {
     File::open(&replacement)?.sync_all()?;
-    // A mount point, and another user's file in a folder such as `/tmp`, can be written but not replaced.
+    // A mount point, and another user's file in a directory such as `/tmp`, can be written but not replaced.
     replacement.persist(file).or_else(|failed| fs::copy(failed.path, file).map(drop))
 }
 
-/// Sends what is written.
+/// A writer that sends its bytes to a channel, in chunks.
 struct Pieces(mpsc::Sender<io::Result<Bytes>>);
 
 impl Write for Pieces {

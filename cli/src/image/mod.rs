@@ -1,9 +1,9 @@
 //! `naru image`: manages the cluster's image store through the API server.
 //!
-//! WebAssembly files are sent as they are. Container images pass through a temporary folder (`local`), so that the
+//! WebAssembly files are sent as they are. Container images pass through a temporary directory (`local`), so that the
 //! cluster gets each as an archive of the same form, wherever it came from.
 
-mod local; // Container images on their way.
+mod local; // Temporary storage for container images.
 mod login; // Credentials for registries.
 
 use std::{io::IsTerminal as _, os::unix::fs::FileTypeExt as _, path::Path};
@@ -32,7 +32,7 @@ pub struct StoredImage {
     size: u64,
     #[serde(default)]
     created: Option<String>,
-    /// Only in the answer to an import.
+    /// Only in the response to an import.
     #[serde(skip_serializing)]
     warning: Option<String>,
 }
@@ -43,7 +43,7 @@ struct StoredImages {
 }
 
 pub async fn run(args: ImageArgs) -> anyhow::Result<()> {
-    // Temporary folders are removed also after Ctrl-C.
+    // Temporary directories are removed even after Ctrl-C.
     let shutdown = signals::shutdown_token()?;
     shutdown.run_until_cancelled(carry_out(args)).await.unwrap_or_else(|| bail!("interrupted"))
 }
@@ -125,7 +125,7 @@ fn is_pipe(file: &Path) -> bool {
     file == "-" || file.metadata().is_ok_and(|found| found.file_type().is_fifo())
 }
 
-/// Archives are read more than once, which a pipe does not allow.
+/// Copies a pipe to a temporary file, since archives are read more than once.
 async fn copy_of_pipe(pipe: &Path, has_name: bool) -> anyhow::Result<tempfile::TempPath> {
     let source = if pipe == "-" { "/dev/stdin".into() } else { pipe.to_owned() };
     let copy = tempfile::Builder::new().prefix("naru-image-").tempfile();
@@ -159,7 +159,7 @@ fn name_of(file: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("{} has no file name; name the image with --name", file.display()))
 }
 
-/// Uploads a WebAssembly file under `name`. An older image of this name loses it.
+/// Uploads a WebAssembly file under `name`. An older image of this name loses the name.
 pub async fn upload(client: &kube::Client, name: &str, bytes: Vec<u8>) -> anyhow::Result<StoredImage> {
     let request =
         Request::put(path(&[("name", name)])).header("content-type", "application/wasm").body(bytes)?;

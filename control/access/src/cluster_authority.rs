@@ -1,7 +1,8 @@
-//! Finds the certificate authority of a cluster that this machine joins.
+//! Finds the certificate authority of a cluster that this host joins.
 //!
-//! The machine knows nothing of the cluster but its token, which has the digest of the authority's certificate. So it asks the
-//! server for that certificate, compares, and sends nothing before. Later connections trust the authority as usual.
+//! The host knows nothing of the cluster but its token, which has the digest of the CA certificate. So it requests that
+//! certificate from the server and compares the digest before it sends anything else. Later connections trust the CA as
+//! usual.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ use crate::{
 
 const OTHER_CLUSTER: &str = "the server belongs to another cluster than the token; copy the whole command that `naru token create` prints";
 
-/// The certificate of the authority that `token` names, from the server at `host`. The server's own certificate is from that
-/// authority, and valid for `host`.
+/// Fetches the CA certificate that `token` names from the server at `host`. The server's own certificate must be issued
+/// by that CA, and valid for `host`.
 ///
 /// # Errors
 /// Why the server is not reached or not trusted.
@@ -62,7 +63,7 @@ fn explain(error: &std::io::Error) -> String {
     }
 }
 
-/// Accepts a server that shows the token's authority, and has a certificate from it.
+/// Accepts a server that presents the token's CA certificate, and a certificate issued by that CA.
 #[derive(Debug)]
 struct Verifier {
     token: JoinToken,
@@ -124,7 +125,8 @@ mod tests {
     use super::*;
     use crate::auth::pki::Pki;
 
-    /// Asks a server whose certificate is for `name`, with a token for `authority` or else for the server's own.
+    /// Connects to a server whose certificate is for `name`, with a token for `authority` or else for the server's own
+    /// CA.
     async fn ask(name: &str, authority: Option<&[u8]>) -> Result<(), String> {
         let folder = tempfile::tempdir().expect("a folder");
         let pki = Pki::open(folder.path(), &[name.to_owned()]).expect("certificates");

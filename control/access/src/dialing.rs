@@ -47,7 +47,7 @@ fn certificate_problem(problem: &CertificateError) -> String {
             format!("certificate is not valid for any names, but wanted to match {}", expected.to_str())
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            // webpki shows them as `DnsName("localhost")`.
+            // webpki formats the names as `DnsName("localhost")`.
             let names = presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name));
             let names = names.collect::<Vec<_>>().join(", ");
             format!("certificate is valid for {names}, not {}", expected.to_str())

@@ -1,5 +1,4 @@
-//! Collects what a request produces beside its answer: warnings for the client and annotations for the audit
-//! log.
+//! Collects what a request produces beside its response: warnings for the client and annotations for the audit log.
 //!
 //! Both are delivered whether the request succeeds or not, so they cannot be part of its result. A [`Call`]
 //! carries a reference to the request's [`Notes`], and any code on the way adds to them.
@@ -14,12 +13,12 @@ use std::{
 use naru_model::validation::names;
 use serde::Deserialize;
 
-/// Length of all warnings of one answer, in characters; if they are longer, each is cut to
-/// [`MAX_CUT_WARNING`]. Clients limit the size of headers, and a cut warning is better than an answer that a
-/// client refuses.
+/// Maximum length of all warnings of one response, in characters; if they are longer, each is truncated to
+/// [`MAX_CUT_WARNING`]. Clients limit the size of headers, and a truncated warning is better than a response that a
+/// client rejects.
 const MAX_WARNINGS: usize = 4 << 10;
 const MAX_CUT_WARNING: usize = 256;
-/// Number of warnings in one answer: clients built on hyper refuse more than a hundred headers.
+/// Maximum number of warnings in one response: clients built on hyper reject more than a hundred headers.
 const MAX_COUNT: usize = 64;
 
 /// The audit level: how much of a request is recorded.
@@ -30,7 +29,7 @@ pub enum Level {
     Metadata,
     /// `Metadata` and the request's body.
     Request,
-    /// `Request` and the answer's body.
+    /// `Request` and the response's body.
     RequestResponse,
 }
 
@@ -63,7 +62,8 @@ struct Noted {
 pub type Annotations = BTreeMap<String, (Level, String)>;
 
 impl Notes {
-    /// Empty notes. Annotations are kept only where `is_recorded`, that is, the request has an audit record.
+    /// Starts without warnings or annotations. Annotations are kept only if `is_recorded`, that is, the request has an
+    /// audit record.
     pub fn new(is_recorded: bool) -> Self {
         Self { is_recorded, ..Self::default() }
     }
@@ -130,7 +130,7 @@ fn is_key(key: &str) -> bool {
         && names::qualified_name(key).is_empty()
 }
 
-/// The warnings, cut and dropped until they fit into an answer's headers.
+/// The warnings, truncated and dropped until they fit into a response's headers.
 fn within_limits(mut warnings: Vec<String>) -> Vec<String> {
     let length = |text: &String| text.chars().count();
     if warnings.iter().map(length).sum::<usize>() <= MAX_WARNINGS {

@@ -1,4 +1,4 @@
-//! HTTPS calls from the API server to webhooks. Reviews are sent and answered as JSON.
+//! HTTPS calls from the API server to webhooks. Requests and responses are JSON.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -22,15 +22,14 @@ use tokio_rustls::TlsConnector;
 
 use crate::{dialing, trust::client_tls};
 
-/// Largest answer of a webhook, in bytes.
+/// Largest response of a webhook, in bytes.
 const MAX_ANSWER_BYTES: usize = 16 << 20;
-/// Characters of an error answer that are quoted.
+/// Characters of an error response that are quoted.
 const MAX_SHOWN_CHARS: usize = 2048;
 /// Number of idle connections that are kept for later calls, and for how long.
 const MAX_IDLE: usize = 16;
 const IDLE_PATIENCE: Duration = Duration::from_secs(30);
-/// Number of attempts while a server has temporary trouble, and the pause after the first; each later pause
-/// is half as long again.
+/// Number of attempts on transient errors, and the back-off after the first; each later back-off is 1.5 times as long.
 const ATTEMPTS: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -39,7 +38,7 @@ pub struct Webhook {
     uri: Uri,
     /// Namespace and name of a Service of this cluster, and the store in which its address is looked up.
     service: Option<(String, String, Store)>,
-    /// The name that its certificate must have, if that is not the host.
+    /// The name that the server's certificate must have, if it differs from the host.
     server_name: Option<String>,
     tls: TlsConnector,
     /// The `Authorization` header of every call.
@@ -60,7 +59,7 @@ struct Failure {
     problem: String,
     /// The server may have closed an idle connection just before it was used.
     is_hangup: bool,
-    /// The server answered that it has trouble which may pass.
+    /// The server responded with a transient error.
     is_busy: bool,
 }
 
@@ -75,7 +74,7 @@ impl<T: std::fmt::Display> From<T> for Failure {
 pub struct WebhookAddress<'a> {
     pub url: Option<&'a str>,
     pub service: Option<ServiceAddress<'a>>,
-    /// Authorities as PEM; if empty, those of this machine are trusted.
+    /// CA certificates as PEM; if empty, this host's CAs are trusted.
     pub authority: &'a [u8],
 }
 
@@ -90,7 +89,7 @@ pub struct ServiceAddress<'a> {
 /// A server outside the cluster, and the credentials for it.
 pub struct ExternalServer {
     pub uri: Uri,
-    /// The name that its certificate must have, if that is not the host.
+    /// The name that the server's certificate must have, if it differs from the host.
     pub server_name: Option<String>,
     pub tls: ClientConfig,
     pub authorization: Option<HeaderValue>,
@@ -138,7 +137,7 @@ impl Webhook {
         }
     }
 
-    /// Sends `review` and returns the answer.
+    /// Sends `review` and returns the response.
     ///
     /// # Errors
     /// `Post "https://…": …`, as Kubernetes words it.
@@ -146,10 +145,10 @@ impl Webhook {
         self.attempt(review).await.map_err(|failure| failure.problem)
     }
 
-    /// Like [`Webhook::call`], but tries again while the server has trouble that may pass.
+    /// Like [`Webhook::call`], but retries on transient errors.
     ///
     /// # Errors
-    /// That of the last attempt.
+    /// The error of the last attempt.
     pub async fn call_patiently(&self, review: &Value) -> Result<Value, String> {
         let mut pause = FIRST_PAUSE;
         for _ in 1..ATTEMPTS {
@@ -287,7 +286,7 @@ async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     Err(problem)
 }
 
-/// The error for an answer without success, in the words of Kubernetes' clients.
+/// The error for an unsuccessful response, in the words of Kubernetes' clients.
 fn status_error(status: StatusCode, body: &[u8]) -> String {
     match status {
         StatusCode::NOT_FOUND => "the server could not find the requested resource".into(),
@@ -331,7 +330,7 @@ mod tests {
         let port = socket.local_addr().expect("an address").port();
         let refused = dial("127.0.0.1", port).await.expect_err("nobody is there");
         assert_eq!(refused, format!("dial tcp 127.0.0.1:{port}: connect: connection refused"));
-        // Too long for a DNS label, so no other server is asked.
+        // Too long for a DNS label, so no DNS server is queried.
         let name = "x".repeat(64);
         let unknown = dial(&name, 443).await.expect_err("no such name");
         assert_eq!(unknown, format!("dial tcp: lookup {name}: no such host"));

@@ -63,7 +63,7 @@ impl Pools<'_> {
         let view = self.view;
         let own = match view.get(&Key::new(SERVICE_CIDRS, "", DEFAULT_SERVICE_CIDR)) {
             Some(entry) => open_range(&entry),
-            // It is created again soon after it was deleted.
+            // The default ServiceCIDR is recreated soon after it is deleted.
             None => Some(self.settings.service_cidr),
         };
         let others = move || {
@@ -74,7 +74,7 @@ impl Pools<'_> {
         own.into_iter().chain(iter::once_with(others).flatten())
     }
 
-    /// An address of the ranges or, with `is_ipv6`, of those that go with them.
+    /// A free address of the ranges or, with `is_ipv6`, of the corresponding IPv6 ranges.
     pub fn free_address(&self, is_ipv6: bool) -> Option<IpAddr> {
         self.ranges().find_map(|range| self.free_address_of(range, is_ipv6))
     }

@@ -44,7 +44,7 @@ pub trait Allocation<Object> {
     ///
     /// # Errors
     ///
-    /// The cluster has no free ones left.
+    /// The cluster has nothing left to allocate.
     fn allocate(
         &self,
         new: &mut Object,
@@ -58,8 +58,8 @@ pub trait Allocation<Object> {
     fn reservations(&self, object: &Object) -> Vec<Reservation>;
 }
 
-/// Special steps when objects are created or deleted: pods get time to end, and namespaces stay until they
-/// are empty.
+/// Special steps when objects are created or deleted: pods get a grace period, and namespaces stay until they are
+/// empty.
 pub trait Lifecycle<Object> {
     /// Warnings about a new object as the client sent it, before `prepare_create`.
     fn warnings_as_sent(&self, _object: &Object) -> Vec<String> {
@@ -82,15 +82,15 @@ pub trait Lifecycle<Object> {
     }
 }
 
-/// Answers from stored entries, for what needs several objects, or is asked too often to decode them.
+/// Methods on stored entries, for operations that need several objects, or run too often to decode them.
 pub trait EntryRules {
-    /// The value of a selectable field, if it can be found without decoding the whole object. Watches ask for
-    /// it on every change.
+    /// The value of a selectable field, if it can be found without decoding the whole object. Watches call this on
+    /// every change.
     fn quick_field(&self, _entry: &Entry, _name: &str) -> Option<String> {
         None
     }
 
-    /// A reason and a message for the table row of an object that has ended.
+    /// A reason and a message for the table row of an object that has terminated.
     fn ending(&self, _entry: &Entry) -> Option<(&'static str, &'static str)> {
         None
     }

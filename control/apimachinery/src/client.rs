@@ -15,7 +15,7 @@ use naru_store::{Entry, Store};
 
 use crate::{AnyObject, Catalog, Served};
 
-/// The part of an object that an update is about.
+/// The target of an update: the whole object or a subresource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     Whole,
@@ -24,14 +24,14 @@ pub enum Part {
     Approval,
     /// `spec.finalizers` of a namespace.
     Finalize,
-    /// The part of the spec that the subresource of this name changes (`ephemeralcontainers`, `resize`).
+    /// A named subresource that changes fields of the spec (`ephemeralcontainers`, `resize`).
     Spec(&'static str),
     /// The number of replicas. Otherwise handled like `Whole`.
     Scale,
 }
 
 impl Part {
-    /// The subresource's name, "" for the whole.
+    /// The subresource's name; "" for the whole object.
     pub fn subresource(self) -> &'static str {
         match self {
             Self::Whole => "",
@@ -67,7 +67,7 @@ pub trait ApiWriter: Send + Sync {
     async fn delete(&self, target: Target<'_>, options: Delete) -> Result<(), ApiError>;
     async fn update_scale(&self, target: Target<'_>, scale: Scale) -> Result<(), ApiError>;
     async fn bind(&self, target: Target<'_>, binding: Binding) -> Result<(), ApiError>;
-    /// The same API as another user: `system:serviceaccount:kube-system:deployment-controller`, say.
+    /// A writer that acts as another user: `system:serviceaccount:kube-system:deployment-controller`, say.
     fn acting_as(&self, user: &str) -> Arc<dyn ApiWriter>;
 }
 
@@ -163,7 +163,7 @@ impl ApiClient {
         self.writer.delete(Target { served: &served, namespace, name }, options).await
     }
 
-    /// Patches such an object, to remove a finalizer or an owner reference, say.
+    /// Patches an object of any resource, to remove a finalizer or an owner reference, say.
     pub async fn patch_resource(
         &self,
         resource: &str,

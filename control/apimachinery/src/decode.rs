@@ -115,8 +115,8 @@ pub fn object(served: &Served, text: &Text, validation: FieldValidation) -> Resu
     let mut problems = Vec::new();
     if validation != FieldValidation::Ignore {
         add(&mut problems, repeated_keys(&text.repeated, validation));
-        // Go's decoder finds both at once in types that it knows, so they are reported in the order of the
-        // text. For custom resources, unknown fields are found last.
+        // Go's decoder finds duplicate and unknown fields in one pass in types that it knows, so they are reported in
+        // the order of the text. For custom resources, unknown fields are found last.
         let is_one_pass = !served.kind.is_custom() && !duplicates.is_empty() && !unknown_fields.is_empty();
         let fields = if is_one_pass {
             field_problems(json, &unknown_fields)

@@ -87,7 +87,7 @@ pub fn inspect_text(json: &[u8], has_micros: bool) -> JsonFindings {
 /// Like [`JsonFindings`], for a value that was not parsed from text.
 #[derive(Default)]
 pub struct ValueFindings {
-    /// The same as `JsonFindings::unusual_times`.
+    /// See `JsonFindings::unusual_times`.
     pub times: Vec<(String, String)>,
     pub has_nulls: bool,
     pub has_zeros: bool,

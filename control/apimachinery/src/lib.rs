@@ -1,9 +1,8 @@
-//! The terms in which API server, kinds and controllers speak to each other.
+//! The types and traits that API server, kinds and controllers share.
 //!
-//! A kind implements [`Kind`]. The API server handles every kind through [`Served`], and never asks which one it is.
+//! A kind implements [`Kind`]. The API server handles every kind through [`Served`], and never checks which one it is.
 //! Controllers and scheduler write through [`ApiClient`], which the API server implements ([`ApiWriter`]). Bodies of
-//! requests are decoded here, from JSON, YAML and protobuf.
-//! **Deliberately absent:** any particular kind.
+//! requests are decoded here, from JSON, YAML and protobuf. **Deliberately absent:** any particular kind.
 
 pub mod allocation;
 pub mod capabilities; // Traits that only some kinds implement.
@@ -15,12 +14,12 @@ pub mod kind;
 pub mod other_servers;
 pub mod pod_traffic;
 pub mod protobuf; // Bodies of typed Go clients.
-mod quantities; // Invalid ones in typed objects.
+mod quantities; // Finds malformed quantities in typed objects.
 pub mod quota;
 pub mod resource_usage;
 mod served;
 pub mod table; // Columns and cells that kinds share.
-mod version_conversion; // Between the versions of a resource.
+mod version_conversion; // Converts between the versions of a resource.
 pub mod yaml_text; // YAML bodies, with duplicate keys.
 
 pub use capabilities::Scale;

@@ -63,12 +63,12 @@ pub struct MetricQuery {
     pub resource: String,
 }
 
-/// Access to what nodes know of requests.
+/// Access to the traffic that nodes report.
 pub trait TrafficReports: Send + Sync {
-    /// Follows all nodes: whenever connections begin or cease to wait for sleeping Services, the node's new list.
+    /// Watches all nodes. Yields a node's new list whenever connections start or stop waiting for sleeping Services.
     fn wanted(&self) -> BoxStream<'static, WantedServices>;
 
-    /// The requests of all pods. Their reading began at most a second before this call.
+    /// The request counts of all pods. Their collection began at most a second before this call.
     fn counts(&self) -> BoxFuture<'_, Arc<TrafficCounts>>;
 }
 
@@ -80,26 +80,26 @@ pub struct WantedServices {
     pub services: Vec<String>,
 }
 
-/// Access to the controller services of storage drivers, which answer on nodes.
+/// Access to the controller services of storage drivers, which run on nodes.
 pub trait StorageDrivers: Send + Sync {
-    /// Passes a request on to a driver, and returns the encoded answer.
+    /// Forwards a request to a driver, and returns the encoded response.
     fn call<'a>(&'a self, call: DriverCall<'a>) -> BoxFuture<'a, Result<Bytes, DriverFailure>>;
 }
 
 /// A request to the controller service of a storage driver.
 pub struct DriverCall<'a> {
-    /// The node on which the driver answers.
+    /// The node on which the driver runs.
     pub node: &'a str,
     pub driver: &'a str,
     /// The name of the method: `CreateVolume`.
     pub method: &'a str,
     /// The encoded message.
     pub request: Vec<u8>,
-    /// The time that the driver has.
+    /// The timeout of the call.
     pub limit: Duration,
 }
 
-/// Why a storage driver did not do what it was asked.
+/// Why a call to a storage driver failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriverFailure {
     /// A status code of gRPC.

@@ -1,4 +1,4 @@
-//! The requests that pods have got, as the nodes counted them.
+//! The request counts of pods, as nodes report them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,30 +8,30 @@ use std::{
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 
-/// The requests of one pod since it was started.
+/// The request counts of one pod since it was started.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodTraffic {
     pub namespace: String,
     pub name: String,
-    /// Whether these are all requests. Otherwise, they are those that one node has passed on.
+    /// Whether the counts cover all requests, or only those that one node has forwarded.
     pub is_complete: bool,
     pub requests: u64,
-    /// Requests that were answered with a status from 500 on.
+    /// Requests with a response status of 500 or above.
     pub errors: u64,
-    /// Requests that are not over yet.
+    /// Requests in flight.
     pub active: u64,
-    /// The time until the answers began, of all requests together.
+    /// The time until the response began, summed over all requests.
     pub response_micros: u64,
-    /// The time since the last sign of a request.
+    /// The time since the last request activity.
     pub idle_millis: u64,
 }
 
-/// The requests of all pods at one time.
+/// The request counts of all pods at one time.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TrafficCounts {
     pub taken_at: Timestamp,
-    /// The nodes that have answered.
+    /// The nodes that have responded.
     pub nodes: BTreeSet<String>,
     /// By namespace and name.
     pods: BTreeMap<(String, String), PodTraffic>,
@@ -76,20 +76,20 @@ impl TrafficCounts {
     }
 }
 
-/// The requests of a pod, or of several together, in a window of time.
+/// The request rates of a pod, or of several together, in a window of time.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct TrafficRates {
     pub per_second: f64,
     pub errors_per_second: f64,
-    /// Requests under way at the window's end.
+    /// Requests in flight at the window's end.
     pub active: u64,
-    /// The time until the answers began, of all requests together.
+    /// The time until the response began, summed over all requests.
     response_seconds: f64,
     seconds: f64,
 }
 
 impl TrafficRates {
-    /// The mean time until an answer began; 0 without requests.
+    /// The mean time until a response began; 0 without requests.
     pub fn response_seconds(self) -> f64 {
         let requests = self.per_second * self.seconds;
         if requests > 0.0 { self.response_seconds / requests } else { 0.0 }
@@ -126,11 +126,11 @@ impl std::iter::Sum for TrafficRates {
 }
 
 impl TrafficCounts {
-    /// The requests of a pod since `before`. `None` if it is not known to have got any.
+    /// The request rates of a pod since `before`. `None` if it is not known to have received any requests.
     pub fn rates(&self, before: &Self, namespace: &str, name: &str) -> Option<TrafficRates> {
         let pod = self.pod(namespace, name)?;
         let nothing = PodTraffic::default();
-        // A pod of the same name may have counted before.
+        // The earlier counts may belong to a previous pod of the same name.
         let old = before.pod(namespace, name).filter(|old| old.requests <= pod.requests).unwrap_or(&nothing);
         let seconds = self.taken_at.duration_since(before.taken_at).as_secs_f64().max(0.001);
         let rate = |new: u64, old: u64| new.saturating_sub(old) as f64 / seconds;

@@ -237,7 +237,7 @@ impl Catalog {
         self.kinds.load()
     }
 
-    /// Serves `kinds` from now on. Requests that have begun still use the old ones.
+    /// Serves `kinds` from now on. Requests in flight still use the old ones.
     pub fn serve(&self, kinds: Kinds) {
         self.kinds.store(Arc::new(kinds));
         self.changes.send_modify(|changes| *changes += 1);

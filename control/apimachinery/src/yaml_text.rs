@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 /// The deepest nesting of lists and maps, the same as for JSON.
 const MAX_DEPTH: usize = 128;
-/// Repeated keys that are reported.
+/// Maximum number of repeated keys that are reported.
 const MAX_REPEATED: usize = 100;
 /// The most that aliases may add to a text, in bytes and values.
 const ALLOWANCE_OF_ALIASES: usize = 1 << 20;
@@ -128,7 +128,7 @@ fn plain(text: &str) -> Value {
         "false" | "False" | "FALSE" => return false.into(),
         _ => (),
     }
-    // A look at the first character avoids most attempts to parse a number, which are slow.
+    // Checking the first character avoids most attempts to parse a number, which are slow.
     if !text.starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first)) {
         return text.into();
     }

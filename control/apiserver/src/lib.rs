@@ -1,8 +1,8 @@
 //! The Kubernetes API: HTTP, and the one path that every request for an object takes.
 //!
-//! [`registry`] decodes, admits, validates and stores objects without knowing their kinds. [`api`] is HTTP: routing, watches,
-//! tables, discovery, OpenAPI. `admission` changes and refuses what comes in; [`fairness`] decides whose request is next.
-//! [`backup`] saves the whole cluster while it runs, and restores it.
+//! [`registry`] decodes, admits, validates and stores objects without knowing their kinds. [`api`] is HTTP: routing,
+//! watches, tables, discovery, OpenAPI. `admission` mutates and rejects requests; [`fairness`] decides whose request is
+//! next. [`backup`] saves the whole cluster while it runs, and restores it.
 
 mod admission;
 pub mod api;

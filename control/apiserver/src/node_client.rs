@@ -65,7 +65,7 @@ impl NodeClient {
     }
 }
 
-/// Sends a request to an agent. As in Kubernetes, a missing answer is an internal error.
+/// Sends a request to an agent. As in Kubernetes, a missing response is an internal error.
 pub async fn send<B>(
     agent: &Upstream,
     mut request: Request<B>,

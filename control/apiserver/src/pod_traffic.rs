@@ -1,6 +1,7 @@
 //! Requests of each pod, and the sleeping Services for which connections wait, as nodes report them.
 //!
-//! Counts are read when somebody asks. Connections that wait are told at once, on one long answer of each node's agent.
+//! Counts are fetched on demand. Waiting connections are reported at once, in a streamed response from each node's
+//! agent.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -29,19 +30,19 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::node_client::NodeClient;
 
-/// The age up to which counts are not read again.
+/// How long counts are cached.
 const MAX_AGE: Duration = Duration::from_secs(1);
 /// The longest time over which rates are computed.
 const WINDOW: Duration = Duration::from_mins(1);
 /// Timeout for one agent's counts. It must stay below the age up to which counts let a workload sleep (3 s in
 /// `idle_workloads`). Otherwise, one agent that hangs makes all counts too old.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The delay before an agent that went away is asked again.
+/// The delay before reconnecting to an agent.
 const RETRY: Duration = Duration::from_millis(300);
 const CONCURRENT_READINGS: usize = 16;
 const MAX_BYTES: usize = 64 << 20;
 
-/// The requests of all nodes.
+/// The request counts of all nodes.
 #[derive(Clone)]
 pub struct NodeTraffic(Arc<Shared>);
 
@@ -49,7 +50,7 @@ struct Shared {
     store: Store,
     nodes: NodeClient,
     shutdown: CancellationToken,
-    /// Locked while the nodes are read, so that those who ask at the same time get the same.
+    /// Locked while the nodes are queried, so that concurrent callers share the result.
     history: Mutex<History>,
 }
 
@@ -68,13 +69,14 @@ impl NodeTraffic {
             let oldest = oldest_comparable(&*self.0.history.lock().await, &newest);
             match oldest {
                 Some(oldest) => return (newest, oldest),
-                None => tokio::time::sleep(MAX_AGE).await, // Nobody has asked for a while, or other nodes have answered.
+                None => tokio::time::sleep(MAX_AGE).await, // There was no query for a while, or a different set of nodes has responded.
             }
         }
     }
 }
 
-/// The oldest counts of the same nodes. Compared with others, everything that a further node has ever counted would seem new.
+/// The oldest counts from the same set of nodes. With a different set, everything that an additional node has ever
+/// counted would seem new.
 fn oldest_comparable(history: &History, newest: &TrafficCounts) -> Option<Arc<TrafficCounts>> {
     let mut older = history.iter().map(|(_, counts)| counts).filter(|old| old.taken_at < newest.taken_at);
     older.find(|old| old.nodes == newest.nodes).cloned()
@@ -153,7 +155,7 @@ impl Shared {
                     gone.drop_guard()
                 });
             }
-            while tasks.try_join_next().is_some() {} // Those of nodes that are gone.
+            while tasks.try_join_next().is_some() {} // Reap the tasks of nodes that are gone.
             if let Ok(mut watch) = self.store.watch(Scope::all("nodes"), from) {
                 let _ = watch.next().await;
             }
@@ -172,13 +174,13 @@ impl Shared {
             if let Some(Err(why)) = gone.run_until_cancelled(answer).await {
                 tracing::debug!(node, why, "a node does not tell which services are wanted");
             }
-            // Nobody waits at a node or runtime that is gone.
+            // No connections wait at a node or runtime that is gone.
             let _ = changes.send(WantedServices { node: node.clone(), services: Vec::new() }).await;
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    /// Passes each line on, until the answer ends.
+    /// Forwards each line, until the response ends.
     async fn follow_answer(&self, node: &str, changes: &mpsc::Sender<WantedServices>) -> Result<(), String> {
         let answer = self.nodes.get(&self.store, node, "/wanted", &self.shutdown).await;
         let mut answer = answer.map_err(|error| error.to_string())?;
@@ -213,7 +215,7 @@ mod tests {
             let nodes = nodes.iter().map(|node| ((*node).to_owned(), Vec::new()));
             Arc::new(TrafficCounts::new(Timestamp::from_second(second).unwrap(), nodes))
         };
-        // The node `b` answers late at times.
+        // The node `b` sometimes responds late.
         let readings = [counts(1, &["a"]), counts(2, &["a", "b"]), counts(3, &["a", "b"]), counts(4, &["a"])];
         let history: History = readings.into_iter().map(|counts| (Instant::now(), counts)).collect();
         let check = |newest: &TrafficCounts, second: Option<i64>| {

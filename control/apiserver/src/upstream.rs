@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A server to which requests are passed on.
+/// A server to which requests are forwarded.
 #[derive(Clone)]
 pub struct Upstream {
     /// An IP address without brackets, or a name.
@@ -30,7 +30,7 @@ pub struct Upstream {
     pub tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
-/// Why a server did not answer.
+/// Why a server did not respond.
 #[derive(Debug, thiserror::Error)]
 pub enum UpstreamError {
     #[error("dial tcp {0}: i/o timeout")]
@@ -50,7 +50,7 @@ fn root(error: &hyper::Error) -> String {
 }
 
 impl Upstream {
-    /// Sends a request whose URI is only a path. The connection ends with the answer, or at `shutdown`.
+    /// Sends a request whose URI is only a path. The connection closes after the response, or at `shutdown`.
     pub async fn send<B>(
         &self,
         request: Request<B>,
@@ -82,7 +82,7 @@ impl Upstream {
     {
         let unreachable = |error| UpstreamError::Unreachable(self.address(), error);
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(unreachable)?;
-        let _ = stream.set_nodelay(true); // An error only makes it slower.
+        let _ = stream.set_nodelay(true); // A failure here only makes the connection slower.
         match &self.tls {
             None => http_over(stream, shutdown).await,
             Some((config, name)) => {
@@ -115,7 +115,7 @@ where
 /// without a known certificate. `identity` is our client certificate, if any.
 ///
 /// # Errors
-/// That `identity` cannot be used for TLS.
+/// `identity` cannot be used for TLS.
 pub fn unverified_tls(identity: Option<&Arc<RenewedIdentity>>) -> Result<Arc<ClientConfig>, String> {
     let builder = trust::unverified_tls();
     let config = match identity {

@@ -17,11 +17,11 @@ pub const REQUEST_RESOURCE: &str = "requestResource";
 /// Decides what one user may do.
 pub trait Authorize: std::fmt::Debug + Send + Sync {
     fn decide(&self, check: &AccessCheck) -> Decision;
-    /// The same decisions for a service account.
+    /// An authorizer for a service account instead of this user.
     fn for_account(&self, namespace: &str, name: &str) -> Arc<dyn Authorize>;
 }
 
-/// The question to the authorizer: about the URL path `path`, or about `resource` if `path` is "".
+/// A query to the authorizer: about the URL path `path`, or about `resource` if `path` is "".
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessCheck {
     pub verb: String,

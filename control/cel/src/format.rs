@@ -10,7 +10,7 @@ const PRECISION: usize = 6;
 /// The most digits after the decimal point; a higher precision is cut to this.
 const MAX_PRECISION: usize = 255;
 
-/// A piece of a format string.
+/// A segment of a format string.
 #[derive(Debug, PartialEq)]
 pub enum Part<'a> {
     Text(&'a str),

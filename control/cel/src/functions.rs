@@ -1,4 +1,4 @@
-//! The table of functions with their types, and the way from a name to the code that runs.
+//! The table of functions with their types, and the dispatch from a name to its implementation.
 //!
 //! Has the functions that Kubernetes accepts in new expressions. Libraries that Kubernetes does not offer,
 //! such as `math`, are unknown here, too.
@@ -37,7 +37,7 @@ pub const TYPE_NAMES: [&str; 15] = [
 
 /// Namespaces of functions, such as `sets` in `sets.contains(…)`.
 pub const LIBRARIES: [&str; 7] = ["optional", "sets", "strings", "lists", "format", "ip", "jsonpatch"];
-/// Steps that one question to the authorizer takes.
+/// The cost of one authorizer check, in steps.
 const CHECK_STEPS: u64 = 350_000;
 
 /// All functions as `name(arguments) result`. Before a dot stands a library, or the type of the target.

@@ -14,7 +14,7 @@ mod convert; // Conversions between types.
 mod cost; // Estimates the cost before evaluation.
 mod eval;
 mod format; // `'%s'.format(…)`.
-pub mod formats; // Of texts in schemas: `date-time`, `ipv4`, ….
+pub mod formats; // String formats in schemas: `date-time`, `ipv4`, ….
 mod functions;
 mod kubernetes_types; // Kubernetes' own types: quantities, addresses, URLs, formats, versions.
 mod lexer;

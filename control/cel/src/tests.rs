@@ -243,7 +243,7 @@ fn an_expression_over_its_cost_limit_is_stopped() {
 }
 
 proptest! {
-    /// Any text gives an answer or an error: it never panics and never takes long.
+    /// Any text gives a value or an error: it never panics and never takes long.
     #[test]
     fn random_text_as_an_expression_causes_no_panic(source in "([a-c0-9.+*/%<>=!&|?:,(){}\\[\\]'\" -]|self|has|all|map|size|in|true|null){0,40}") {
         if let Ok(program) = Program::compile(&source, &[("self", Type::Dyn)]) {
@@ -251,7 +251,7 @@ proptest! {
         }
     }
 
-    /// The same, with texts that are more often valid expressions.
+    /// Texts that are often valid expressions never cause a panic or take long, either.
     #[test]
     fn random_expressions_cause_no_panic(source in expressions()) {
         if let Ok(program) = Program::compile(&source, &[("self", Type::Dyn)]) {

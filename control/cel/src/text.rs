@@ -10,9 +10,9 @@ use regex::Regex;
 use super::{Budget, EvalError, NO_OVERLOAD, Value, eval::Evaluated, failed, format::format};
 use crate::pattern;
 
-/// Compiled patterns in the cache.
+/// Maximum number of compiled patterns in the cache.
 const CACHED_PATTERNS: usize = 256;
-/// Memory limit for each of them, in bytes, since patterns may come from any user who writes objects.
+/// Memory limit for each compiled pattern, in bytes, since patterns may come from any user who writes objects.
 const PATTERN_BYTES: usize = 1 << 20;
 
 pub fn call(name: &str, of: &Arc<str>, rest: &[Value], budget: &mut Budget) -> Evaluated {
@@ -65,7 +65,7 @@ fn no_pattern(problem: &str) -> EvalError {
     EvalError::Failed(format!("error parsing regexp: {problem}"))
 }
 
-/// Kubernetes' own functions `find` and `findAll` introduce a wrong pattern in their own words.
+/// The error for an invalid pattern, as Kubernetes' own functions `find` and `findAll` word it.
 fn illegal(error: EvalError) -> EvalError {
     match error {
         EvalError::Failed(problem) => EvalError::Failed(format!("Illegal regex: {problem}")),
@@ -76,7 +76,7 @@ fn illegal(error: EvalError) -> EvalError {
 /// Compiles a pattern, or takes it from the cache of the latest ones. Also charges for matching it against
 /// `of`.
 fn compile(text: &Arc<str>, of: &str, budget: &mut Budget) -> Result<Regex, EvalError> {
-    /// The oldest first.
+    /// Compiled patterns, the oldest first.
     type PatternCache = Vec<(Arc<str>, Regex)>;
     static CACHE: Mutex<PatternCache> = Mutex::new(Vec::new());
     budget.charge((1 + of.len() as u64 / 10) * (1 + text.len() as u64 / 4))?;

@@ -17,7 +17,7 @@ const OVERFLOW: &str = "integer overflow";
 /// A point in time. Keeps the UTC offset that it was written with, which only `string(…)` shows.
 #[derive(Debug, Clone, Copy)]
 pub struct Moment {
-    /// Since 1970.
+    /// Seconds since 1970.
     seconds: i64,
     nanos: i32,
     offset_minutes: i32,
@@ -37,7 +37,7 @@ impl Moment {
         Self::new(nanos - ahead, i32::try_from(offset_minutes).ok()?)
     }
 
-    /// Since 1970.
+    /// Seconds since 1970.
     pub fn seconds(self) -> i64 {
         self.seconds
     }

@@ -16,7 +16,7 @@ impl Controller for ClusterRoleAggregation {
         "clusterrole-aggregation-controller"
     }
 
-    /// Every change of a ClusterRole leads to a look at all aggregated ones, since there are few.
+    /// Every change of a ClusterRole enqueues all aggregated ones, since there are few.
     fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
         if !change.is::<ClusterRole>() {
             return;

@@ -36,7 +36,7 @@ pub fn is_deleting<T: Object>(object: &T) -> bool {
     object.metadata().deletion_timestamp.is_some()
 }
 
-/// Whether the selector matches the object's labels. It must not be empty.
+/// Whether the selector matches the object's labels. The selector must not be empty.
 pub fn selects<T: Object>(selector: &LabelSelector, object: &T) -> bool {
     selector::matches_api(selector, object.metadata().labels.as_ref())
 }

@@ -158,7 +158,7 @@ fn set(
     condition.message = Some(message.into());
 }
 
-/// The names that the definition may use, and the reason if that is not all it asks for. Within a group, a
+/// The names that the definition may use, and the reason if it does not get all that it requests. Within a group, a
 /// name belongs to the definition that had it first.
 fn accepted(
     definition: &CustomResourceDefinition,

@@ -39,7 +39,7 @@ impl Controller for EventTtl {
             plan.look_again(SWEEP);
         }
         let is_past = |then| view.now.duration_since(then) > TTL;
-        // Most events are newer than that and need not be decoded.
+        // Most events are younger than the TTL and need not be decoded.
         let old = events
             .filter(|event| event.meta.creation_timestamp.is_none_or(is_past))
             .filter_map(decoded::<Event>)

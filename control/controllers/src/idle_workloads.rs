@@ -1,9 +1,10 @@
-//! Workloads with the annotation `autoscaling.naru.dev/idle-timeout`: to zero replicas after so long without requests, and to
-//! one as soon as somebody connects to one of their Services.
+//! Scales workloads with the annotation `autoscaling.naru.dev/idle-timeout` to zero replicas after that time without
+//! requests, and to one as soon as a client connects to one of their Services.
 //!
-//! The nodes tell for which Services connections wait ([`follow`]), and how long pods have had no requests. More than one replica
-//! is for autoscalers. **Invariant:** a workload sleeps only if all nodes say that nothing happens at its pods. The node of a pod
-//! does not know all: requests to Linux containers are counted by the node whose proxy passes them on.
+//! The nodes report for which Services connections wait ([`follow`]), and how long pods have had no requests. Scaling
+//! beyond one replica is left to autoscalers. **Invariant:** a workload sleeps only if all nodes report its pods as
+//! idle. A pod's own node does not see all traffic: requests to Linux containers are counted by the node whose proxy
+//! forwards them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -35,11 +36,12 @@ use super::{
 };
 
 const NAME: &str = "idle-workload-controller";
-/// The age up to which counts are good for a decision. Longer than reading them takes.
+/// The maximum age of counts that a decision may use. Longer than it takes to fetch them.
 const MAX_AGE: Duration = Duration::from_secs(3);
-/// The delay after which a node that did not answer is asked again.
+/// The delay before retrying a node that did not respond.
 const RETRY: Duration = Duration::from_secs(5);
-/// The time for which [`Traffic`] knows that connections have waited. A longer idle timeout counts from the start of the pods.
+/// How long [`Traffic`] remembers that connections have waited. A longer idle timeout counts from the start of the
+/// pods.
 const REMEMBER: SignedDuration = SignedDuration::from_hours(1);
 
 /// Scales workloads to zero and back.
@@ -48,14 +50,14 @@ pub struct IdleWorkloads {
     pub traffic: Arc<Traffic>,
 }
 
-/// Requests to pods, and the Services that are wanted, as the last reports of nodes say.
+/// Request counts of pods, and the Services with waiting connections, from the nodes' latest reports.
 pub struct Traffic {
     reports: Arc<dyn TrafficReports>,
-    /// Whether there is a workload that sleeps.
+    /// Notified when there is a sleeping workload.
     is_needed: Notify,
     /// The Services for which connections wait, by node. Locked for single statements, as are the next two.
     wanted: Mutex<HashMap<String, HashSet<String>>>,
-    /// The times since which no connections wait for a Service of a node any more.
+    /// For each Service, when connections last stopped waiting for it at a node.
     wanted_until: Mutex<HashMap<String, Timestamp>>,
     counts: Mutex<Arc<TrafficCounts>>,
 }
@@ -102,7 +104,7 @@ fn full_name(service: &Service) -> String {
     format!("{}/{}", service.namespace(), service.name())
 }
 
-/// Reads the counts for the next look.
+/// Fetches the counts for the next reconcile.
 struct ReadCounts(Arc<Traffic>);
 
 impl fmt::Debug for ReadCounts {
@@ -120,7 +122,8 @@ impl Errand for ReadCounts {
     }
 }
 
-/// Wakes workloads whose Services are wanted; begins when there is a workload that sleeps, and never returns.
+/// Wakes workloads whose Services have waiting connections. Starts once there is a sleeping workload, and never
+/// returns.
 pub async fn follow(traffic: Arc<Traffic>, hub: Arc<Hub>) {
     traffic.is_needed.notified().await;
     traffic.is_needed.notify_one(); // For the next run, if this one panics.
@@ -178,7 +181,7 @@ impl Controller for IdleWorkloads {
             }
             (0, false) => {}
             (_, true) => plan.look_again(sleeper.idle_timeout),
-            // Nothing would wake it. A Service may come later.
+            // Nothing would wake the workload. A Service may be created later.
             (_, false) if !services().any(|service| has_address(&service)) => {
                 plan.look_again(sleeper.idle_timeout);
             }
@@ -193,7 +196,7 @@ impl Controller for IdleWorkloads {
                 Rest::Endless => {}
                 Rest::Unknown => {
                     plan.then([Write::errand(ReadCounts(self.traffic.clone()))]);
-                    plan.look_again(Duration::ZERO); // What was just read is not too old.
+                    plan.look_again(Duration::ZERO); // The counts will be fresh then.
                 }
             },
         }
@@ -223,7 +226,8 @@ fn reference_to(entry: &Entry, cache: &Cache) -> ObjectReference {
 enum Rest {
     Over,
     Lasts(Duration),
-    /// Its pods use the node's network (`hostNetwork`): clients connect to the node's ports, where nobody counts.
+    /// The pods use the node's network (`hostNetwork`): clients connect to the node's ports, where requests are not
+    /// counted.
     Endless,
     /// The counts are too old to tell.
     Unknown,
@@ -236,14 +240,14 @@ impl IdleWorkloads {
         served.kind.scale(&*served.kind.load(entry).ok()?)
     }
 
-    /// `wanted_until`: the time since which no connections wait for its Services.
+    /// The time until the workload may sleep. `wanted_until` is when connections last waited for its Services.
     fn rest(&self, sleeper: &Sleeper, wanted_until: Option<Timestamp>, view: &ClusterView<'_>) -> Rest {
         let timeout = sleeper.idle_timeout;
         let pods = view.cache.pods_with_labels(sleeper.key.namespace(), &sleeper.pod_labels);
         let pods: Vec<_> = pods.filter(|pod| pod.is_active()).collect();
         // No pod can have been idle for longer than it exists.
         let Some(created) = pods.iter().filter_map(|pod| pod.entry.meta.creation_timestamp).max() else {
-            return Rest::Lasts(timeout); // There is a look when its pods are made.
+            return Rest::Lasts(timeout); // The workload is reconciled again when its pods are created.
         };
         let since = wanted_until.map_or(created, |wanted_until| wanted_until.max(created));
         let rest = timeout.saturating_sub(until(view.now, since));
@@ -270,7 +274,7 @@ impl IdleWorkloads {
         let idle = idle.map(|pod| pod.idle()).min().unwrap_or(Duration::MAX);
         // Counts from before a pod was made say nothing of its requests.
         let rest = timeout.saturating_sub(idle.min(until(counts.taken_at, created)));
-        // An earlier look would find the same counts.
+        // An earlier reconcile would find the same counts.
         if rest.is_zero() { Rest::Over } else { Rest::Lasts(rest.max(MAX_AGE)) }
     }
 }
@@ -288,7 +292,7 @@ mod tests {
         testing::{SimulatedCluster, pod},
     };
 
-    /// The node `amber`, whose pod `web-1` was idle for so many seconds.
+    /// The node `amber`, with the number of seconds for which its pod `web-1` was idle.
     struct Amber(Mutex<(k8s_openapi::jiff::Timestamp, u64)>);
 
     impl TrafficReports for Amber {
@@ -353,7 +357,7 @@ mod tests {
         let wanted = HashSet::from(["default/front".to_owned()]);
         controller.traffic.set_wanted("amber".into(), wanted, cluster.now);
         assert_eq!(look(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
-        // A pod that does not get ready stays as long after the last connection has given up.
+        // A pod that never becomes ready stays for the idle timeout after the last connection has given up.
         cluster.advance(60);
         node.0.lock().unwrap().1 = 1000;
         controller.traffic.set_wanted("amber".into(), HashSet::new(), cluster.now);

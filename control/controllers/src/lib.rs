@@ -1,7 +1,7 @@
 //! The controllers. Each one changes a part of the cluster such that it matches the objects' specs.
 //!
-//! A controller is a pure function that returns a plan ([`framework`]). A worker carries the plan out through
-//! the API, as the controller's own user. Each controller has its own folder or file.
+//! A controller is a pure function that returns a plan ([`framework`]). A worker carries the plan out through the API,
+//! as the controller's own user. Each controller has its own directory or file.
 //!
 //! **Deliberately absent:** state of their own. A controller reads everything from the cache each time, so a
 //! first run, a restart and a retry are the same. (Exceptions say so in their docs.)
@@ -113,7 +113,7 @@ impl Default for ControllerSettings {
     }
 }
 
-/// Starts all controllers, each as a part with its own name, and the hub that updates their cache.
+/// Starts all controllers, each as a named task, and the hub that updates their cache.
 pub fn spawn(client: &ApiClient, settings: ControllerSettings, parts: &Supervisor) {
     let issuer = settings.token_issuer.clone();
     let traffic = settings.traffic.clone().map(|reports| Arc::new(Traffic::new(reports)));

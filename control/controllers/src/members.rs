@@ -11,8 +11,8 @@ use super::{
     framework::{Cache, Change, Member, Plan, controller_of, key_of},
 };
 
-/// Looks at the workloads of kind `T` that a changed object concerns: its controller or, without one, all
-/// that would adopt it.
+/// Enqueues the workloads of kind `T` that a changed object concerns: its controller or, without one, all that would
+/// adopt it.
 pub fn concerned<T: Object>(
     change: &Change<'_>,
     cache: &Cache,

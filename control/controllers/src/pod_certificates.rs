@@ -1,4 +1,4 @@
-//! Deletes old PodCertificateRequests, which were answered or are no longer needed by their node.
+//! Deletes old PodCertificateRequests, which their signer has handled or their node no longer needs.
 
 use k8s_openapi::{api::certificates::v1::PodCertificateRequest, jiff::SignedDuration};
 

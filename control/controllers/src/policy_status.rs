@@ -20,7 +20,7 @@ use super::framework::{ClusterView, Plan, Reconciler, Write};
 const MAX_TYPES: usize = 10;
 
 pub struct PolicyStatus {
-    /// Knows the types.
+    /// The source of the types that expressions are checked against.
     pub catalog: Arc<Catalog>,
 }
 

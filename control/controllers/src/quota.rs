@@ -12,10 +12,10 @@ use serde_json::{Map, Value, json};
 
 use super::framework::{Cache, Change, ClusterView, Plan, Reconciler, Write, brief, key_of};
 
-/// The shortest time between two counts. Each count reads all pods of the namespace, and a thousand of them
-/// may end at once.
+/// The shortest time between two counts. Each count reads all pods of the namespace, and a thousand of them may
+/// terminate at once.
 const PACE: Duration = Duration::from_millis(100);
-/// The interval for counting without any change, because pods that should have ended by now no longer count.
+/// The interval for counting without any change, because pods that should have terminated by now no longer count.
 const RECOUNT: Duration = Duration::from_mins(5);
 
 pub struct ResourceQuotas;
@@ -62,7 +62,7 @@ impl Reconciler for ResourceQuotas {
                 forget(amounts, old.into_iter().flat_map(|old| old.keys()));
             }
         }
-        // Fails if a request was counted in the meantime. The next look then counts again.
+        // Fails if a request was counted in the meantime. The next reconcile then counts again.
         patch["metadata"] = json!({ "resourceVersion": quota.metadata.resource_version });
         plan.then([Write::merge_patch(key_of::<ResourceQuota>(namespace, quota.name()), "status", patch)]);
         plan

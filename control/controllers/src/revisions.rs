@@ -87,7 +87,7 @@ impl History {
 
 /// The template in a revision.
 pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    // The patch directive in it is not a field of a template, and is therefore ignored.
+    // The patch directive in the revision is not a field of a template, and is therefore ignored.
     naru_model::json::from_value(revision.data.0.pointer("/spec/template")?).ok()
 }
 

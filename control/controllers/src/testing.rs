@@ -92,14 +92,14 @@ impl SimulatedCluster {
         controller.reconcile(key, &view)
     }
 
-    /// Decides about one key and carries out the plan, which it returns.
+    /// Reconciles one key and carries out the plan, which it returns.
     pub fn look(&mut self, controller: &dyn Controller, key: &Key) -> Plan {
         let plan = self.plan(controller, key);
         self.carry_out(&plan);
         plan
     }
 
-    /// Looks at the key until there is nothing left to write.
+    /// Reconciles the key until there is nothing left to write.
     pub fn settle(&mut self, controller: &dyn Controller, key: &Key) {
         for _ in 0..50 {
             if self.look(controller, key).is_nothing() {

@@ -19,7 +19,7 @@ use super::framework::{Cache, Change, ClusterView, Controller, Plan, Write, key_
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 /// The number of bytes of the hash in the name.
 const HASH_BYTES: usize = 12;
-/// This namespace is created first, which causes the first look when nothing is published yet.
+/// This namespace is created first, which triggers the first reconcile when nothing is published yet.
 const FIRST_NAMESPACE: &str = "kube-system";
 
 pub struct TrustBundle {

@@ -47,7 +47,7 @@ pub fn carry_over(new: &mut Service, old: &Service) {
     } else if !has_addresses(new) && has_addresses(old) && new.cluster_ip == old.cluster_ip {
         (new.cluster_ip, new.cluster_ips, new.ip_families, new.ip_family_policy) = (None, None, None, None);
     }
-    // By port: a Service may have thousands.
+    // Indexed by port, because a Service may have thousands.
     let with_node_port = old.ports.iter().flatten().filter(|port| port.node_port.is_some());
     let old_ports: BTreeMap<_, _> =
         with_node_port.map(|port| ((port.port, port.protocol.clone()), port.node_port)).collect();
@@ -145,7 +145,7 @@ fn allocate_address(
     Ok(())
 }
 
-/// A free address. Where it is the second of a Service, it is the twin of the `first` if possible, which is easier to read.
+/// A free address. A Service's second address corresponds to the `first` if possible, which is easier to read.
 fn free_address(
     first: Option<&String>,
     is_ipv6: bool,
@@ -255,7 +255,7 @@ fn allocate_node_ports(
     } else {
         refuse_node_port(asked, pools)
     };
-    // As in Kubernetes, this is no error of the field.
+    // As in Kubernetes, this is not a field error.
     refusal.map_or(Ok(()), |refusal| {
         Err(ApiError::Internal(format!(
             "failed to allocate requested HealthCheck NodePort {asked}: {refusal}"

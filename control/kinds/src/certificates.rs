@@ -1,4 +1,4 @@
-//! CertificateSigningRequests, and ClusterTrustBundles with certificates of trusted authorities.
+//! CertificateSigningRequests, and ClusterTrustBundles with certificates of trusted CAs.
 //!
 //! Not here: `admission` checks who may request, approve and sign; a controller signs.
 
@@ -212,7 +212,7 @@ impl Kind for SigningRequests {
     }
 }
 
-/// The `approval`.
+/// The `approval` subresource.
 impl Subresources<CertificateSigningRequest> for SigningRequests {
     fn prepare_subresource(
         &self,

@@ -245,7 +245,7 @@ fn validate_strategy(strategy: &DeploymentStrategy, path: &Path, errors: &mut Fi
             workload::not_more_than_all(unavailable, &unavailable_path, errors);
         }
         other => {
-            // Kubernetes means the strategy as a whole.
+            // Kubernetes reports the whole strategy as the unsupported value.
             let value = json!({ "Type": other, "RollingUpdate": strategy.rolling_update });
             errors.not_supported(path, value, &["Recreate", "RollingUpdate"]);
         }

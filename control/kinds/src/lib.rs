@@ -1,7 +1,7 @@
 //! The built-in kinds and custom resources: their defaults, validation and table columns.
 //!
-//! A kind is one file here that implements [`Kind`], and a line in [`builtin`]. The generic path of a request is the API
-//! server's; it never asks which kind it serves.
+//! A kind is one file here that implements [`Kind`], and a line in [`builtin`]. The generic request path is in the API
+//! server; it never checks which kind it serves.
 
 mod admissionregistration;
 mod allocation;

@@ -29,7 +29,7 @@ const REFRESH_MARGIN_SECONDS: i64 = 600;
 const MAX_UID: usize = 128;
 const MAX_REQUEST: usize = 10 << 10;
 const MAX_CHAIN: usize = 100 << 10;
-/// The conditions that end a request.
+/// The terminal conditions of a request.
 const VERDICTS: &[&str] = &["Issued", "Denied", "Failed"];
 
 static RESOURCE: ResourceInfo = ResourceInfo {
@@ -243,8 +243,8 @@ fn verdict(status: &PodCertificateRequestStatus) -> Option<&'static str> {
     VERDICTS.iter().copied().find(|kind| conditions::is_true(list, kind))
 }
 
-/// Checks that the certificates match the request's key and the times in the status. Ends at the first error,
-/// because later checks depend on earlier ones.
+/// Checks that the certificates match the request's key and the times in the status. Stops at the first error, because
+/// later checks depend on earlier ones.
 fn validate_chain(
     spec: &PodCertificateRequestSpec,
     status: &PodCertificateRequestStatus,

@@ -1,5 +1,4 @@
-//! Reviews: requests that ask about tokens and permissions. They can only be created, and are answered but
-//! never stored.
+//! Reviews: queries about tokens and permissions. They can only be created, and get a response but are never stored.
 
 use k8s_openapi::api::{
     authentication::v1::{SelfSubjectReview, TokenReview},

@@ -1,4 +1,4 @@
-//! The smaller kinds, by tables: what is refused, what is filled in, what `kubectl get` shows.
+//! Table tests for the smaller kinds: validation, defaults, and the columns of `kubectl get`.
 
 use serde_json::{Value, json};
 

@@ -51,8 +51,8 @@ pub(super) async fn write(
     addresses: &[SocketAddr],
     authorities: Authorities<'_>,
 ) -> Result<(), ApiError> {
-    // Only in a new cluster, because users may delete the classes. They come first, so that a start that was cut off
-    // is recognized by the missing namespace.
+    // Create the default classes only in a new cluster, because users may delete them. They come first, so that an
+    // interrupted start is recognized by the missing namespace.
     if client.store().snapshot().get(&Key::new("namespaces", "", "kube-system")).is_none() {
         let (storage, ingress) = (local_class(), ingress_class());
         let storage = create_if_absent(client, "storageclasses.storage.k8s.io", &storage);
@@ -85,7 +85,7 @@ pub(super) async fn write(
     roles::reconcile(client).await
 }
 
-/// The addresses at which clients reach the API: those of all members that answer, and `own`.
+/// The addresses at which clients reach the API: those of all reachable members, and `own`.
 pub(super) fn addresses(store: &Store, own: SocketAddr) -> Vec<SocketAddr> {
     let members = store.members().into_iter().filter(|member| member.is_reachable);
     let mut addresses: Vec<SocketAddr> = members.filter_map(|member| member.address.parse().ok()).collect();
@@ -97,8 +97,8 @@ pub(super) fn addresses(store: &Store, own: SocketAddr) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Restores the API's own Service, its endpoints and its address range when somebody deletes them, as
-/// `kubectl delete all --all` does, and keeps to the members that answer. Never returns.
+/// Restores the API's own Service, its endpoints and its address range when they are deleted, as by `kubectl delete all
+/// --all`, and limits the endpoints to reachable members. Never returns.
 pub(super) async fn keep_service(client: ApiClient, settings: ClusterSettings, own: SocketAddr) {
     let mut known = Vec::new();
     loop {
@@ -178,7 +178,7 @@ fn labelled(name: &str, labels: &[(&str, &str)]) -> ObjectMeta {
     ObjectMeta { labels: Some(labels), ..metadata("default", name) }
 }
 
-/// The default class: folders on the node where the first pod runs.
+/// The default class: directories on the node where the first pod runs.
 fn local_class() -> StorageClass {
     let annotations = [(IS_DEFAULT_CLASS[0].to_owned(), "true".to_owned())].into();
     StorageClass {
@@ -277,8 +277,7 @@ fn kubernetes_slice(addresses: &[SocketAddr]) -> EndpointSlice {
     }
 }
 
-/// The ConfigMap in which aggregated API servers, and node agents on other machines, find the authority of
-/// client certificates.
+/// The ConfigMap in which aggregated API servers, and node agents on other hosts, find the CA of client certificates.
 fn client_authority(authorities: Authorities<'_>) -> ConfigMap {
     let data = [
         ("client-ca-file", authorities.clients),

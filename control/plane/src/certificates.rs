@@ -4,10 +4,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use naru_access::auth::pki::{Pki, PkiError, write_file};
 
-/// Time between two checks. Certificates are renewed a month before they expire, so that many may fail.
+/// The interval between checks. Certificates are renewed a month before they expire, so many checks can fail without
+/// harm.
 const CHECK_EVERY: Duration = Duration::from_hours(24);
 
-/// A kubeconfig with the rights of the group `system:masters`, as a file.
+/// A kubeconfig file with the permissions of the group `system:masters`.
 pub(super) struct AdminKubeconfig {
     pub pki: Arc<Pki>,
     pub url: String,

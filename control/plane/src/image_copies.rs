@@ -1,6 +1,6 @@
-//! Copies the content of images from other members, and finds out whether they have copied that of this one.
+//! Copies image content from other members, and checks whether they have copied this member's content.
 //!
-//! A member that hangs must not keep content from the others: all are asked at once, and each step has a deadline.
+//! A member that hangs must not block copying from the others: all are queried at once, and each step has a deadline.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -17,18 +17,18 @@ use tokio::time::{sleep, timeout};
 
 use super::members::{Answer, MemberTransport};
 
-/// The pause after an image could not be copied.
+/// The retry delay after an image could not be copied.
 const RETRY: Duration = Duration::from_secs(2);
-/// Failed rounds of copying after which the log tells of them.
+/// The number of failed rounds of copying after which a warning is logged.
 const ROUNDS_BEFORE_WARNING: u64 = 5;
-/// The period in which a member looks for images that it lacks.
+/// The interval at which a member checks for missing images.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
-/// The time that a member has to begin its answer, and for each piece of it.
+/// The timeout for the start of a member's response, and for each chunk of it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-/// The pause before a member is asked again whether it has copied content.
+/// The interval for polling whether a member has copied content.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// The other members, as sources and keepers of content.
+/// The other members, as sources and replicas of image content.
 pub(super) struct OtherMembers {
     pub store: Store,
     pub transport: Arc<MemberTransport>,
@@ -61,8 +61,8 @@ impl OtherMembers {
         }
     }
 
-    /// Copies content from the first of the addresses in `sources` that has it, and answers whether one did. Silent ones are taken
-    /// from the list, so that the next content does not wait for them.
+    /// Copies content from the first of the addresses in `sources` that has it, and returns whether one did.
+    /// Unresponsive addresses are removed from the list, so that the next copy does not wait for them.
     async fn copy(&self, images: &ImageLibrary, digest: &str, sources: &mut Vec<String>) -> bool {
         let path = &format!("/naru/v1/blobs/{digest}?wait=false");
         let ask = |address: String| async move { (self.get(&address, path).await, address) };
@@ -86,14 +86,14 @@ impl OtherMembers {
 
     /// Waits until the member at `address` has the content.
     async fn has_copied(&self, address: &str, digest: &str) {
-        // A member that knows the name answers when it has the content. The body is not read.
+        // A member that knows the name responds once it has the content. The body is not read.
         let path = format!("/naru/v1/blobs/{digest}");
         while self.get(address, &path).await.is_err() {
             sleep(ASK_EVERY).await;
         }
     }
 
-    /// An answer with the status 200.
+    /// Sends a GET request. Fails unless the response has the status 200.
     async fn get(&self, address: &str, path: &str) -> io::Result<Answer> {
         let answer = timeout(ANSWER_DEADLINE, self.transport.get(address, path)).await??;
         match answer.response.status() {
@@ -127,7 +127,7 @@ impl ImageCopies for OtherMembers {
     }
 }
 
-/// The pieces of `body`, and an error whenever the next one takes longer than `limit`.
+/// The chunks of `body`, and an error whenever the next one takes longer than `limit`.
 fn without_stalls<T, E: ToString>(
     body: impl Stream<Item = Result<T, E>> + Unpin,
     limit: Duration,

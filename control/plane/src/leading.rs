@@ -1,4 +1,4 @@
-//! The work that only the leader does: the controllers, the scheduler, and the upkeep of the cluster's first objects.
+//! The work that only the leader does: the controllers, the scheduler, and maintaining the cluster's bootstrap objects.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -20,7 +20,7 @@ pub(super) struct Duties {
     pub authorities: [String; 2],
     /// This member's address for clients.
     pub address: SocketAddr,
-    /// The term at the start, whose first objects were written before anything else.
+    /// The term at start-up, for which the bootstrap objects were already written.
     pub prepared: Option<Term>,
 }
 
@@ -46,7 +46,7 @@ impl Duties {
             let (duties, client) = (self.clone(), client.clone());
             async move {
                 if duties.prepared != Some(term) {
-                    // An upgraded member may bring new ones.
+                    // An upgraded member may have new bootstrap objects.
                     let [clients, proxy] = &duties.authorities;
                     let authorities = Authorities { clients, proxy };
                     let addresses = bootstrap::addresses(client.store(), duties.address);

@@ -6,7 +6,7 @@ mod bootstrap;
 mod built_in_images; // The programs of controllers.
 mod certificates; // Renews the control plane's certificates.
 mod image_copies; // The content of images on all members.
-mod leading; // What only one member does.
+mod leading; // The leader's tasks.
 mod members; // Connections to other members.
 mod serve;
 mod tls;
@@ -52,15 +52,15 @@ use tokio::net::TcpListener;
 use image_copies::OtherMembers;
 use members::MemberTransport;
 
-/// The file in the data directory that says that there has been another member.
+/// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
 
-/// Whether the member in `data_dir` has ever had others.
+/// Whether the member in `data_dir` has ever had peers.
 pub fn has_others(data_dir: &std::path::Path) -> bool {
     data_dir.join(HAS_OTHERS).exists()
 }
 
-/// Makes the member in `data_dir` one that has always been alone.
+/// Removes the record that the member in `data_dir` has had peers.
 pub fn forget_others(data_dir: &std::path::Path) -> io::Result<()> {
     match std::fs::remove_file(data_dir.join(HAS_OTHERS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -73,11 +73,11 @@ pub fn forget_others(data_dir: &std::path::Path) -> io::Result<()> {
 pub struct PlaneSettings {
     /// The member's name, unique in the cluster.
     pub name: String,
-    /// The address for clients and members on other machines, if it is not that of `listen`.
+    /// The address for clients and members on other hosts, if it is not that of `listen`.
     pub advertised: Option<IpAddr>,
     /// The directory of store, certificates and images; created if missing.
     pub data_dir: PathBuf,
-    /// Files that a snapshot of the cluster has, with the objects and images.
+    /// The files that a cluster snapshot includes beside the objects and images.
     pub backup: BackupSources,
     /// The file for the administrator's kubeconfig. It is written at start, and when the certificate in it is
     /// renewed.
@@ -148,7 +148,7 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts all parts; the API answers once this returns.
+    /// Starts all tasks; the API is serving once this returns.
     pub async fn start(settings: PlaneSettings) -> Result<Self, StartError> {
         let data_dir = &settings.data_dir;
         let audit = settings.audit.as_ref().map(Audit::open).transpose().map_err(StartError::Audit)?;
@@ -187,10 +187,10 @@ impl ControlPlane {
         let authenticator = authenticator.map_err(StartError::Authentication)?;
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
-        // Other members come first: this one may need them to get the latest state.
+        // Serve other members first: this member may need them to get the latest state.
         let server = Arc::new(serve::Server::new(listener, tls, store.clone()));
         let parts = Supervisor::default();
-        // If the start fails, this stops the parts that it has started.
+        // If the start fails, this stops the tasks started so far.
         let unless_started = parts.shutdown().clone().drop_guard();
         let serving_all = server.clone();
         parts.keep("API server", move |shutdown| serving_all.clone().serve(shutdown));
@@ -214,7 +214,7 @@ impl ControlPlane {
             registry.record_to(audit.clone());
         }
         let client = registry.client("system:apiserver");
-        // Where another member leads, it has written them.
+        // If another member is the leader, it has written the bootstrap objects.
         let prepared = store.term();
         if prepared.is_some() {
             let authorities =
@@ -250,7 +250,7 @@ impl ControlPlane {
             let (providers, deciders) = (providers.clone(), deciders.clone());
             async move {
                 tokio::join!(providers.follow(), deciders.follow_file());
-                // Without such files both futures end at once, but this task must not.
+                // Without such files both futures complete at once, but this task must keep running.
                 std::future::pending::<()>().await;
             }
         });
@@ -340,7 +340,7 @@ impl ControlPlane {
         Ok(Self { address, pki, client, audit, parts })
     }
 
-    /// The URL for clients on this machine: `https://127.0.0.1:6443`.
+    /// The URL for clients on this host: `https://127.0.0.1:6443`.
     pub fn url(&self) -> String {
         url(self.address)
     }
@@ -356,8 +356,8 @@ impl ControlPlane {
         Ok(self.pki.kubeconfig(&self.url(), &format!("system:node:{name}"), &identity))
     }
 
-    /// Waits until a part fails that cannot be restarted, or the others go on without this member, and returns the reason. The
-    /// caller should then shut down the member and end the process.
+    /// Waits until a task fails that cannot be restarted, or the control plane continues without this member, and
+    /// returns the reason. The caller should then shut down the member and exit.
     pub async fn failed(&self) -> String {
         tokio::select! {
             failure = self.parts.failed() => failure,
@@ -367,7 +367,7 @@ impl ControlPlane {
 
     /// Stops serving, then everything else, and closes the store.
     pub async fn shutdown(self) {
-        // Requests that arrive here meanwhile go on to the new leader.
+        // Requests that arrive here meanwhile are forwarded to the new leader.
         self.client.store().hand_over().await;
         self.parts.shutdown().cancel();
         self.parts.ended().await;
@@ -385,7 +385,7 @@ async fn catch_up_unless_dismissed(store: &Store) -> Result<(), StartError> {
     }
 }
 
-/// Waits for the latest state. Without a majority, that takes until there is one: an old state would take clients back in time.
+/// Waits for the latest state, and for a quorum if there is none: a stale state would take clients back in time.
 async fn catch_up(store: &Store) {
     let mut is_told = false;
     while let Err(error) = store.read_index().await {
@@ -396,7 +396,7 @@ async fn catch_up(store: &Store) {
     }
 }
 
-/// Notes that there is another member. Never returns.
+/// Records on disk that there is another member. Never returns.
 async fn note_others(store: Store, path: PathBuf) {
     store.has_others().await;
     if let Err(error) = std::fs::write(&path, "") {
@@ -405,7 +405,7 @@ async fn note_others(store: Store, path: PathBuf) {
     std::future::pending::<()>().await;
 }
 
-/// Tells the other members where this one is. If that has changed, it takes until they have a leader.
+/// Announces this member's address to the others. If it has changed, waits until they have a leader.
 async fn announce(store: &Store, own: SocketAddr) -> Result<(), StartError> {
     let address = if own.ip().is_loopback() { String::new() } else { own.to_string() };
     let mut is_told = false;
@@ -450,7 +450,7 @@ fn url(address: SocketAddr) -> String {
     format!("https://{}", reachable(address))
 }
 
-/// The address at which clients on this machine reach a listener.
+/// The address at which clients on this host reach a listener.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         ip if !ip.is_unspecified() => ip,

@@ -1,7 +1,7 @@
 //! Connections to other members of the control plane, over the API's own port.
 //!
-//! Both sides show certificates of the cluster's authority. The protocol is chosen in the TLS handshake: [`MEMBER_PROTOCOL`] for the
-//! store, HTTP for images.
+//! Both sides present certificates of the cluster's CA. The protocol is chosen in the TLS handshake:
+//! [`MEMBER_PROTOCOL`] for the store, HTTP for images.
 
 use std::{
     io,
@@ -28,7 +28,7 @@ pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
 /// Every server's certificate has this name, whatever its address is.
 const SERVER_NAME: &str = "kubernetes";
 
-/// The answer of another member to an HTTP request.
+/// Another member's response to an HTTP request.
 pub(super) struct Answer {
     pub response: Response<Incoming>,
     /// The body ends when this is dropped.
@@ -44,7 +44,7 @@ pub(super) struct MemberTransport {
 
 impl MemberTransport {
     pub fn use_certificates(&self, pki: &Pki) -> Result<(), String> {
-        // Only members have certificates of the proxy's authority.
+        // Only members have certificates of the proxy's CA.
         let ways = [
             (&self.store, MEMBER_PROTOCOL, &pki.proxy_client),
             (&self.http, &b"http/1.1"[..], &pki.kubelet_client),

@@ -42,7 +42,7 @@ const IDLE_DEADLINE: Duration = Duration::from_secs(90);
 const GOAWAY_DEADLINE: Duration = Duration::from_secs(5);
 /// The time without data after which the client is pinged.
 const PING_AFTER: Duration = Duration::from_secs(30);
-/// The time that current responses have at shutdown.
+/// The time that in-flight responses have to finish at shutdown.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent requests on an HTTP/2 connection.
 const MAX_STREAMS: u32 = 1000;
@@ -58,12 +58,13 @@ struct ClientErrorCounts {
     refusals: LogLimiter,
 }
 
-/// The state that is kept when the part that accepts connections is restarted.
+/// The state that is kept when the task that accepts connections is restarted.
 pub(super) struct Server {
     listener: TcpListener,
     tls: Arc<Tls>,
     store: Store,
-    /// `None` while the API is not ready. Clients wait then, but not other members, as it may need them.
+    /// `None` while the API is not ready. Clients wait until then. Other members do not, since the API may need them to
+    /// become ready.
     state: watch::Sender<Option<Arc<State>>>,
     connections: Connections,
     error_counts: Arc<ClientErrorCounts>,
@@ -88,12 +89,12 @@ impl Server {
         }
     }
 
-    /// Lets clients in.
+    /// Starts serving clients.
     pub(super) fn open(&self, state: Arc<State>) {
         self.state.send_replace(Some(state));
     }
 
-    /// Accepts connections until `shutdown`, then waits for current responses.
+    /// Accepts connections until `shutdown`, then waits for in-flight responses.
     pub(super) async fn serve(self: Arc<Self>, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(self.accept(&shutdown)).await;
         self.tasks.close();
@@ -102,7 +103,7 @@ impl Server {
             self.refuse();
             drained.await.is_ok()
         } else {
-            // Requests that are under way may need the new leader, which has to reach this member for them.
+            // In-flight requests may need the new leader, which has to reach this member to complete them.
             tokio::select! {
                 drained = drained => drained.is_ok(),
                 () = self.accept(&shutdown) => unreachable!("it never ends"),
@@ -150,7 +151,7 @@ impl Server {
             let Some(stream) = handshake(stream, &tls, &error_counts).await else { return };
             if stream.get_ref().1.alpn_protocol() == Some(MEMBER_PROTOCOL) {
                 if tls.is_member(&stream) {
-                    // Not one of the tasks that end before the store.
+                    // Spawned separately from the tasks that stop before the store.
                     tokio::spawn(async move {
                         let served = members.run_until_cancelled(store.serve_member(stream)).await;
                         tracing::debug!(?served, %address, "the connection of another member has ended");
@@ -166,7 +167,7 @@ impl Server {
     }
 }
 
-/// Serves a connection until it ends, was idle for too long, or the server stops.
+/// Serves a connection until it is closed, was idle for too long, or the server stops.
 async fn serve_one(
     stream: TlsStream<TcpStream>,
     caller: Caller,
@@ -178,7 +179,7 @@ async fn serve_one(
     let (caller, requests) = (Arc::new(caller), connection.clone());
     let service = service_fn(move |request: Request<Incoming>| {
         let (state, caller, active) = (state.clone(), caller.clone(), requests.request());
-        // Boxed, because hyper moves the future around and reserves room for it in every connection.
+        // Boxed, because hyper moves the future around and reserves memory for it in every connection.
         async move {
             let response = api::handle(state, caller, request).await;
             Ok::<_, std::convert::Infallible>(response.map(|body| BodyWith::new(body, active)))

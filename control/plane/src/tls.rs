@@ -41,15 +41,15 @@ const PLAIN_HTTP: &[u8] =
 /// Accepts TLS connections. A client certificate is optional.
 pub struct Tls {
     acceptor: TlsAcceptor,
-    /// Verifies certificates of the cluster's client authority.
+    /// Verifies certificates of the cluster's client CA.
     clients: Arc<dyn ClientCertVerifier>,
-    /// Verifies certificates of the proxy's authority, which only members of the control plane have.
+    /// Verifies certificates of the proxy's CA, which only members of the control plane have.
     members: Arc<dyn ClientCertVerifier>,
 }
 
 impl Tls {
     /// # Errors
-    /// If the authority's certificate is invalid.
+    /// If the CA certificate is invalid.
     pub fn new(pki: &Pki) -> Result<Self, String> {
         let roots = |authority: &str| -> Result<Arc<RootCertStore>, String> {
             let mut roots = RootCertStore::empty();

@@ -20,7 +20,7 @@ struct Placed {
 
 #[derive(Default)]
 pub struct Cache {
-    /// In no particular order. Searches go through them in a circle.
+    /// The nodes, in no particular order. Searches go through them round-robin.
     nodes: Vec<NodeInfo>,
     index: AHashMap<Arc<str>, usize>,
     pods: AHashMap<PodKey, Placed>,

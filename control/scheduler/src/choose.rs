@@ -164,7 +164,7 @@ pub fn fits_on_any(
         if nodes.is_empty() || filter.refuse(pod, cluster).is_some() {
             return false;
         }
-        // Only now, as the last filters may have to look at many pods.
+        // Prepared lazily, as the last filters may have to examine many pods.
         if let Some(check) = filter.prepare(pod, cluster) {
             nodes.retain(|node| check(node) == FilterResult::Fits);
         }

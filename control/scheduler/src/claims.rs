@@ -33,7 +33,7 @@ const LOST: &str = "node(s) unavailable due to one or more pvc(s) bound to non-e
 pub enum VolumeRequest {
     /// Reserves an existing volume for the claim.
     Reserve { volume: Arc<PersistentVolume>, claim: Arc<PersistentVolumeClaim> },
-    /// Asks for a new volume that this node can reach.
+    /// Requests a new volume that this node can reach.
     Provision { claim: Arc<PersistentVolumeClaim>, node: Arc<str> },
 }
 
@@ -65,7 +65,7 @@ pub struct UnboundClaim {
     node: Option<String>,
     /// The volumes that suit the claim, if the node can reach them.
     candidates: Vec<Arc<PersistentVolume>>,
-    /// The free space of the class's driver by place. `None` if the driver does not report it.
+    /// The free space of the class's driver by topology. `None` if the driver does not report it.
     capacities: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
 

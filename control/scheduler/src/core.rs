@@ -58,8 +58,8 @@ pub struct Core {
     preparations: Preparations,
     /// Whether a pod with claims may now fit that did not before.
     have_volumes_changed: bool,
-    /// Refused pods for which other pods matter, and whether rules of these kept them off a node. Some may not wait
-    /// any more.
+    /// Unschedulable pods whose placement depends on other pods, and whether those pods' rules kept them off a node.
+    /// Some may no longer be waiting.
     near: AHashMap<PodKey, bool>,
     /// Pods that were in `near` until something changed for them.
     helped: Vec<PodKey>,

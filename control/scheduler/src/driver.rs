@@ -1,4 +1,4 @@
-//! The scheduler's main loop: follows the watches, asks the core for decisions, and carries them out.
+//! The scheduler's main loop: follows the watches, gets decisions from the core, and carries them out.
 //!
 //! The loop never waits for a write. A limited number of binds run in parallel and report their results.
 
@@ -26,7 +26,7 @@ const BINDS_AT_ONCE: usize = 512;
 /// Decisions in a row before other tasks can use the thread.
 const DECISIONS_AT_ONCE: usize = 64;
 const RETRY_OLD_EVERY: Duration = Duration::from_secs(30);
-/// The time that running binds and reports have at the end.
+/// The time that in-flight binds and reports have to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
 
 const NAMESPACES: &str = "namespaces";
@@ -54,7 +54,7 @@ struct Driver<C> {
     reporter: Reporter,
 }
 
-/// A running write for a pod and its node.
+/// An in-flight write for a pod and its node.
 struct Binding {
     pod: Arc<PodInfo>,
     node: Arc<str>,

@@ -1,9 +1,9 @@
 //! The traits of scheduling rules.
 //!
-//! Rules are pure: they look at a pod and a node, and never wait or write. Each rule is a file in `plugins/`
-//! and implements one or more of these traits. `prepare` looks at the pod once per cycle (pre-filter and
-//! pre-score in Kubernetes) and returns a closure that is called for each node. It returns `None` if the rule
-//! does not concern the pod, so a simple pod costs only a few nanoseconds per node.
+//! Rules are pure: they examine a pod and a node, and never wait or write. Each rule is a file in `plugins/` and
+//! implements one or more of these traits. `prepare` examines the pod once per cycle (pre-filter and pre-score in
+//! Kubernetes) and returns a closure that is called for each node. It returns `None` if the rule does not concern the
+//! pod, so a simple pod costs only a few nanoseconds per node.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -84,7 +84,7 @@ pub trait Filter: Send + Sync {
         None
     }
 
-    /// Looks at the pod once. `None` if the rule does not concern it.
+    /// Examines the pod once, and returns its node filter. `None` if the rule does not concern it.
     fn prepare<'a>(&self, pod: &'a PodInfo, cluster: ClusterView<'a>) -> Option<NodeFilter<'a>>;
 }
 
@@ -105,7 +105,7 @@ pub enum Scale {
 pub trait Score: Send + Sync {
     fn weight(&self) -> i64;
     fn scale(&self) -> Scale;
-    /// Looks at the pod once. `None` if all nodes are equally good for it.
+    /// Examines the pod once, and returns its scoring function. `None` if all nodes are equally good for it.
     fn prepare<'a>(&self, pod: &'a PodInfo, cluster: ClusterView<'a>) -> Option<NodeScore<'a>>;
 }
 

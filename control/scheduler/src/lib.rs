@@ -35,7 +35,7 @@ pub use node_info::NodeInfo;
 pub use pod_info::{Footprint, PodInfo, PodKey};
 use pod_info::{is_gated, is_ours, key_of};
 
-/// Starts the scheduler. After the shutdown, it finishes the running binds and ends.
+/// Starts the scheduler. At shutdown, it finishes the in-flight binds and stops.
 pub fn spawn(client: ApiClient, parts: &Supervisor) {
     let client = Arc::new(client);
     parts.keep("scheduler", move |shutdown| driver::run(client.clone(), rand::random(), shutdown));
@@ -54,7 +54,7 @@ enum BindFailure {
 trait Cluster: Send + Sync + 'static {
     fn store(&self) -> &Store;
     async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), BindFailure>;
-    /// Reserves or asks for a volume.
+    /// Reserves or requests a volume.
     async fn request_volume(&self, request: &VolumeRequest) -> Result<(), ApiError>;
     async fn patch_pod_status(&self, pod: &PodInfo, patch: serde_json::Value) -> Result<(), ApiError>;
     async fn create_event(&self, event: &Event) -> Result<(), ApiError>;

@@ -21,7 +21,8 @@ use super::{
 
 /// The time after which a pod without its volumes is tried again, maybe on another node.
 const LONGEST_WAIT: Duration = Duration::from_mins(10);
-/// The time for which a node is not asked again for a volume that it could not provide. It doubles with each refusal.
+/// The initial back-off before a node is tried again for a volume that it could not provide. It doubles with each
+/// failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(30);
 const LONGEST_PAUSE: Duration = Duration::from_mins(10);
 
@@ -35,7 +36,7 @@ pub struct Preparations {
     nodes: AHashMap<String, (PodKey, Arc<str>)>,
     /// The nodes that could not provide a volume, by the uid of its claim.
     refusals: AHashMap<String, Vec<Refusal>>,
-    /// Pods to look at. Some may not wait any more.
+    /// Pods to check. Some may no longer be waiting.
     changed: Vec<PodKey>,
 }
 
@@ -108,7 +109,7 @@ impl Preparations {
         self.changed = self.pods.keys().cloned().collect();
     }
 
-    /// A pod that must be looked at.
+    /// The next pod to check.
     pub fn next(&mut self) -> Option<&Preparation> {
         while let Some(key) = self.changed.pop() {
             if self.pods.get(&key).is_some_and(|waiting| waiting.is_requested) {
@@ -123,7 +124,7 @@ impl Preparations {
         self.volumes.contains_key(volume)
     }
 
-    /// Notes that the node cannot provide the claim's volume.
+    /// Records that the node cannot provide the claim's volume.
     pub fn refuse(&mut self, claim: String, node: Arc<str>, now: Moment) {
         let refusals = self.refusals.entry(claim).or_default();
         let before = refusals.iter().position(|refusal| refusal.node == node);
@@ -132,7 +133,7 @@ impl Preparations {
         refusals.push(Refusal { node, pause, until: now + pause, is_over: false });
     }
 
-    /// Lets nodes be asked again whose pause is over. Returns whether there are any.
+    /// Makes nodes eligible again whose back-off has expired. Returns whether there are any.
     pub fn end_pauses(&mut self, now: Moment) -> bool {
         let mut has_ended = false;
         self.refusals.retain(|_, refusals| {
@@ -146,7 +147,7 @@ impl Preparations {
         has_ended
     }
 
-    /// Whether the node is not to be asked now for the volume of the claim with this uid.
+    /// Whether the node is in back-off for the volume of the claim with this uid.
     pub fn has_refused(&self, claim: &str, node: &str) -> bool {
         let mut refusals = self.refusals.get(claim).into_iter().flatten();
         refusals.any(|refusal| !refusal.is_over && *refusal.node == *node)

@@ -1,7 +1,7 @@
 //! Reports scheduling results to users: as events, and in the pods' condition `PodScheduled`.
 //!
-//! One task writes all reports, a limited number at a time. If too many are waiting, events about successes
-//! are dropped. If a refusal repeats, the count of its event is increased, at most every ten seconds.
+//! One task writes all reports, a limited number at a time. If too many are waiting, events about successes are
+//! dropped. If a scheduling failure repeats, the count of its event is increased, at most every ten seconds.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -38,7 +38,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Starts the task. It ends when all handles are dropped and all reports are written.
+    /// Starts the task. It stops when all handles are dropped and all reports are written.
     pub fn spawn<C: Cluster>(cluster: Arc<C>) -> (Self, JoinHandle<()>) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         (Self { sender }, tokio::spawn(write_all(cluster, receiver)))

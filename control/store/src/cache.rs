@@ -17,7 +17,7 @@ use super::{
     watch_notifier::WatchNotifier,
 };
 
-/// The result of a transaction: an entry for each operation, or the refusal.
+/// The result of a transaction: an entry for each operation, or the failed precondition.
 pub(super) type Outcome = Result<Vec<Option<Arc<Entry>>>, Refusal>;
 
 /// The operation whose precondition did not hold, and the entry that it found.

@@ -46,7 +46,7 @@ impl Draft {
 
     /// Restores a draft from its stored fields.
     pub(super) fn stored(revision_at: u32, json: Bytes) -> Result<Self, serde_json::Error> {
-        // A member is always inserted before the end of the object. Other offsets are damage.
+        // The revision is always inserted before the end of the object. Other offsets mean corruption.
         if revision_at as usize >= json.len().max(1) {
             return Err(serde::de::Error::custom("the revision's place is not in the object"));
         }
@@ -103,7 +103,7 @@ impl Draft {
             [json, b"", b""],
         )
         .into();
-        // `resourceVersion` comes after `managedFields`, so its place moves.
+        // `resourceVersion` comes after `managedFields`, so its offset moves.
         self.revision_at += (self.json.len() - len) as u32;
         self
     }
@@ -370,7 +370,7 @@ impl Entry {
         naru_model::pod::compact_if_pod(&mut object);
         let object = Arc::new(object);
         match *typed {
-            // All callers ask for the same type, so the first one decides.
+            // All callers request the same type, so the first one decides.
             DecodedObject::NotDecoded => {
                 *typed = DecodedObject::Kept { object: object.clone(), is_used: true }
             }
@@ -416,8 +416,7 @@ impl Entry {
         }
     }
 
-    /// Drops the decoded object, and keeps none until it was asked for twice. Does nothing if somebody is
-    /// decoding it now.
+    /// Drops the decoded object, and keeps none until it was requested twice. Does nothing if it is being decoded now.
     pub(super) fn drop_decoded(&self) {
         if let Ok(mut typed) = self.typed.try_lock() {
             *typed = DecodedObject::Dropped;

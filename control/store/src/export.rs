@@ -53,10 +53,9 @@ impl Read for Export {
     }
 }
 
-/// Creates a store in the folder `dir`, which must be new, from the `objects` of an [`Export`] at `revision`.
+/// Creates a store in the directory `dir`, which must be new, from the `objects` of an [`Export`] at `revision`.
 ///
-/// Objects keep their revisions. The store goes on far above `revision`, and watches from before are told to list
-/// again.
+/// Objects keep their revisions. New revisions start far above `revision`, and older watches are told to list again.
 pub fn restore(
     dir: &Path,
     encryptor: Encryptor,
@@ -72,9 +71,10 @@ pub fn restore(
     raft::create(dir, &view, Arc::new(encryptor))
 }
 
-/// A revision beyond all that clients may know from an earlier life of the cluster, of which the state at `revision` is left.
+/// A revision higher than any that clients may have seen before the cluster was restored to the state at `revision`.
 ///
-/// There may have been several such lives, each with a gap. So the time in microseconds counts, too: no cluster writes that often.
+/// The cluster may have been restored several times, each time skipping revisions. So the current time in microseconds
+/// is a lower bound, too: no cluster writes that often.
 pub(super) fn beyond_all_known(revision: Revision) -> Result<Revision, StoreError> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let after_gap = revision.0.checked_add(SKIPPED_REVISIONS);
@@ -90,7 +90,7 @@ fn next(objects: &mut impl Read) -> io::Result<Option<Entry>> {
     }
     let len = u32::from_le_bytes(len.try_into().map_err(|_| io::ErrorKind::UnexpectedEof)?);
     let mut bytes = Vec::new();
-    // Grows with what is there, whatever the length says.
+    // The buffer grows with the data that is read, regardless of the declared length.
     objects.take(len.into()).read_to_end(&mut bytes)?;
     raft::decode_entry(Bytes::from(bytes)).map(Some).map_err(io::Error::other)
 }
@@ -133,7 +133,7 @@ mod tests {
         }
         let written = restored.transact(vec![put("c", "3", Precondition::Absent)]).await.unwrap();
         assert!(written[0].as_ref().unwrap().revision > Revision(2 + SKIPPED_REVISIONS));
-        // Also in comparison with a restored cluster that has been restored from an older backup.
+        // A later restore never starts at a lower revision, even from an older backup.
         let (first, second) =
             (beyond_all_known(Revision(9000)).unwrap(), beyond_all_known(Revision(1)).unwrap());
         assert!(second >= first);

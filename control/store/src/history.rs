@@ -126,7 +126,7 @@ fn size(event: &Event) -> usize {
 }
 
 impl Event {
-    /// Drops what only readers of recent events need.
+    /// Drops the cached data that only readers of recent events need.
     fn drop_cached(&self) {
         self.forget_frames();
         if let Some(previous) = &self.previous {

@@ -1,7 +1,7 @@
 //! The replicated store with all objects of the cluster and their recent history.
 //!
-//! A small interface (`get`, `snapshot`, `watch`, `transact`) over openraft and redb, which are not used
-//! outside this folder. All reads come from memory. A write is acknowledged once its log entry is on disk.
+//! A small interface (`get`, `snapshot`, `watch`, `transact`) over openraft and redb, which are not used outside this
+//! crate. All reads come from memory. A write is acknowledged once its log entry is on disk.
 
 mod cache; // All objects and their recent history, in memory.
 mod encryption; // Encryption at rest.
@@ -10,7 +10,7 @@ mod entry;
 mod export; // For backups.
 mod history; // The recent events of one resource.
 mod key;
-mod members; // Several members.
+mod members; // Members of a replicated store.
 mod metadata_json; // Inserts the revision into an object's JSON.
 mod raft;
 mod snapshot;
@@ -104,7 +104,7 @@ pub enum StoreError {
     /// The disk is full and nothing was written. A later write may succeed. The text is for the operator.
     #[error("{0}")]
     Full(String),
-    /// Nothing was written. Other members may have room.
+    /// Nothing was written. Other members may have free disk space.
     #[error(
         "the disk of this server is full, so it lags behind the others; free some space, or ask another server"
     )]
@@ -184,8 +184,8 @@ impl Store {
         Self::open_with(dir, encryptor, None).await
     }
 
-    /// As [`Store::open_encrypted`], for a member that others can join. Where another one may lead, this one does not wait for it:
-    /// see [`Store::read_index`].
+    /// As [`Store::open_encrypted`], for a member that others can join. If another member may be the leader, does not
+    /// wait for it: see [`Store::read_index`].
     pub async fn open_member(
         dir: &Path,
         encryptor: Encryptor,
@@ -209,13 +209,14 @@ impl Store {
         raft::join(dir, id)
     }
 
-    /// Notes the address (`HOST:PORT`) of another member for the new one in `dir`, which asks there if no leader finds it.
+    /// Records the address (`HOST:PORT`) of an existing member, which the new member in `dir` contacts if no leader
+    /// reaches it.
     pub fn note_introducer(dir: &Path, address: &str) -> io::Result<()> {
         raft::set_introducer(dir, address)
     }
 
-    /// Makes the member in `dir`, which must not be running, the only one of a new control plane with the same objects. Returns the
-    /// folder that has the old data now; `None` if there was no other member.
+    /// Makes the member in `dir`, which must not be running, the only one of a new control plane with the same objects.
+    /// Returns the directory that has the old data now; `None` if there was no other member.
     pub async fn leave_others(dir: &Path, encryptor: Encryptor) -> Result<Option<PathBuf>, StoreError> {
         raft::leave_others(dir, Arc::new(encryptor)).await
     }
@@ -246,7 +247,8 @@ impl Store {
         Ok(self.cache.revision())
     }
 
-    /// Waits until this member has seen what a write may build on. Much faster than [`Store::read_index`] for the leader.
+    /// Waits until this member's state is recent enough to base a write on. Much faster than [`Store::read_index`] for
+    /// the leader.
     pub async fn catch_up(&self) -> Result<(), StoreError> {
         match &self.member {
             Some(member) => member.catch_up().await,
@@ -294,7 +296,7 @@ impl Store {
         self.member.as_ref().map(|member| member.members()).unwrap_or_default()
     }
 
-    /// The members as the leader sees them, who hears from all.
+    /// The members as seen by the leader, which is in contact with all of them.
     pub async fn all_members(&self) -> Vec<MemberStatus> {
         match &self.member {
             Some(member) => member.all_members().await,
@@ -302,11 +304,11 @@ impl Store {
         }
     }
 
-    /// Adds a member, which begins to get all data once it answers. It gets a vote when it has caught up and the number of votes
-    /// stays odd. Returns the id for [`Store::prepare_join`].
+    /// Adds a member, to which replication begins once it responds. It becomes a voter when it has caught up and the
+    /// number of voters stays odd. Returns the id for [`Store::prepare_join`].
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if there is one of this name.
+    /// [`StoreError::Refused`] if a member of this name exists.
     pub async fn add_member(&self, name: &str, address: &str) -> Result<u64, StoreError> {
         self.change_members(MembersChange::Add(Peer { address: address.into(), name: name.into() })).await
     }
@@ -314,7 +316,7 @@ impl Store {
     /// Removes a member, dead or alive.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if there is none of this name, or most of the other voters do not answer.
+    /// [`StoreError::Refused`] if there is no member of this name, or most of the other voters do not respond.
     pub async fn remove_member(&self, name: &str) -> Result<(), StoreError> {
         self.change_members(MembersChange::Remove(name.into())).await.map(drop)
     }
@@ -326,7 +328,7 @@ impl Store {
         }
     }
 
-    /// Tells the others where they reach this member. Waits for a leader if they know another address.
+    /// Announces this member's address to the others. Waits for a leader if they have another address on record.
     ///
     /// # Errors
     /// [`StoreError::Refused`] if this member was removed, another one has its name, it still runs at its old address, or the
@@ -338,8 +340,8 @@ impl Store {
         }
     }
 
-    /// Waits until the others go on without this member, which should end then. Returns a sentence for the operator. Meanwhile, a
-    /// new member that has no data yet tells them the address of [`Store::announce`].
+    /// Waits until the control plane continues without this member, which should then exit. Returns a sentence for the
+    /// operator. Meanwhile, a new member that has no data yet sends the others the address of [`Store::announce`].
     pub async fn dismissed(&self) -> String {
         match &self.member {
             Some(member) => Box::pin(member.dismissed()).await,
@@ -355,7 +357,7 @@ impl Store {
         }
     }
 
-    /// Answers another member until it closes the connection.
+    /// Serves another member's requests until it closes the connection.
     pub async fn serve_member(&self, stream: impl MemberStream) -> io::Result<()> {
         match &self.member {
             Some(member) => member.serve(stream).await,
@@ -363,7 +365,7 @@ impl Store {
         }
     }
 
-    /// Lets another member lead before this one stops.
+    /// Transfers leadership to another member before this one stops.
     pub async fn hand_over(&self) {
         if let Some(member) = &self.member {
             member.hand_over().await;

@@ -1,4 +1,4 @@
-//! The members of a control plane of several machines, as the rest of the program sees them.
+//! The members of a multi-host control plane, as the rest of the program sees them.
 
 use std::{io, sync::Arc};
 
@@ -11,19 +11,20 @@ pub trait MemberStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> MemberStream for T {}
 
-/// Connects to other members. Whoever implements it makes sure that both ends belong to the same cluster.
+/// Connects to other members. The implementation must ensure that both ends belong to the same cluster.
 pub trait Transport: Send + Sync + 'static {
     /// Connects to the member at `address` (`10.0.0.2:6443`), which passes its end to [`crate::Store::serve_member`].
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>>;
 }
 
-/// This member among the others.
+/// The settings of this member of a replicated store.
 #[derive(Clone)]
 pub struct MemberSettings {
     /// Unique in the cluster.
     pub name: String,
     pub transport: Arc<dyn Transport>,
-    /// Whether there has ever been another member. Then this one does not begin a cluster again, whatever happens to its data.
+    /// Whether there has ever been another member. If so, this member never bootstraps a new cluster, whatever happens
+    /// to its data.
     pub has_others: bool,
 }
 
@@ -50,6 +51,6 @@ pub struct MemberStatus {
     /// `10.0.0.2:6443`; empty if no other member has ever needed it.
     pub address: String,
     pub role: Role,
-    /// Whether it has answered lately.
+    /// Whether the member has responded recently.
     pub is_reachable: bool,
 }

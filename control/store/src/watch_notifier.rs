@@ -1,8 +1,8 @@
 //! Wakes the watchers of one resource when it has new events.
 //!
-//! By default, a watcher is woken for every event. Watchers with batched wake-ups are woken together, with a
-//! pause in between: waking a connection and sending a frame costs the same for one event as for ten, and
-//! with a hundred watchers that is most of the cost of a write.
+//! By default, a watcher is woken for every event. Watchers with batched wake-ups are woken together, with a delay
+//! between wake-ups: waking a connection and sending a frame costs the same for one event as for ten, and with a
+//! hundred watchers that is most of the cost of a write.
 
 use std::{
     sync::{
@@ -17,12 +17,12 @@ use tokio::{
     time::Instant,
 };
 
-/// With fewer watchers than this, there are no pauses.
+/// With fewer watchers than this, wake-ups are not delayed.
 const MIN_BATCHED: usize = 16;
-/// The pause after the batched watchers were woken, per watcher. Waking one and sending it a frame takes about
-/// 15 µs of CPU, so all of them take at most about a sixth of a core.
+/// The delay after the batched watchers were woken, per watcher. Waking one and sending it a frame takes about 15 µs of
+/// CPU, so all of them take at most about a sixth of a core.
 const PAUSE_EACH: Duration = Duration::from_micros(90);
-/// The longest pause, regardless of the number of watchers.
+/// The longest delay, regardless of the number of watchers.
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
 
 pub(super) struct WatchNotifier {
@@ -38,7 +38,7 @@ pub(super) struct WatchNotifier {
 #[derive(Default)]
 struct Pause {
     ends: Option<Instant>,
-    /// Whether a task is waiting to wake the batched watchers at the end of the pause.
+    /// Whether a task is waiting to wake the batched watchers at the end of the delay.
     is_awaited: bool,
 }
 
@@ -56,7 +56,7 @@ impl Default for WatchNotifier {
 }
 
 impl WatchNotifier {
-    /// Wakes all watchers; during a pause, the batched ones at its end.
+    /// Wakes all watchers. During a delay, the batched ones are woken at its end.
     pub fn notify(self: &Arc<Self>) {
         self.unbatched.notify_waiters();
         match self.batched_count.load(Ordering::Relaxed) {
@@ -66,7 +66,7 @@ impl WatchNotifier {
         }
     }
 
-    /// Wakes all watchers without a pause, because their history ends.
+    /// Wakes all watchers without delay, because their history ends.
     pub fn notify_at_once(&self) {
         self.unbatched.notify_waiters();
         self.batched.notify_waiters();
@@ -180,7 +180,7 @@ mod tests {
         notifier.end_pause();
         assert!(are_woken(&mut second), "the end of the pause");
 
-        // The pause is over and nothing happened in it, so the next notification arrives at once.
+        // The delay has passed without events, so the next notification arrives at once.
         *notifier.pause.lock().unwrap() = Pause { ends: Some(Instant::now()), is_awaited: false };
         let mut third = register();
         notifier.notify();

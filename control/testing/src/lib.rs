@@ -16,7 +16,7 @@ pub fn registry(store: Store) -> Registry {
     Registry::new(store, kinds, Default::default(), Arc::new(Authorizer::of_defaults()))
 }
 
-/// A client of such an API in memory. It acts as `system:apiserver`.
+/// A client of an in-memory API with every built-in kind. It acts as `system:apiserver`.
 pub fn client() -> ApiClient {
     registry(Store::in_memory()).client("system:apiserver")
 }

@@ -1,4 +1,4 @@
-//! Which routes belong to which listeners.
+//! Attaches routes to listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::{
     table::{Attachment, Part, Route, Rule, part_name},
 };
 
-/// A route of any kind, with what it asks for.
+/// A route of any kind, with its requested configuration.
 struct AnyRoute<'a> {
     kind: &'static str,
     resource: &'static str,
@@ -24,7 +24,7 @@ struct AnyRoute<'a> {
     parents: &'a [ParentReference],
     hostnames: &'a [String],
     rules: Vec<Rule>,
-    /// Why no listener takes it.
+    /// Why no listener accepts the route.
     unsupported: Option<Problem>,
     unresolved: Option<Problem>,
     policies: UsedPolicies,
@@ -144,7 +144,7 @@ fn attach_one(
     route.policies.into_iter().map(|policy| (policy, gateways.clone())).collect()
 }
 
-/// The listeners to which the reference leads, with the hostnames that the route has there.
+/// The listeners that the reference selects, with the route's hostnames on each.
 fn find(
     route: &AnyRoute<'_>,
     reference: &ParentReference,

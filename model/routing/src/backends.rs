@@ -1,4 +1,4 @@
-//! Where requests go: Services, and how to speak to them.
+//! The backends of routes: Services, and the protocols for connecting to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -104,7 +104,7 @@ impl<'a> Backends<'a> {
         used.insert(policy.key());
         let authorities = match self.authorities(policy) {
             Ok(authorities) => authorities,
-            // Speaking without TLS would be worse than not at all.
+            // Connecting without TLS would be worse than not connecting.
             Err(problem) => return Err(Problem::new("UnsupportedProtocol", problem.message)),
         };
         let validation = &policy.spec.validation;
@@ -177,7 +177,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-/// Refuses Services that are only a name in the DNS. With them, a route could lead to any address that nodes reach.
+/// Rejects ExternalName Services. With them, a route could forward to any address that nodes reach.
 pub(super) fn check_type(key: &ObjectKey, service: &Service) -> Result<(), Problem> {
     if service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("ExternalName") {
         let message = format!("the Service {key} is of type ExternalName, which gateways do not support");

@@ -8,7 +8,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 /// Reads a certificate with its chain, and its key, both in PEM.
 ///
 /// # Errors
-/// One of them cannot be read, or they do not fit each other.
+/// The certificate or the key cannot be read, or they do not match.
 pub fn read_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("tls.crt cannot be read: {error}"))?;
@@ -23,7 +23,7 @@ pub fn read_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, S
 
 fn reason(error: &Error) -> String {
     match error {
-        // rustls has no variant for this one.
+        // rustls has no variant for this error.
         Error::InvalidCertificate(CertificateError::Other(other)) if other.to_string() == "UnsupportedCertVersion" => {
             "it is not in version 3 of X.509; sign it again with a subjectAltName, such as by `openssl x509 -req -extfile FILE` \
              with the line `subjectAltName=DNS:HOST` in FILE"
@@ -36,7 +36,7 @@ fn reason(error: &Error) -> String {
 /// Reads certificate authorities in PEM.
 ///
 /// # Errors
-/// There is none, or one cannot be read.
+/// There is no certificate, or one cannot be read.
 pub fn read_authorities(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for authority in CertificateDer::pem_slice_iter(pem.as_bytes()) {

@@ -13,19 +13,19 @@ use super::{
     table::{Match, PathMatch},
 };
 
-/// Memory for one expression, in bytes.
+/// The memory limit for one expression, in bytes.
 const MAX_SIZE: usize = 1 << 20;
-/// The number of expressions whose check is remembered.
+/// The maximum number of expressions whose check is cached.
 const MAX_CHECKED: usize = 100_000;
 
-/// Errors by the hash of their expression, as all routes are looked at after every change, and compiling is slow. It changes no
-/// result. Locked for a look-up.
+/// A cache of errors by the hash of their expression, as all routes are checked after every change, and compiling is
+/// slow. It affects no result. Locked for a look-up.
 static CHECKED: LazyLock<Mutex<HashMap<u64, Option<String>>>> = LazyLock::new(Mutex::default);
 
 /// Compiles an expression of the table.
 ///
 /// # Errors
-/// It is invalid or too large.
+/// The expression is invalid or too large.
 pub fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(pattern).size_limit(MAX_SIZE).build()
 }

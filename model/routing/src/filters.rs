@@ -16,7 +16,7 @@ use super::{
     },
 };
 
-/// Attempts are repeated after these answers, unless the route says which.
+/// The status codes that are retried, unless the route specifies its own.
 const RETRIED_CODES: [u16; 3] = [502, 503, 504];
 const BACKOFF_MILLIS: u64 = 25;
 /// Ranks a match of a gRPC method of any service after those that name a service, and before one of all calls.
@@ -88,7 +88,8 @@ impl<'b> RuleBuilder<'b> {
         Rule { backends: self.backends(&rule.backend_refs), ..Rule::default() }
     }
 
-    /// A filter that is missing may have checked who asks. So its requests get an error, and do not go to another rule.
+    /// An unsupported filter may be meant to authenticate clients. So the rule's requests get an error, and do not fall
+    /// through to another rule.
     fn closed_if_incomplete(&mut self, rule: Rule) -> Rule {
         if std::mem::take(&mut self.lacks_filter) {
             Rule { matches: rule.matches, ..Rule::default() }

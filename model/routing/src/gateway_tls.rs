@@ -1,4 +1,4 @@
-//! `spec.tls` of a Gateway: the certificates that its clients need, and the one that it shows to backends.
+//! `spec.tls` of a Gateway: the certificates that its clients need, and the one that it presents to backends.
 
 use super::{
     Cluster, Objects,
@@ -9,7 +9,7 @@ use super::{
     table::ClientValidation,
 };
 
-/// Bytes of the authorities of one port, in PEM. Each listener's part of the table has a copy.
+/// The size limit for the CA certificates of one port, in bytes of PEM. Each listener's entry in the table has a copy.
 const MAX_AUTHORITIES: usize = 256 << 10;
 
 impl Gateway {
@@ -42,7 +42,7 @@ impl FrontendValidation {
     }
 }
 
-/// The validation with the authorities of all valid references, and the first invalid reference. `None` without a valid one.
+/// The validation with the CAs of all valid references, and the first invalid reference. `None` without a valid one.
 pub(super) fn client_validation(
     gateway: &Gateway,
     spec: &FrontendValidation,
@@ -61,7 +61,7 @@ pub(super) fn client_validation(
     ((!authorities.is_empty()).then_some(ClientValidation { authorities, is_optional }), problem)
 }
 
-/// The ConfigMap that a reference to authorities names, if the Gateway may use it.
+/// The ConfigMap that a CA reference names, if the Gateway may use it.
 pub(super) fn config_map(
     gateway: &Gateway,
     reference: &ObjectReference,
@@ -91,7 +91,7 @@ fn authorities_in(key: &ObjectKey, max_bytes: usize, cluster: &dyn Cluster) -> R
     Ok(found)
 }
 
-/// The Secret with the certificate that backends get, if the Gateway names one.
+/// The Secret with the client certificate for backends, if the Gateway names one.
 pub(super) fn backend_certificate(
     gateway: &Gateway,
     objects: &Objects,

@@ -24,14 +24,14 @@ use super::{
 
 /// The controller of the IngressClasses that Naru serves.
 pub const INGRESS_CONTROLLER: &str = "naru.dev/ingress";
-/// The Service that leads to all Ingresses.
+/// The Service that exposes all Ingresses.
 pub const INGRESS_SERVICE: (&str, &str) = ("kube-system", "ingress-naru");
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 const HTTP: &str = "Ingress/http";
 const HTTPS: &str = "Ingress/https";
-/// The share of requests that a canary's weight is a part of.
+/// The total weight, of which a canary's weight is a fraction.
 const WHOLE: u32 = 100;
 
 /// The annotations of ingress-nginx, without their prefix, that work here.
@@ -119,8 +119,8 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
     }
 }
 
-/// For each host, the namespace of the oldest Ingress that names a certificate for it. Those that other namespaces name for
-/// it do not count, not even while its Secret is missing.
+/// For each host, the namespace of the oldest Ingress that names a certificate for it. Certificates from other
+/// namespaces are ignored for that host, even while the owner's Secret is missing.
 struct CertificateOwners(BTreeMap<String, String>);
 
 impl CertificateOwners {
@@ -241,7 +241,8 @@ impl Annotated<'_> {
         paths.chain(ranges)
     }
 
-    /// At least one if the annotation is there, so that an empty one does not admit everybody.
+    /// The allowed source ranges. At least one if the annotation exists, so that an empty annotation does not admit
+    /// everybody.
     fn source_ranges(&self) -> impl Iterator<Item = &str> {
         let list =
             self.annotation("allowlist-source-range").or_else(|| self.annotation("whitelist-source-range"));
@@ -369,7 +370,7 @@ impl Annotated<'_> {
         })
     }
 
-    /// A backend whose Service or port is missing has port 0, to which nobody answers.
+    /// A backend whose Service or port is missing has port 0, on which nothing listens.
     fn backend(&self, backend: &IngressBackend) -> Backend {
         let protocol = self.annotation("backend-protocol").unwrap_or_default().to_ascii_uppercase();
         let service = backend.service.as_ref().map(|of| {

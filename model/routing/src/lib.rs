@@ -1,4 +1,4 @@
-//! Which request from outside goes where: the Gateway API and Ingress, decided purely.
+//! Routing of external requests: the Gateway API and Ingress, as pure functions.
 //!
 //! [`route`] takes the objects as they are and returns both the [`Table`] by which gateways forward requests, and the
 //! [`Statuses`] that tell users about it. The control plane writes the statuses, nodes use the table.
@@ -6,19 +6,19 @@
 //! **Invariant:** status and behaviour can't differ, as the same call decides both.
 //! Not here: the choice of a route for one request, and connections (`node/gateway`).
 
-mod attachment; // Which routes belong to which listeners.
-mod backends; // Where requests go.
+mod attachment; // Attaches routes to listeners.
+mod backends; // The Services behind routes.
 mod certificate;
 mod expressions; // Regular expressions.
-mod filters; // What is changed on the way.
+mod filters; // Matches and filters of rules.
 mod gateway_tls; // Certificates of clients, and for backends.
 mod hostnames;
 mod ingress; // Ingresses, as routes.
-mod listeners; // What gateways listen on.
+mod listeners; // The listeners of Gateways.
 mod objects; // The fields of the Gateway API that matter here.
-mod references; // What may refer to what.
+mod references; // References and ReferenceGrants.
 mod status; // Conditions.
-mod table; // What nodes get.
+mod table; // The routing table for nodes.
 #[cfg(test)]
 mod tests;
 
@@ -45,10 +45,10 @@ use k8s_openapi::api::{
 /// The controller of the GatewayClasses that Naru serves.
 pub const GATEWAY_CONTROLLER: &str = "naru.dev/gateway";
 
-/// The label of the Services that lead to gateways. One without it belongs to somebody else, whatever its name.
+/// The label of the Services that expose gateways. A Service without it is not ours, whatever its name.
 pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "gateway-controller.naru.dev");
 
-/// The objects that decide about routes.
+/// The objects that determine routing.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
     pub gateway_classes: Vec<Arc<GatewayClass>>,
@@ -91,16 +91,16 @@ pub struct Statuses {
     pub backend_tls_policies: BTreeMap<ObjectKey, Vec<PolicyAncestorStatus>>,
     /// The Ingresses of our classes, and why some of their requests cannot be served.
     pub ingresses: BTreeMap<ObjectKey, Vec<Problem>>,
-    /// The Services that lead to our gateways, and should exist.
+    /// The desired Services that expose our gateways.
     pub services: Vec<GatewayService>,
 }
 
-/// The Service of type `LoadBalancer` that leads to a gateway.
+/// The Service of type `LoadBalancer` that exposes a gateway.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GatewayService {
     pub key: ObjectKey,
     pub ports: BTreeSet<u16>,
-    /// The Gateway that owns it. `None` for that of all Ingresses.
+    /// The Gateway that owns the Service. `None` for the Service that all Ingresses share.
     pub gateway: Option<Arc<Gateway>>,
 }
 

@@ -24,16 +24,16 @@ use super::{
 /// The listeners of all our Gateways.
 pub(super) struct Listeners<'a> {
     gateways: Vec<(&'a Arc<Gateway>, ObjectKey)>,
-    /// ListenerSets of our Gateways, and why they don't belong to them.
+    /// The ListenerSets that refer to our Gateways, each with the reason if it is not accepted.
     sets: Vec<(&'a Arc<ListenerSet>, ObjectKey, Option<Problem>)>,
     pub all: Vec<CheckedListener<'a>>,
-    /// By parent: the kind and key of the object that lists them.
+    /// The listeners' indexes by parent: the kind and key of the object that lists them.
     by_parent: BTreeMap<(&'static str, ObjectKey), Vec<usize>>,
 }
 
 /// A listener, and what is wrong with it.
 pub(super) struct CheckedListener<'a> {
-    /// The name of its part of the table.
+    /// The name of the listener's entry in the table.
     pub part: String,
     pub spec: &'a ListenerSpec,
     pub gateway: ObjectKey,
@@ -92,8 +92,8 @@ impl<'a> Listeners<'a> {
         listeners
     }
 
-    /// Adds the listeners of one object. Those of a Gateway that contradict each other are all refused; those of a
-    /// ListenerSet that contradict earlier ones are refused alone.
+    /// Adds the listeners of one object. A Gateway's conflicting listeners are all rejected. If a ListenerSet's
+    /// listener conflicts with an earlier one, only the later one is rejected.
     fn add(&mut self, kind: &'static str, key: &ObjectKey, mut new: Vec<CheckedListener<'a>>) {
         let is_gateway = kind == "Gateway";
         for index in 0..new.len() {
@@ -123,8 +123,8 @@ impl<'a> Listeners<'a> {
             let found = gateway_service(cluster, &service_key);
             let service = found.as_ref().ok().and_then(Option::as_deref);
             let of_gateway = || self.all.iter().filter(|listener| listener.gateway == *key);
-            // Listeners that cannot be used now keep their ports. Otherwise the Service would go while the only certificate is
-            // replaced, and come back with another address.
+            // Listeners that cannot be used now keep their ports. Otherwise the Service would be deleted while the only
+            // certificate is replaced, and come back with another address.
             let ports: BTreeSet<u16> = of_gateway()
                 .filter(|listener| listener.protocol.is_some())
                 .map(|listener| listener.spec.port)
@@ -382,7 +382,7 @@ impl CheckedListener<'_> {
         problem
     }
 
-    /// A listener that should check its clients and has no authority for that serves nobody.
+    /// A listener that must verify client certificates but has no CA serves no clients.
     fn find_client_validation(&mut self, gateway: &Gateway, objects: &Objects, cluster: &dyn Cluster) {
         let Some(spec) = gateway.validation(self.spec.port) else { return };
         let (validation, problem) = gateway_tls::client_validation(gateway, spec, objects, cluster);
@@ -401,7 +401,7 @@ fn conflict(own: &CheckedListener<'_>, rival: &CheckedListener<'_>) -> Option<Pr
         return None;
     }
     let name = &rival.spec.name;
-    // Connections with TLS are told apart by the name that they ask for.
+    // TLS connections are told apart by their server name (SNI).
     if (protocol == Protocol::Http) != (other == Protocol::Http) {
         let message = format!("the listener {name} has another protocol on the same port");
         return Some(Problem::new("ProtocolConflict", message));
@@ -431,7 +431,7 @@ fn selects(
     }
 }
 
-/// Why the Gateway has no address, or lacks one that it asks for.
+/// Why the Gateway has no address, or lacks one that it requests.
 fn address_problem(gateway: &Gateway, key: &ObjectKey, service: Option<&Service>) -> Option<Problem> {
     let assigned = service.map(addresses).unwrap_or_default();
     let is_assigned = |wanted: &str| {
@@ -461,7 +461,8 @@ fn unsupported(gateway: &Gateway) -> Option<Problem> {
     Some(Problem::new("UnsupportedAddress", format!("addresses of type {unknown} are not supported")))
 }
 
-/// The Service that leads to a Gateway. Its name is the one that the Gateway API proposes, if a Service can have it.
+/// The Service that exposes a Gateway. Its name is the one that the Gateway API proposes, if that is valid for a
+/// Service.
 fn service_of(gateway: &Gateway) -> ObjectKey {
     let mut name = format!("{}-{}", gateway.metadata.name, gateway.spec.gateway_class_name);
     if !is_dns1123_label(&name) {
@@ -475,10 +476,10 @@ fn service_of(gateway: &Gateway) -> ObjectKey {
     ObjectKey::new(&gateway.metadata.namespace, &name)
 }
 
-/// The Service that leads to a gateway, if it is there.
+/// The Service that exposes a gateway, if it exists.
 ///
 /// # Errors
-/// Somebody else's Service has its name.
+/// An unrelated Service has its name.
 pub(super) fn gateway_service(
     cluster: &dyn Cluster,
     key: &ObjectKey,
@@ -500,7 +501,7 @@ pub fn leads_to_gateway(service: &Service) -> bool {
     labels.and_then(|labels| labels.get(label)).is_some_and(|value| value == manager)
 }
 
-/// The port of all nodes that leads to a port of the Service.
+/// The node port for a port of the Service.
 pub(super) fn node_port(service: &Service, port: u16) -> Option<u16> {
     let ports = service.spec.as_ref()?.ports.as_ref()?;
     let port = ports.iter().find(|of| of.port == i32::from(port))?;
@@ -508,7 +509,7 @@ pub(super) fn node_port(service: &Service, port: u16) -> Option<u16> {
 }
 
 fn addresses(service: &Service) -> Vec<StatusAddress> {
-    /// The limit of a Gateway's status. A Service may have the addresses of more nodes.
+    /// The maximum number of addresses in a Gateway's status. A Service may have the addresses of more nodes.
     const MAX_ADDRESSES: usize = 16;
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let points = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());

@@ -69,7 +69,7 @@ impl BackendTlsPolicy {
 }
 
 impl Gateway {
-    /// The addresses that it asks for. Its Service can only have the first one.
+    /// The addresses that the Gateway requests. Its Service can only have the first one.
     pub fn wanted_addresses(&self) -> impl Iterator<Item = &str> {
         self.spec.addresses.iter().filter_map(|of| of.value.as_deref()).filter(|value| !value.is_empty())
     }
@@ -100,7 +100,7 @@ macro_rules! fields {
     )*};
 }
 
-/// The same for what is written, too. Fields without a value are left out.
+/// Declares structs that are serialized as well as deserialized. Fields without a value are left out.
 macro_rules! written_fields {
     ($($name:ident { $($field:ident: $type:ty),* $(,)? $(; $($optional:ident: $optional_type:ty),* $(,)?)? })*) => {$(
         #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The table of listeners and their routes that nodes get.
 //!
-//! A table comes in parts with a name each, so that a change is sent as what it changes.
+//! A table consists of named entries, so that a change is sent as a delta.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ pub struct Table {
     pub parts: BTreeMap<String, Part>,
 }
 
-/// The name of the part of a route, which depends on no other route.
+/// The name of a route's entry, which depends on no other route.
 pub fn part_name(kind: &str, route: &ObjectKey) -> String {
     format!("{kind}/{route}")
 }
@@ -45,7 +45,7 @@ impl Table {
 pub enum Protocol {
     Http,
     Https,
-    /// TLS whose content is not HTTP: ended here, or passed on as it is.
+    /// TLS whose content is not HTTP: terminated here, or passed through.
     Tls {
         is_ended_here: bool,
     },
@@ -62,22 +62,22 @@ pub struct Listener {
     pub protocol: Protocol,
     /// "" for all, `*.example.com` for all below a domain.
     pub hostname: String,
-    /// Of several for one hostname, clients get the first one that has the name that they ask for.
+    /// If a hostname has several certificates, clients get the first that matches their server name (SNI).
     pub certificates: Vec<Certificate>,
     /// Whether names without a certificate get a self-signed one.
     #[serde(default)]
     pub has_default_certificate: bool,
-    /// The same for all HTTPS listeners of a port.
+    /// How client certificates are validated. Identical for all HTTPS listeners of a port.
     pub client_validation: Option<ClientValidation>,
-    /// The Secret with the certificate that backends get. The same for all listeners of a gateway.
+    /// The Secret with the client certificate for backends. Identical for all listeners of a gateway.
     pub backend_certificate: Option<ObjectKey>,
     pub options: Options,
 }
 
-/// The certificates that clients are asked for.
+/// The validation of client certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientValidation {
-    /// In PEM.
+    /// The CA certificates, in PEM.
     pub authorities: String,
     /// Whether clients without a valid certificate are served too.
     pub is_optional: bool,
@@ -110,7 +110,7 @@ pub struct Certificate {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Route {
-    /// As logs name it: `HTTPRoute shop/api`.
+    /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
     /// The time of creation. Of routes that match equally well, the oldest one counts.
     pub created: String,
@@ -123,7 +123,7 @@ pub struct Route {
 /// A listener that serves a route, and the hostnames for which it does.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// The name of the listener's part.
+    /// The name of the listener's entry in the table.
     pub listener: String,
     pub hostnames: Vec<String>,
 }
@@ -131,18 +131,18 @@ pub struct Attachment {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rule {
-    /// One of them has to match.
+    /// The rule applies to requests that satisfy any of these matches.
     pub matches: Vec<Match>,
     pub filters: Vec<Filter>,
     pub backends: Vec<Backend>,
-    /// For the whole request; `None` for no limit.
+    /// The timeout for the whole request; `None` for no limit.
     pub timeout_millis: Option<u64>,
-    /// For one attempt at a backend.
+    /// The timeout for one attempt at a backend.
     pub backend_timeout_millis: Option<u64>,
-    /// For each pause of a backend, before and within its answer.
+    /// The timeout for each read from a backend, before and within its response.
     pub read_timeout_millis: Option<u64>,
     pub retry: Option<Retry>,
-    /// Clients from elsewhere are refused. Empty for all. An invalid range admits nobody.
+    /// The allowed ranges of client addresses. Empty allows all. An invalid range admits nobody.
     pub source_ranges: Vec<String>,
     pub max_body_bytes: Option<u64>,
 }
@@ -166,7 +166,7 @@ pub enum PathMatch {
     /// Whole elements of the path: `/a` covers `/a` and `/a/b`, not `/ab`. The empty prefix comes after `/`.
     Prefix(String),
     Regex {
-        /// A regular expression that says itself where it begins and ends.
+        /// A regular expression that includes its own anchors.
         pattern: String,
         /// The length of the path as its author wrote it. Of the expressions and prefixes that match, the longest counts.
         length: usize,
@@ -217,7 +217,7 @@ pub struct Redirect {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathChange {
     Full(String),
-    /// In place of the prefix that matched.
+    /// Replaces the prefix that matched.
     Prefix(String),
     /// May name groups of the regular expression that matched: `/$2`.
     Regex(String),
@@ -244,7 +244,7 @@ pub struct Retry {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
     pub weight: u32,
-    /// `None` if the reference is invalid: its share of the requests is answered with an error.
+    /// `None` if the reference is invalid: its share of the requests gets an error response.
     pub service: Option<BackendService>,
     pub filters: Vec<Filter>,
 }
@@ -261,12 +261,12 @@ pub struct BackendService {
 /// How a backend's certificate is checked.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BackendTls {
-    /// The name that is asked for.
+    /// The server name to request (SNI).
     pub hostname: String,
     /// The certificate must have one of these names or one of `uris`. If both are empty, it must have `hostname`.
     pub alternative_names: Vec<String>,
     pub uris: Vec<String>,
-    /// In PEM. `None` for the host's trusted authorities.
+    /// The CA certificates, in PEM. `None` for the host's trusted CAs.
     pub authorities: Option<String>,
     /// Whether any certificate will do.
     pub is_unchecked: bool,

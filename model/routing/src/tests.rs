@@ -1,4 +1,4 @@
-//! Stories about objects, with the table and the statuses that come of them.
+//! Tests of the table and the statuses that result from given objects.
 
 mod listeners;
 
@@ -189,7 +189,7 @@ fn a_route_with_an_unusable_expression_is_not_accepted() {
         json!({ "headers": [regex("(?!beta)")] }),
         json!({ "queryParams": [regex("(a{1000}){1000}")] }),
     ] {
-        // The second check is answered from memory.
+        // The second check is served from the cache.
         check("shop", with(of.clone()), "UnsupportedValue", "ResolvedRefs");
         check("shop", with(of), "UnsupportedValue", "ResolvedRefs");
     }

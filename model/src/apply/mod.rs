@@ -12,7 +12,7 @@ mod crd; // Schemas of custom resources.
 mod fields;
 mod managers;
 mod merge;
-mod outline; // Types without merge rules, for other rooms.
+mod outline; // Types without merge rules, for other crates.
 mod overlay; // Merging without owners.
 mod owned;
 mod prune; // Removal of fields that an applier no longer lists.

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::Fields;
 
-/// Texts that each thread caches.
+/// The number of JSON texts that each thread caches.
 const REMEMBERED: usize = 16;
 /// Bytes of the longest text that is cached.
 const LONGEST: usize = 16 << 10;

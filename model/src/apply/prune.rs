@@ -53,7 +53,7 @@ impl ObjectType {
             }
             (Node::Scalar(_), value) => Some(value),
             (Node::Deduced, value) if !value.is_array() => Some(value),
-            // Part of an atomic value is to be removed: such a value can only go as a whole.
+            // Part of an atomic value is to be removed, but it can only be removed as a whole.
             _ => None,
         }
     }

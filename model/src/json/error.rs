@@ -17,13 +17,13 @@ struct Details {
 
 #[derive(Debug)]
 pub enum Problem {
-    /// The text is not JSON. serde_json's error has its own place.
+    /// The text is not JSON. serde_json's error has its own location.
     Syntax(serde_json::Error),
     /// A value of another type. Of a list or map that was found, only the type is known: it is empty here.
     WrongType { found: Value, expected: String },
     /// A value that the type does not have, such as an integer that is too large.
     WrongValue { found: Value, expected: String },
-    /// The reason in the type's own words, such as for a string that is no time.
+    /// The type's own error message, such as for a string that is not a valid time.
     Refused(String),
 }
 
@@ -95,7 +95,7 @@ impl de::Error for DecodeError {
     }
 }
 
-/// `None` for what does not exist in JSON.
+/// `None` for values that JSON cannot represent.
 fn value_of(found: Unexpected<'_>) -> Option<Value> {
     Some(match found {
         Unexpected::Unit => Value::Null,
@@ -124,7 +124,7 @@ impl fmt::Display for DecodeError {
     }
 }
 
-/// The problem without its place.
+/// The problem without its location.
 impl fmt::Display for Problem {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

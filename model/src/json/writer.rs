@@ -3,8 +3,8 @@
 //! Most of an object's bytes are strings without escapes. serde_json checks them byte by byte; this writer
 //! checks many bytes at once and copies strings whole.
 //!
-//! Whole numbers are written without a fraction, as in Go. Clients in Go send a `float64` of 1 as `1` and
-//! compare the answer with it, so `1.0` would look like a change each time.
+//! Whole numbers are written without a fraction, as in Go. Go clients send a `float64` of 1 as `1` and compare the
+//! response with it, so `1.0` would look like a change each time.
 
 use std::{cell::Cell, io::Write as _};
 
@@ -92,7 +92,7 @@ impl Writer {
 fn first_to_escape(text: &[u8]) -> Option<usize> {
     const PIECE: usize = 64;
     let must = |byte: &u8| *byte < b' ' || *byte == b'"' || *byte == b'\\';
-    // No early exit within a piece, so that the compiler can check many bytes at once.
+    // No early exit within a chunk, so that the compiler can check many bytes at once.
     let has_one = |piece: &&[u8]| piece.iter().fold(false, |found, byte| found | must(byte));
     let index = text.chunks(PIECE).position(|piece| has_one(&piece))?;
     text[index * PIECE..].iter().position(must).map(|at| index * PIECE + at)

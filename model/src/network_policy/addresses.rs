@@ -50,7 +50,7 @@ pub(super) fn ranges_of(block: &IPBlock) -> Vec<AddressRange> {
     for except in exceptions {
         let Some(first) = rest else { break };
         if except.broadcast() < first {
-            continue; // It is part of a larger exception.
+            continue; // A larger exception already covers this range.
         }
         let last = previous(except.network()).filter(|last| *last >= first);
         ranges.extend(last.map(|last| (first, last)));

@@ -1,4 +1,4 @@
-//! From NetworkPolicies, pods and namespaces to rules.
+//! Compiles NetworkPolicies, pods and namespaces into rules.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -20,8 +20,8 @@ use super::{
 };
 use crate::selector::Selector;
 
-/// The limit for a namespace: its policies, their rules, and the ports and selectors in these, all together. Each selector is compared
-/// with all pods, and nobody may keep the nodes busy with that.
+/// The limit per namespace on the total number of policies, rules, ports and selectors. Each selector is matched
+/// against all pods, and no user may overload the nodes with that.
 pub const MAX_RULES: usize = 2000;
 
 pub type Labels = BTreeMap<String, String>;
@@ -34,7 +34,7 @@ pub type Key = (String, String);
 pub struct Pod {
     pub uid: Box<str>,
     pub template: Arc<PodTemplate>,
-    /// Empty if it has none of its own, or does not use them any more.
+    /// Empty if the pod has no addresses of its own, or no longer uses them.
     pub addresses: Box<[IpAddr]>,
     /// Whether the pod itself gets rules: it is on the node for which they are made.
     pub is_ruled: bool,
@@ -50,7 +50,7 @@ pub struct PodTemplate {
 
 type NamedPorts = BTreeMap<(Protocol, String), u16>;
 
-/// The objects that decide.
+/// The API objects from which rules are compiled.
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster<'a> {
     pub policies: &'a BTreeMap<Key, Arc<NetworkPolicy>>,
@@ -59,10 +59,10 @@ pub struct Cluster<'a> {
     pub pods: &'a BTreeMap<Key, Pod>,
 }
 
-/// Short names for parts. As long as a part means the same policy or peers, it keeps its name.
+/// Short names for table entries. An entry keeps its name as long as it stands for the same policy or peers.
 #[derive(Debug, Default)]
 pub struct Names {
-    /// By meaning.
+    /// Names by the policy or peers that they stand for.
     known: HashMap<String, String>,
     last: u64,
 }
@@ -84,8 +84,8 @@ pub struct Compiled {
     pub parts: BTreeMap<String, Part>,
     /// Policies beyond [`MAX_RULES`]. Their pods are isolated, but their rules allow nothing.
     pub ignored: Vec<Key>,
-    /// The addresses that several pods seem to have. After a restart of the node, the API server still tells the old address of some
-    /// pods, which may be another pod's by now. So it is nobody's until they agree.
+    /// Addresses that several pods seem to have. After a node restart, the API server still reports the old address of
+    /// some pods, which may be another pod's by now. Such an address belongs to no pod until the conflict is resolved.
     pub contested: HashSet<IpAddr>,
 }
 
@@ -118,7 +118,7 @@ impl<'a> Cluster<'a> {
                 let rules = spec.ingress.as_deref().filter(|_| !is_ignored).unwrap_or_default();
                 let mut ports = rules.iter().flat_map(|rule| rule.ports.iter().flatten());
                 let has_names = ports.any(|port| matches!(port.port, Some(IntOrString::String(_))));
-                // A name means the port that each pod calls so.
+                // A named port is resolved separately for each pod.
                 let (unnamed, mut parts) = (NamedPorts::new(), BTreeMap::new());
                 for &pod in &ruled {
                     let ports = if has_names { &pod.template.ports } else { &unnamed };
@@ -171,7 +171,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Makes the parts that pods share.
+/// Builds the table entries that pods share.
 struct Compiler<'a, 'b> {
     cluster: Cluster<'a>,
     /// As in [`Compiled`].
@@ -181,7 +181,7 @@ struct Compiler<'a, 'b> {
 }
 
 impl Compiler<'_, '_> {
-    /// Adds a policy's rules for pods whose ports have these names. Returns the name of the part.
+    /// Adds a policy's ingress rules for pods with these named ports. Returns the name of the table entry.
     fn ingress(&mut self, key: &Key, rules: &[NetworkPolicyIngressRule], named: &NamedPorts) -> String {
         let (namespace, name) = key;
         let mut compiled = Vec::new();
@@ -196,7 +196,7 @@ impl Compiler<'_, '_> {
         self.add(format!("ingress {namespace}/{name} {named:?}"), Part::Rules(compiled))
     }
 
-    /// Adds a policy's rules. Returns the name of the part.
+    /// Adds a policy's egress rules. Returns the name of the table entry.
     fn egress(&mut self, key: &Key, rules: &[NetworkPolicyEgressRule]) -> String {
         let (namespace, name) = key;
         let mut compiled = Vec::new();
@@ -221,7 +221,7 @@ impl Compiler<'_, '_> {
         name
     }
 
-    /// The name of the part with the addresses of these peers. `None` for everybody.
+    /// The name of the table entry with the addresses of these peers. `None` if any peer is allowed.
     fn peers(&mut self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Option<String> {
         if peers.is_empty() {
             return None;
@@ -268,7 +268,7 @@ fn contested(pods: &BTreeMap<Key, Pod>) -> HashSet<IpAddr> {
     addresses.filter(|address| !seen.insert(*address)).collect()
 }
 
-/// The rules that the policy adds to its namespace's share of [`MAX_RULES`]. Blocks of addresses cost little.
+/// How much the policy counts towards its namespace's [`MAX_RULES`]. IP blocks are cheap and do not count.
 fn size(spec: &NetworkPolicySpec) -> usize {
     let size = |peers: Option<&[NetworkPolicyPeer]>, ports: Option<&[NetworkPolicyPort]>| {
         let selectors = peers.unwrap_or_default().iter().filter(|peer| peer.ip_block.is_none());
@@ -279,7 +279,7 @@ fn size(spec: &NetworkPolicySpec) -> usize {
     1 + ingress.chain(egress).sum::<usize>()
 }
 
-/// Equal for peers that are the same pods and addresses, in all namespaces if they do not depend on that.
+/// A key that is equal for identical peer lists. It includes the namespace only if the peers depend on it.
 fn meaning(namespace: &str, peers: &[NetworkPolicyPeer]) -> String {
     let is_local = peers.iter().any(|peer| peer.ip_block.is_none() && peer.namespace_selector.is_none());
     let peers = serde_json::to_string(peers).expect("peers have only text keys");

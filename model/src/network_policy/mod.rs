@@ -1,14 +1,16 @@
-//! Which connections NetworkPolicies allow, decided purely.
+//! Decides which connections NetworkPolicies allow. Pure.
 //!
-//! [`Cluster::compile`] turns policies, and the pods and namespaces that they select, into named [`Part`]s of a [`PolicyTable`],
-//! which answers whether a connection may be. Agents compile, runtimes ask: in their own process, and as rules for the kernel.
+//! [`Cluster::compile`] turns policies, and the pods and namespaces that they select, into named [`Part`]s of a
+//! [`PolicyTable`], which decides whether a connection is allowed. Agents compile the table; runtimes enforce it, in
+//! their own process and as nftables rules.
 //!
-//! **Invariant:** WebAssembly and Linux containers get the same answers, as both come from one table.
-//! Not here: connections that always pass, because they begin or end at the pod's own node, and answers to allowed ones.
+//! **Invariant:** WebAssembly and Linux containers get the same decisions, as both come from one table. Not here:
+//! connections that always pass because they begin or end at the pod's own node, and reply packets of allowed
+//! connections.
 
 mod addresses; // Sets of addresses.
-mod compile; // From API objects to the table.
-mod table; // The table.
+mod compile; // Compiles API objects into the table.
+mod table; // The compiled policies.
 #[cfg(test)]
 mod tests;
 

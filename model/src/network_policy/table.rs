@@ -1,4 +1,4 @@
-//! The compiled policies, and their answer for a connection.
+//! The compiled policies, which decide whether a connection is allowed.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -20,7 +20,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Reads the name that API objects use. Without one, it is TCP.
+    /// Parses the protocol name that API objects use. The default is TCP.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "" | "TCP" => Some(Self::Tcp),
@@ -97,7 +97,7 @@ pub struct PodRules {
     pub egress: Option<BTreeSet<String>>,
 }
 
-/// A part of the table. Agents send only those that change.
+/// An entry of the table. Agents send only the entries that change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// There are policies in the cluster, maybe only for pods of other nodes.
@@ -106,7 +106,7 @@ pub enum Part {
     Peers(AddressSet),
     /// The rules of one policy, for one direction.
     Rules(Vec<Rule>),
-    /// Its name is [`pod_part`].
+    /// The rules for one pod. The entry is named by [`pod_part`].
     Pod(PodRules),
 }
 
@@ -116,17 +116,17 @@ pub struct PolicyTable {
     parts: BTreeMap<String, Arc<Part>>,
     /// The addresses of pods that this node has started, by uid. The API server learns of them later.
     started: HashMap<String, Ipv4Addr>,
-    /// The name of the part for the pod at each address. There is no such part if the pod has no rules.
+    /// The entry name for the pod at each address. The entry does not exist if the pod has no rules.
     by_address: HashMap<IpAddr, String>,
 }
 
 impl PolicyTable {
-    /// Drops all parts, for those that follow.
+    /// Drops all entries, before a full set is loaded.
     pub fn clear(&mut self) {
         self.parts.clear();
     }
 
-    /// Replaces parts by name; `None` removes one.
+    /// Replaces entries by name; `None` removes one.
     pub fn change(&mut self, changes: impl IntoIterator<Item = (String, Option<Part>)>) {
         for (name, part) in changes {
             match part {
@@ -153,7 +153,7 @@ impl PolicyTable {
         self.by_address.extend(with_twin(address.into()).into_iter().map(|address| (address, name.clone())));
     }
 
-    /// The address belongs to nobody any more.
+    /// Records that the address no longer belongs to a pod.
     pub fn end_pod(&mut self, address: Ipv4Addr) {
         self.started.retain(|_, started| *started != address);
         for address in with_twin(address.into()) {
@@ -171,7 +171,7 @@ impl PolicyTable {
         self.parts.contains_key(&pod_part(uid))
     }
 
-    /// The rules of a policy, by the name of the part.
+    /// The rules of a policy, by entry name.
     pub fn rules(&self, name: &str) -> &[Rule] {
         match self.parts.get(name).map(|part| &**part) {
             Some(Part::Rules(rules)) => rules,
@@ -179,7 +179,7 @@ impl PolicyTable {
         }
     }
 
-    /// The peers of a rule, by the name of the part.
+    /// The peers of a rule, by entry name.
     pub fn peers(&self, name: &str) -> Option<&AddressSet> {
         match self.parts.get(name).map(|part| &**part) {
             Some(Part::Peers(peers)) => Some(peers),
@@ -225,7 +225,8 @@ impl PolicyTable {
                 self.by_address.extend(addresses);
             }
         }
-        // Last, as they are certain: the API server may still tell the address of an earlier sandbox, which is another pod's by now.
+        // Locally started pods come last, as their addresses are certain: the API server may still report the address
+        // of an earlier sandbox, which is another pod's by now.
         for (uid, started) in &self.started {
             let addresses = with_twin((*started).into()).into_iter();
             self.by_address.extend(addresses.map(|address| (address, pod_part(uid))));
@@ -233,12 +234,12 @@ impl PolicyTable {
     }
 }
 
-/// The name of a pod's part.
+/// The name of a pod's table entry.
 pub fn pod_part(uid: &str) -> String {
     format!("pod {uid}")
 }
 
-/// The address, and the one of the other family that its pod has as well.
+/// The address, and the same pod's address in the other IP family.
 pub fn with_twin(address: IpAddr) -> Vec<IpAddr> {
     let Some(first) = loopback::ipv4(address) else { return vec![address] };
     let second = loopback::ipv6(first).map(IpAddr::V6);

@@ -32,7 +32,7 @@ fn pods() -> BTreeMap<Key, Pod> {
     all.map(|(namespace, app, address, port)| (key(namespace, app), pod(app, address, port))).into()
 }
 
-/// The parts for one policy in the namespace `shop`, which selects the pod `back`.
+/// The table entries for one policy in the namespace `shop`, which selects the pod `back`.
 fn parts(spec: &Value) -> BTreeMap<String, Part> {
     compile(spec, &pods(), &mut Names::default()).parts
 }
@@ -50,14 +50,14 @@ fn compile(spec: &Value, pods: &BTreeMap<Key, Pod>, names: &mut Names) -> Compil
 
 fn table(spec: &Value) -> PolicyTable {
     let mut table = PolicyTable::default();
-    // As a runtime gets them.
+    // Serialized, as a runtime receives the entries.
     let sent = serde_json::to_vec(&parts(spec)).unwrap();
     let received: BTreeMap<String, Part> = serde_json::from_slice(&sent).unwrap();
     table.change(received.into_iter().map(|(name, part)| (name, Some(part))));
     table
 }
 
-/// `connections` are `CLIENT > SERVER:PORT`, for UDP with ` udp` behind; the rest of each is refused.
+/// Checks which connections the policy allows. Each is written `CLIENT > SERVER:PORT`, followed by ` udp` for UDP.
 #[track_caller]
 fn check(spec: Value, allowed: &[&str], refused: &[&str]) {
     let table = table(&spec);
@@ -90,8 +90,8 @@ fn ingress_rules_allow_their_peers_and_ports() {
             "10.5.0.2 > 10.5.0.1:8080",
             "10.5.0.2 > 10.5.0.1:53 udp",
             "fd6e:6172:7500::a05:2 > [fd6e:6172:7500::a05:1]:80",
-            "10.5.0.1 > 10.5.0.1:80", // Itself.
-            "10.5.0.1 > 10.5.0.3:80", // Egress is free.
+            "10.5.0.1 > 10.5.0.1:80", // The pod connects to itself.
+            "10.5.0.1 > 10.5.0.3:80", // Egress is unrestricted.
             "192.0.2.1 > 10.5.0.3:80",
         ],
         &[
@@ -128,7 +128,7 @@ fn without_rules_a_selected_pod_is_isolated() {
         &["10.5.0.2 > 10.5.0.1:80"],
         &["10.5.0.1 > 10.5.0.2:80", "10.5.0.1 > 192.0.2.1:80"],
     );
-    // An empty rule allows everything; one whose name no port has, nothing.
+    // An empty rule allows everything; a rule with an unknown port name allows nothing.
     check(ingress(json!([{}])), &["192.0.2.1 > 10.5.0.1:80"], &[]);
     check(ingress(json!([{ "ports": [{ "port": "none" }] }])), &[], &["10.5.0.2 > 10.5.0.1:80"]);
 }

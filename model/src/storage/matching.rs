@@ -1,4 +1,4 @@
-//! Which volume suits a claim.
+//! Matches volumes with claims.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 

@@ -100,7 +100,7 @@ impl FakeCluster {
         self.revision()
     }
 
-    /// The newest: only images change here.
+    /// The current revision. Only image imports advance it in this fake.
     pub fn revision(&self) -> u64 {
         self.images.borrow().0 + 1
     }
@@ -190,7 +190,7 @@ impl Cluster for FakeCluster {
             volumes.push(volume.clone());
             volume
         };
-        // Whoever asked may be gone by now.
+        // The caller may be cancelled at this point.
         tokio::task::yield_now().await;
         Ok(created)
     }
@@ -266,7 +266,7 @@ impl Cluster for FakeCluster {
         Ok(self.trust_bundles.lock().unwrap().iter().filter(is_meant).cloned().collect())
     }
 
-    /// A token that says which one it is, as old as this process.
+    /// A numbered token, issued at the current time.
     async fn account_token(
         &self,
         pod: &PodIdentity,
@@ -332,7 +332,7 @@ impl Cluster for FakeCluster {
     }
 }
 
-/// A runtime whose containers run until a test ends them.
+/// A runtime whose containers run until a test makes them exit.
 #[derive(Default)]
 pub struct FakeRuntime {
     /// While this is true, no container is created.
@@ -349,7 +349,7 @@ struct RuntimeState {
     failing_pulls: HashMap<String, String>,
     failing_starts: HashMap<String, String>,
     failing_resizes: Option<String>,
-    /// Bytes by the name of the container.
+    /// Bytes written to disk, by container name.
     written: HashMap<String, u64>,
     calls: Vec<String>,
     next: usize,
@@ -394,7 +394,7 @@ impl FakeRuntime {
         self.calls().iter().filter(|known| *known == call).count()
     }
 
-    /// The newest run of a container.
+    /// The id of the running container with this name.
     pub fn running(&self, name: &str) -> Option<String> {
         let state = self.state.lock().unwrap();
         let is_it = |status: &cri::ContainerStatus| {
@@ -404,7 +404,7 @@ impl FakeRuntime {
         state.containers.values().find(|(_, status)| is_it(status)).map(|(_, status)| status.id.clone())
     }
 
-    /// Ends the running container of that name.
+    /// Makes the running container with this name exit.
     pub fn exit(&self, name: &str, exit_code: i32) {
         let id = self.running(name).expect("it runs");
         self.end(&id, exit_code);

@@ -14,8 +14,8 @@ pub const ANNOTATION_RESTART_COUNT: &str = "io.kubernetes.container.restartCount
 pub const ANNOTATION_PORTS: &str = "io.kubernetes.container.ports";
 pub const ANNOTATION_MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
 pub const ANNOTATION_MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
-/// The images of the pod's containers that may not be WebAssembly, separated by spaces. The runtime looks at those that it
-/// has, and prepares a sandbox for their kinds.
+/// The annotation that lists the pod's images that might not be WebAssembly, separated by spaces. The runtime inspects
+/// the images that it has, and prepares a sandbox for their kinds.
 pub const ANNOTATION_IMAGES: &str = "naru.dev/images";
 pub const ANNOTATION_POD_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 
@@ -72,13 +72,13 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// All on disk.
+    /// Keeps all directories on disk.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         let root = root.into();
         Self { texts: root.clone(), root }
     }
 
-    /// Volumes with text from the API in `texts`, if there is such a place.
+    /// Keeps volumes with text from the API in `texts`, if it is set.
     pub fn with_texts_in(self, texts: Option<PathBuf>) -> Self {
         Self { texts: texts.unwrap_or(self.texts), ..self }
     }
@@ -96,7 +96,7 @@ impl Directories {
         self.pods().join(uid)
     }
 
-    /// The directories, on disk and in memory, that have a folder for each pod, named after its uid.
+    /// The directories, on disk and in memory, that have a subdirectory for each pod, named after its uid.
     pub fn homes(&self) -> [PathBuf; 2] {
         [self.pods(), self.texts.join("pods")]
     }
@@ -116,12 +116,12 @@ impl Directories {
         self.homes().map(|home| home.join(uid).join("volumes"))
     }
 
-    /// The folders of volumes that this node provides. They outlive their pods.
+    /// The directories of volumes that this node provisions. They outlive their pods.
     pub fn provisioned_volumes(&self) -> PathBuf {
         self.root.join("volumes")
     }
 
-    /// The notes about persistent volumes that a pod uses.
+    /// The state records of the persistent volumes that a pod uses.
     pub fn volume_uses(&self, uid: &str) -> PathBuf {
         self.pod(uid).join("volume-uses")
     }

@@ -22,7 +22,7 @@ mod pod; // Keeps pods running.
 mod runtime; // The container runtime.
 mod services;
 mod settings;
-mod shared; // State that all parts of an agent share.
+mod shared; // State that all tasks of an agent share.
 mod status; // Statuses and events.
 mod volumes;
 
@@ -46,14 +46,14 @@ use shared::{NodeIdentity, Shared};
 use status::{NodeStatus, machine_allocatable};
 use volumes::{NodeDisk, disk_pressure, provisioner, storage_limits};
 
-/// Runs a node's agent, all of it as `parts`, until their shutdown; workloads go on running after it returns.
+/// Runs a node's agent as tasks of `parts`, until their shutdown. Workloads keep running after it returns.
 ///
-/// Registers the node, adopts what the runtime already runs, and follows the API from there. Losses of connection, to
-/// the API or to the runtime, are waited out.
+/// Registers the node, adopts the pods that the runtime already runs, and then watches the API. Lost connections to the
+/// API or the runtime are retried.
 ///
 /// # Errors
-/// Only what no waiting can mend: an unusable kubeconfig, data directory or listen address. What was started by then ends
-/// with the shutdown of `parts`.
+/// Only errors that retrying cannot fix: an unusable kubeconfig, data directory or listen address. Tasks that have
+/// already started stop with the shutdown of `parts`.
 pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), AgentError> {
     make_directories(&settings.data_dir)?;
     KubeletFolder::new(settings.kubelet_dir.clone())
@@ -136,7 +136,7 @@ pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), Agent
     Ok(())
 }
 
-/// Ends the wait of pods for images that were imported, until `shutdown`.
+/// Wakes waiting pods when their images are imported, until `shutdown`.
 async fn follow_images(shared: Arc<Shared>, workers: Workers, shutdown: CancellationToken) {
     let following = shared.puller.follow(|uid| workers.retry(uid));
     let _ = shutdown.run_until_cancelled(following).await;
@@ -146,7 +146,7 @@ fn make_directories(data_dir: &Path) -> Result<(), AgentError> {
     let directories = Directories::new(data_dir);
     std::fs::create_dir_all(directories.logs())
         .map_err(|source| AgentError::DataDir { path: data_dir.to_owned(), source })?;
-    // Containers can leave programs there that run with the rights of their owner, and files that everybody may read.
+    // Containers can leave setuid programs and world-readable files in this directory.
     let pods = directories.pods();
     std::fs::create_dir_all(&pods)
         .and_then(|()| std::fs::set_permissions(&pods, Permissions::from_mode(0o700)))

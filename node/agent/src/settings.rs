@@ -20,9 +20,9 @@ pub struct AgentSettings {
     pub node_addresses: Vec<String>,
     /// Further addresses for node and host ports, which the Node object does not name. Ports that are taken there are left out.
     pub more_node_port_addresses: Vec<String>,
-    /// Pods' volumes and logs live below.
+    /// The directory for pods' volumes and logs.
     pub data_dir: PathBuf,
-    /// The folder in which storage drivers expect the kubelet: they register there, and mount volumes there.
+    /// The directory in which storage drivers expect the kubelet: they register and mount volumes there.
     pub kubelet_dir: PathBuf,
     /// The runtime's CRI socket. It need not exist yet.
     pub runtime_socket: PathBuf,
@@ -30,27 +30,26 @@ pub struct AgentSettings {
     pub listen: SocketAddr,
     /// Extra labels of the Node.
     pub labels: BTreeMap<String, String>,
-    /// `spec.podCIDR` to ask for when the agent creates the Node; without it the control plane assigns one.
+    /// The `spec.podCIDR` to request when the agent creates the Node; without it the control plane assigns one.
     pub pod_cidr: Option<String>,
     pub max_pods: u32,
     pub cluster_domain: String,
-    /// Capacity to report instead of the machine's: several nodes on one machine share it.
+    /// Capacity to report instead of the host's, for nodes that share a host.
     pub cpu_millis: Option<u64>,
     pub memory_bytes: Option<u64>,
-    /// Whether other nodes run on this machine. If so, this node reports the usage of its own pods, not of
-    /// the whole machine.
+    /// Whether other nodes run on this host. If so, this node reports the usage of its own pods, not of the whole host.
     pub is_machine_shared: bool,
-    /// Whether other machines reach the node at its first address, so that its pods and theirs are one network. It needs a runtime
-    /// in network mode `host`.
+    /// Whether other hosts reach the node at its first address, so that its pods and theirs form one network. Requires
+    /// a runtime in network mode `host`.
     pub has_other_machines: bool,
-    /// With less room on the disk of `data_dir`, pods are evicted.
+    /// Pods are evicted when the disk of `data_dir` has less free space than this.
     pub disk_threshold: DiskThreshold,
     /// The time between renewals of the node's Lease, which lasts four times as long.
     pub heartbeat: Duration,
 }
 
 impl AgentSettings {
-    /// Settings with Kubernetes' defaults. The arguments are those that have none.
+    /// Settings with Kubernetes' defaults. The arguments are the settings without a default.
     pub fn new(
         api: kube::Config,
         node_name: impl Into<String>,

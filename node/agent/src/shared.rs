@@ -1,4 +1,4 @@
-//! The state that all parts of one agent share.
+//! The state that all tasks of one agent share.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::{
     volumes::{NodeDisk, PersistentVolumes, storage_limits::StorageLimits},
 };
 
-/// Starts that talk to the runtime at the same time: enough to keep it busy, few enough that early ones finish early.
+/// The maximum number of starts that call the runtime concurrently: enough to keep it busy, few enough that early ones
+/// finish early.
 const CONCURRENT_STARTS: usize = 64;
 
 pub struct Shared {
@@ -27,7 +28,7 @@ pub struct Shared {
     pub node_name: String,
     pub cluster_domain: String,
     pub runtime: Arc<dyn Runtime>,
-    /// There is a new connection to the runtime: it may be another process, which knows nothing yet.
+    /// Notified on each new connection to the runtime, which may be a new process without any state.
     pub runtime_connected: Notify,
     pub cluster: Arc<dyn Cluster>,
     pub events: Events,

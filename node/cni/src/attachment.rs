@@ -18,12 +18,12 @@ pub struct Attachment {
     pub(crate) container_id: String,
     pub(crate) arguments: String,
     pub(crate) capabilities: Map<String, Value>,
-    /// The answer of the last plugin. `None` until all have done their part.
+    /// The result of the last plugin. `None` until all plugins have run.
     pub(crate) result: Option<Value>,
 }
 
 impl Attachment {
-    /// `container_id` is unique on this machine. `arguments` are for all plugins (`KEY=VALUE`, with `;` between), and
+    /// `container_id` is unique on this host. `arguments` are for all plugins (`KEY=VALUE`, with `;` between), and
     /// `capabilities` for those that support them, by name: `portMappings`.
     pub fn new(
         network: NetworkConfig,
@@ -42,7 +42,7 @@ impl Attachment {
         })
     }
 
-    /// The same for IPv6.
+    /// The pod's first IPv6 address. `None` until it is connected.
     pub fn ipv6(&self) -> Option<Ipv6Addr> {
         self.addresses().into_iter().find_map(|address| match address {
             IpAddr::V6(address) => Some(address),
@@ -52,7 +52,7 @@ impl Attachment {
 
     fn addresses(&self) -> Vec<IpAddr> {
         let Some(result) = &self.result else { return Vec::new() };
-        // Some plugins also name addresses on the machine's side.
+        // Some plugins also list addresses on the host's side.
         let is_inside = |ip: &&Value| {
             let interface = ip["interface"].as_u64().map(|index| &result["interfaces"][index as usize]);
             interface
@@ -67,7 +67,7 @@ impl Attachment {
         self.network.plugins.iter().any(|plugin| has_capability(plugin, capability))
     }
 
-    /// Replaces the file at once, so that nobody ever reads half of it.
+    /// Replaces the file atomically.
     pub fn write(&self, file: &Path) -> io::Result<()> {
         let draft = file.with_extension("draft");
         fs::write(&draft, serde_json::to_vec(self)?)?;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::CniError;
 
-/// The endings of configuration files.
+/// The extensions of configuration files.
 const ENDINGS: [&str; 3] = ["conflist", "conf", "json"];
 /// The first version whose results have a list of addresses.
 const OLDEST: Version = Version(0, 3, 0);
@@ -39,9 +39,9 @@ impl fmt::Display for Version {
 pub struct NetworkConfig {
     name: String,
     pub(crate) version: Version,
-    /// Whether plugins may be asked if a pod's connection is as it was made.
+    /// Whether plugins may be called to verify a pod's connection (CHECK).
     pub(crate) allows_check: bool,
-    /// Whether plugins may be told to forget pods that they are not told about.
+    /// Whether plugins may be called to release the resources of unlisted pods (GC).
     pub(crate) allows_gc: bool,
     pub(crate) plugins: Vec<Map<String, Value>>,
 }
@@ -80,7 +80,7 @@ impl NetworkConfig {
         let known = versions.filter_map(Version::parse).filter(|it| (OLDEST..=NEWEST).contains(it));
         let version =
             known.max().ok_or_else(|| format!("it needs a cniVersion from {OLDEST} to {NEWEST}"))?;
-        // Both ways of writing it are in use.
+        // Both booleans and strings are in use.
         let is_set = |key: &str| config.get(key).is_some_and(|value| *value == true || *value == "true");
         let (allows_check, allows_gc) = (!is_set("disableCheck"), !is_set("disableGC"));
         let plugins: Vec<Map<String, Value>> = match config.remove("plugins") {

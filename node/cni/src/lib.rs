@@ -1,15 +1,17 @@
-//! Calls network plugins of others, by the Container Network Interface (CNI): versions 0.3 to 1.1 of its specification.
+//! Calls third-party network plugins through the Container Network Interface (CNI), versions 0.3 to 1.1 of its
+//! specification.
 //!
-//! A folder has the configuration ([`Plugins::network`]): a list of plugins, which are programs that get and answer JSON. An
-//! [`Attachment`] is one pod's connection. It is made by [`Plugins::add`] and has to be kept until [`Plugins::remove`], because the
-//! plugins must be told then what they were told before, whatever the configuration says by that time.
+//! A directory has the configuration ([`Plugins::network`]): a list of plugins, which are programs that take and return
+//! JSON. An [`Attachment`] is one pod's connection. It is made by [`Plugins::add`] and has to be kept until
+//! [`Plugins::remove`], because the plugins must then get the same input as before, whatever the configuration says by
+//! that time.
 //!
-//! The name servers in a result are only passed on to further plugins: in Kubernetes, a pod's `dnsPolicy` decides.
-//! Not here: network namespaces, and what pods are.
+//! The name servers in a result are only forwarded to later plugins: in Kubernetes, a pod's `dnsPolicy` decides. Not
+//! here: network namespaces, and what pods are.
 
 mod attachment; // One pod's connection.
-mod config; // Which plugins there are.
-mod plugins; // Calls them.
+mod config; // The network's list of plugins.
+mod plugins; // Calls the plugins.
 
 use std::{io, path::PathBuf};
 
@@ -17,7 +19,7 @@ pub use attachment::Attachment;
 pub use config::NetworkConfig;
 pub use plugins::Plugins;
 
-/// Why plugins did not do what they were asked for.
+/// Why a CNI operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CniError {
     #[error("{path}: {source}")]
@@ -29,7 +31,7 @@ pub enum CniError {
     NoConfig(PathBuf),
     #[error("the network plugin \"{plugin}\" is not installed in {folders}")]
     NotInstalled { plugin: String, folders: String },
-    /// In the plugin's own words, if it has any.
+    /// A plugin failed. The reason is its own message, if it gave one.
     #[error("the network plugin \"{plugin}\" failed: {reason}")]
     Failed { plugin: String, reason: String },
 }

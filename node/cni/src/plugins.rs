@@ -22,7 +22,7 @@ const INTERFACE: &str = "eth0";
 /// The time limit of a call. Some plugins wait for a server that gives out addresses.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// The network plugins of this machine.
+/// The network plugins of this host.
 #[derive(Debug, Clone)]
 pub struct Plugins {
     config_folder: PathBuf,
@@ -44,7 +44,7 @@ impl<'a> Call<'a> {
         Self { operation, network, variables: Vec::new(), capabilities: Map::new(), keys: Map::new() }
     }
 
-    /// Without `namespace`, that is gone already.
+    /// A call about one attachment. `namespace` is `None` if it no longer exists.
     fn about(operation: &'static str, attachment: &'a Attachment, namespace: Option<&Path>) -> Self {
         let mut call = Self::new(operation, &attachment.network);
         call.variables = vec![
@@ -58,7 +58,7 @@ impl<'a> Call<'a> {
         call
     }
 
-    /// Tells the next plugin what others have done.
+    /// Passes the previous result to the next plugin.
     fn follow(&mut self, result: Option<Value>) {
         if let Some(result) = result {
             self.keys.insert("prevResult".to_owned(), result);
@@ -71,12 +71,12 @@ impl Plugins {
         Self { config_folder, program_folders }
     }
 
-    /// The folder with the configuration.
+    /// The directory with the configuration.
     pub fn config_folder(&self) -> &Path {
         &self.config_folder
     }
 
-    /// The folders with the plugins, in the order in which they are searched.
+    /// The directories with the plugins, in search order.
     pub fn program_folders(&self) -> &[PathBuf] {
         &self.program_folders
     }
@@ -84,12 +84,12 @@ impl Plugins {
     /// The network of new pods. `None` without a configuration.
     ///
     /// # Errors
-    /// There is one, and it cannot be used.
+    /// A configuration exists but cannot be used.
     pub fn network(&self) -> Result<Option<NetworkConfig>, CniError> {
         NetworkConfig::find(&self.config_folder)
     }
 
-    /// Connects the pod in `namespace`. After an error, [`Self::remove`] takes back what was done.
+    /// Connects the pod in `namespace`. After an error, [`Self::remove`] undoes the partial work.
     pub async fn add(&self, attachment: &mut Attachment, namespace: &Path) -> Result<(), CniError> {
         let mut call = Call::about("ADD", attachment, Some(namespace));
         let mut last = None;
@@ -104,10 +104,10 @@ impl Plugins {
         Ok(())
     }
 
-    /// Disconnects a pod. What is disconnected already stays so.
+    /// Disconnects a pod. Idempotent.
     ///
     /// # Errors
-    /// The first one. The other plugins have done their part all the same, such as giving the pod's address back.
+    /// The first plugin error. The other plugins have still run, for example to release the pod's address.
     pub async fn remove(&self, attachment: &Attachment, namespace: Option<&Path>) -> Result<(), CniError> {
         let call = Call::about("DEL", attachment, namespace);
         let mut done = Ok(());
@@ -134,7 +134,7 @@ impl Plugins {
         self.call_all(&Call::new("STATUS", network)).await
     }
 
-    /// Has plugins give back what they keep for pods that are not named, if they can. No pod may be connected meanwhile.
+    /// Has plugins release the resources of unlisted pods, if they support that. No pod may be connected meanwhile.
     pub async fn collect_garbage(
         &self,
         network: &NetworkConfig,
@@ -146,7 +146,7 @@ impl Plugins {
         let valid: Vec<_> =
             container_ids.iter().map(|id| json!({ "containerID": id, "ifname": INTERFACE })).collect();
         let mut call = Call::new("GC", network);
-        // The specification had the second name first.
+        // The specification originally used the second name.
         for key in ["cni.dev/valid-attachments", "cni.dev/attachments"] {
             call.keys.insert(key.to_owned(), valid.clone().into());
         }
@@ -160,7 +160,7 @@ impl Plugins {
         Ok(())
     }
 
-    /// Answers what the plugin has printed.
+    /// Runs the plugin and returns its output.
     async fn call(&self, call: &Call<'_>, plugin: &Map<String, Value>) -> Result<Vec<u8>, CniError> {
         let name = plugin_name(plugin);
         let folders = |between: &str| {
@@ -189,7 +189,7 @@ async fn run(mut command: Command, input: &str) -> io::Result<Output> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A plugin that fails early does not read all of it; its answer says why.
+        // A plugin that fails early does not read all its input; its output says why.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     child.wait_with_output().await
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes down how it is called, and answers as a plugin of its name.
+    /// A fake plugin that logs its calls, and responds according to its name.
     const PLUGIN: &str = r#"#!/bin/sh
 name=${0##*/}
 printf '%s %s %s %s\n' "$CNI_COMMAND" "$name" "$CNI_NETNS" "$(cat)" >> "${0%/*}/calls"
@@ -242,7 +242,7 @@ esac
     }
 
     impl Machine {
-        /// A machine whose network has these plugins.
+        /// A host whose network has these plugins.
         fn new(version: &str, plugins: &[&str]) -> Self {
             let folder = tempfile::tempdir().unwrap();
             for plugin in plugins {
@@ -266,7 +266,7 @@ esac
             Attachment::new(self.network(), "pod", "IgnoreUnknown=1".to_owned(), Map::new())
         }
 
-        /// The calls since the last look: operation, plugin and namespace, and the input.
+        /// The calls since the last check: operation, plugin and namespace, and the input.
         fn calls(&self) -> Vec<(String, Value)> {
             let file = self.folder.path().join("calls");
             let text = fs::read_to_string(&file).unwrap_or_default();

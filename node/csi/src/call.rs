@@ -17,7 +17,7 @@ use crate::{plugin, v1};
 const MAX_MESSAGE: usize = 1024;
 const CONTROLLER: &str = "/csi.v1.Controller/";
 
-/// A request that has one kind of answer.
+/// A request with its response type.
 pub trait Call: Message {
     /// `/csi.v1.Node/NodeStageVolume`.
     const PATH: &'static str;
@@ -68,7 +68,7 @@ calls! {
         "NotifyRegistrationStatus" RegistrationStatus RegistrationStatusResponse;
 }
 
-/// A driver's refusal, or the reason why there was no answer. Prints as in the kubelet's events.
+/// A driver's error, or the reason why there was no response. Prints as in the kubelet's events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("rpc error: code = {code:?} desc = {message}")]
 pub struct CallError {
@@ -83,7 +83,8 @@ impl CallError {
         Self { code, message: message.chars().take(MAX_MESSAGE).map(printable).collect() }
     }
 
-    /// Whether the driver may still carry the request out, so that only the same request tells what became of it.
+    /// Whether the driver may still carry the request out, so that only a retry of the same request reveals the
+    /// outcome.
     pub fn may_go_on(&self) -> bool {
         matches!(
             self.code,
@@ -111,7 +112,7 @@ impl Client {
         Ok(Self(endpoint.map_err(|error| refused(&error.to_string()))?.connect_lazy()))
     }
 
-    /// Sends a request, and waits for the answer at most until `deadline` has passed.
+    /// Sends a request, and waits for the response until `deadline` has passed.
     pub async fn call<C: Call>(&self, request: &C, deadline: Duration) -> Result<C::Answer, CallError> {
         let answer = self.forward(C::PATH, request.encode_to_vec().into(), deadline).await?;
         C::Answer::decode(answer).map_err(|error| {
@@ -119,7 +120,7 @@ impl Client {
         })
     }
 
-    /// As `call`, for an encoded request. The answer is not decoded.
+    /// As `call`, for an encoded request. The response is not decoded.
     pub async fn forward(
         &self,
         path: &'static str,
@@ -130,7 +131,7 @@ impl Client {
             let mut client = tonic::client::Grpc::new(self.0.clone());
             client.ready().await.map_err(|error| Status::unavailable(with_sources(&error)))?;
             let mut request = Request::new(request);
-            // The driver may give up, too, but a little later: what happened is told by the timeout below.
+            // The driver's deadline is a little later, so that the timeout below reports the error.
             request.set_timeout(deadline + Duration::from_secs(1));
             client.unary(request, PathAndQuery::from_static(path), Encoded).await
         };

@@ -14,13 +14,13 @@ pub use v1::{
     controller_service_capability::rpc::Type as ControllerRpc, node_service_capability::rpc::Type as NodeRpc,
 };
 
-/// These calls only read what the driver knows.
+/// The timeout of inspection calls, which only read the driver's state.
 const DEADLINE: Duration = Duration::from_secs(10);
 const MAX_NAME: usize = 63;
 const MAX_NODE_ID: usize = 256;
 const MAX_LABEL: usize = 63;
 
-/// A driver that answers on this node.
+/// A driver that is reachable on this node.
 #[derive(Debug, Clone)]
 pub struct Driver {
     pub name: String,
@@ -38,10 +38,10 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Asks the driver behind `socket`, which must have the expected name.
+    /// Queries the driver behind `socket`, which must have the expected name.
     ///
     /// # Errors
-    /// The driver does not answer, is not ready, or says what no driver may say.
+    /// The driver does not respond, is not ready, or returns invalid data.
     pub async fn inspect(name: &str, socket: &Path) -> Result<Self, CallError> {
         let refused = |reason: String| CallError::new(Code::FailedPrecondition, &reason);
         if !is_driver_name(name) {
@@ -93,7 +93,7 @@ async fn controller(client: &Client) -> Result<Option<BTreeSet<ControllerRpc>>, 
     if !plugin.iter().any(is_controller) {
         return Ok(None);
     }
-    // Drivers say what they are altogether, even where only their node service runs.
+    // Drivers advertise all their services, even where only their node service runs.
     let capabilities = match client.call(&v1::ControllerGetCapabilitiesRequest {}, DEADLINE).await {
         Ok(answer) => answer.capabilities,
         Err(error) if error.code == Code::Unimplemented => return Ok(None),

@@ -3,8 +3,8 @@
 //! A driver serves gRPC on a Unix socket. [`Client`] calls it, with a deadline for each call; [`Driver`] has its name and
 //! capabilities; [`registration`] finds the drivers of a node, as the kubelet does.
 //!
-//! **Invariant:** whatever a driver answers is checked before it is used, and its messages are cut to a length that
-//! fits an event. **Deliberately absent:** objects of Kubernetes, and decisions about volumes.
+//! **Invariant:** a driver's responses are validated before use, and its messages are truncated to fit an event.
+//! **Deliberately absent:** Kubernetes objects, and decisions about volumes.
 
 mod call; // One request with its deadline, and its failure.
 mod capability; // How a volume may be used.

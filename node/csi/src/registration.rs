@@ -1,4 +1,4 @@
-//! Finds the drivers of a node. Each has a socket in the folder `plugins_registry`, usually made by the program
+//! Finds the drivers of a node. Each has a socket in the directory `plugins_registry`, usually created by the program
 //! `node-driver-registrar` that runs beside it.
 
 use std::{
@@ -24,7 +24,7 @@ pub struct SocketId {
     created: i128,
 }
 
-/// The sockets in the registration folder. Empty if there is no such folder.
+/// The sockets in the registration directory. Empty if the directory does not exist.
 pub fn sockets(folder: &Path) -> io::Result<BTreeMap<PathBuf, SocketId>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -57,7 +57,7 @@ pub async fn driver(socket: &Path) -> Result<Option<Driver>, CallError> {
     Driver::inspect(&info.name, endpoint).await.map(Some)
 }
 
-/// Tells whoever registers the driver how that went.
+/// Reports the outcome of the registration to the driver's registrar.
 pub async fn notify(socket: &Path, outcome: &Result<(), String>) -> Result<(), CallError> {
     let error = outcome.clone().err().unwrap_or_default();
     let status = plugin::RegistrationStatus { plugin_registered: outcome.is_ok(), error };

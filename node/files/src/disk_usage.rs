@@ -1,4 +1,4 @@
-//! Measures the disk space of all files below a folder.
+//! Measures the disk space of all files below a directory.
 
 use std::{
     collections::HashMap,
@@ -15,7 +15,7 @@ use rustix::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The size that counts for a folder which lies too deep for any path: a pebibyte. Folders are only nested like that to
+/// The size charged for a directory that is nested too deeply for any path: a pebibyte. Such nesting only serves to
 /// hide files from being counted.
 const TOO_DEEP: u64 = 1 << 50;
 
@@ -23,13 +23,13 @@ const TOO_DEEP: u64 = 1 << 50;
 #[derive(Debug, Default)]
 pub struct DiskUsage {
     bytes: u64,
-    /// Files with several names, by inode: how many of the names were not found, and the bytes.
+    /// Hard-linked files, by inode: the number of links not found, and the size in bytes.
     linked: HashMap<u64, (u64, u64)>,
 }
 
 impl DiskUsage {
-    /// Looks at everything below `folder`, and nothing where it is missing. What cannot be read, or is another file
-    /// system, does not count. Blocks, for long where there are many files; ends early when `stop` is cancelled.
+    /// Measures everything below `folder`, which may be missing. Unreadable files and other file systems do not count.
+    /// Blocks, for a long time if there are many files; returns early when `stop` is cancelled.
     pub fn below(folder: &Path, stop: &CancellationToken) -> Self {
         let mut usage = Self::default();
         let Ok(top) = fs::symlink_metadata(folder) else { return usage };
@@ -71,20 +71,20 @@ impl DiskUsage {
         }
     }
 
-    /// The space of all files. A file with several names counts once.
+    /// The space of all files. A file with several hard links counts once.
     pub fn all(&self) -> u64 {
         self.bytes + self.linked.values().map(|(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// The space of all files, except those that have further names elsewhere.
+    /// The space of all files, except those with hard links elsewhere.
     pub fn own(&self) -> u64 {
         let own = self.linked.values().filter(|(missing, _)| *missing == 0);
         self.bytes + own.map(|(_, bytes)| bytes).sum::<u64>()
     }
 }
 
-/// Opens a folder if it is still the one that was found, by device and inode: whoever writes there may have put a link
-/// in its place, which could lead anywhere on the machine.
+/// Opens a directory if it still has the device and inode that were found: a writer may have replaced it with a link to
+/// anywhere on the host.
 pub(crate) fn open_found(folder: &Path, found: (u64, u64)) -> Result<Option<File>, Errno> {
     let opened = rustix::fs::open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let metadata = rustix::fs::fstat(&opened)?;
@@ -120,7 +120,7 @@ mod tests {
         let usage = || DiskUsage::below(&inside, &CancellationToken::new());
         let empty = usage().all();
         let megabyte = vec![1_u8; 1 << 20];
-        // Folders and file systems take some, too.
+        // Directories and file system overhead take some space, too.
         let in_megabytes = |bytes: u64| (bytes - empty) >> 20;
 
         fs::write(inside.join("deep/er/one"), &megabyte).unwrap();

@@ -1,9 +1,9 @@
-//! Opens files in folders that guests can write to. A guest may replace a folder by a link to any place of
-//! the machine at any moment, even between a check of a path and its use.
+//! Opens files in directories that guests can write to. A guest may replace a directory with a link to anywhere on the
+//! host at any moment, even between a check of a path and its use.
 //!
-//! So a path is resolved once, below its root. From then on it is opened part by part, and a part that has become a
-//! link is refused; what has to stay the same folder, whatever becomes of its name, is kept open. This takes nothing
-//! that an old kernel or a sandbox would refuse, as `openat2` is.
+//! So a path is resolved once, below its root. From then on it is opened component by component, and a component that
+//! has become a link is rejected. A directory that must stay the same, whatever happens to its name, is kept open. This
+//! needs no system call that an old kernel or a sandbox would reject, such as `openat2`.
 
 use std::{
     ffi::{CStr, CString},
@@ -20,18 +20,18 @@ use rustix::{
 
 use crate::mounts::unmount_below;
 
-/// A handle to a folder or file that is there, for its identity and not for its content.
+/// Flags for a handle that identifies an existing directory or file, without opening its content.
 const HANDLE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// A handle to what is at `inside` of the folder `root`. No part of `inside` may be a link; what leads to the root is
-/// the host's affair.
+/// A handle to the path `inside` below the directory `root`. No component of `inside` may be a link; the path to the
+/// root is the host's responsibility.
 pub fn open_below(root: &Path, inside: &Path) -> io::Result<File> {
     let mut opened = openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let mut parts = inside.components().peekable();
     while let Some(part) = parts.next() {
         let Component::Normal(name) = part else { return Err(io::ErrorKind::InvalidInput.into()) };
-        // A link is no folder, and the last part is looked at below.
+        // A link fails to open as a directory; the last component is checked below.
         let kind = if parts.peek().is_some() { OFlags::DIRECTORY } else { OFlags::empty() };
         opened = openat(&opened, name, HANDLE | kind, Mode::empty())?;
     }
@@ -39,8 +39,8 @@ pub fn open_below(root: &Path, inside: &Path) -> io::Result<File> {
     if opened.metadata()?.is_symlink() { Err(Errno::LOOP.into()) } else { Ok(opened) }
 }
 
-/// Resolves the links in `inside`, a path below `root`, and creates missing folders. `root` itself has no links. Links
-/// that stay below it are followed, and a folder is only created once its real place is certain.
+/// Resolves the links in `inside`, a path below `root`, and creates missing directories. `root` itself has no links.
+/// Links that stay below it are followed, and a directory is only created once its real location is certain.
 ///
 /// # Errors
 /// [`io::ErrorKind::PermissionDenied`] if the path leaves the root.
@@ -55,7 +55,7 @@ pub fn make_below(root: &Path, inside: &Path) -> io::Result<PathBuf> {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let parent = open_below(root, &resolved)?;
-                // Fails where a link leads to nothing.
+                // Fails on a dangling link.
                 mkdirat(&parent, part, Mode::RWXU)?;
                 let made = File::from(openat(&parent, part, FOLDER, Mode::empty())?);
                 made.set_permissions(fs::metadata(root)?.permissions())?;
@@ -77,8 +77,8 @@ pub fn open_file(path: &Path) -> io::Result<File> {
     File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))
 }
 
-/// Opens a regular file to append to it, and nothing else: no FIFO or device. `path` begins with `root`, and no part after that may
-/// be a link, which could lead anywhere on the machine. What is missing is created, the file with `mode`.
+/// Opens a regular file for appending, never a FIFO or device. `path` begins with `root`, and no later component may be
+/// a link, which could point anywhere on the host. Missing components are created, the file with `mode`.
 pub fn open_to_append(root: &Path, path: &Path, mode: u32) -> io::Result<File> {
     let inside = path.strip_prefix(root).map_err(|_| io::ErrorKind::InvalidInput)?;
     let (Some(parent), Some(name)) = (inside.parent(), inside.file_name()) else {
@@ -98,25 +98,24 @@ pub fn open_to_append(root: &Path, path: &Path, mode: u32) -> io::Result<File> {
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
 }
 
-/// Removes a folder with all that is in it, but not what is mounted there: that is unmounted first, as it may be a volume
-/// with somebody's data.
+/// Removes a directory with its contents. Mounts below it are unmounted first, as they may be volumes with user data.
 pub fn remove(folder: &Path) -> io::Result<()> {
-    // A link in the folder's place must not say what is unmounted.
+    // A link in place of the directory must not determine what is unmounted.
     if fs::symlink_metadata(folder)?.is_dir() {
         unmount_below(folder)?;
     }
     remove_tree(folder)
 }
 
-/// Removes a folder however deep a guest nested it: folders that are not empty are moved up to the top, so that this takes
-/// neither a handle nor a stack frame per level, as [`fs::remove_dir_all`] does.
+/// Removes a directory however deeply a guest nested it. Non-empty directories are moved up to the top, so unlike
+/// [`fs::remove_dir_all`] this needs neither a handle nor a stack frame per level.
 fn remove_tree(folder: &Path) -> io::Result<()> {
     let top = openat(CWD, folder, FOLDER, Mode::empty())?;
     let mut moved = 0_u64;
     loop {
         let names = remove_files(&top)?;
         if names.is_empty() {
-            // A file system may leave out names while others are being removed: then it takes another look.
+            // A file system may skip entries while others are being removed; then another pass is needed.
             match fs::remove_dir(folder) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => continue,
                 removed => return removed,
@@ -135,7 +134,7 @@ fn remove_tree(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the files and the empty folders of a folder; the names of all others.
+/// Removes the files and empty subdirectories of a directory. Returns the names of the remaining entries.
 fn remove_files(folder: &OwnedFd) -> io::Result<Vec<CString>> {
     let mut left = Vec::new();
     for entry in Dir::read_from(folder)? {
@@ -155,11 +154,11 @@ fn remove_files(folder: &OwnedFd) -> io::Result<Vec<CString>> {
     Ok(left)
 }
 
-/// Moves a folder to the top, under a name that nothing has there.
+/// Moves a directory to the top, under an unused name.
 fn renameat_fresh(from: &OwnedFd, name: &CStr, top: &OwnedFd, moved: &mut u64) -> io::Result<()> {
     loop {
         *moved += 1;
-        // Onto a file or a folder with files this fails; an empty folder may go.
+        // Renaming onto a file or a non-empty directory fails; an empty directory may be replaced.
         match renameat(from, name, top, format!("moved-{moved}")) {
             Ok(()) => return Ok(()),
             Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
@@ -253,7 +252,7 @@ mod tests {
         let (_dir, root) = root();
         let outside = root.with_file_name("outside");
         fs::write(outside.join("kept"), "").unwrap();
-        // Deeper than any path can name, and than a thread's stack has room for.
+        // Too deep for any path, and for a thread's stack.
         let mut folder = openat(CWD, &root, FOLDER, Mode::empty()).unwrap();
         for _ in 0..20_000 {
             mkdirat(&folder, "d", Mode::RWXU).unwrap();

@@ -1,7 +1,6 @@
-//! Folders that a node's agent, its runtime and containers share.
+//! Directories that a node's agent, its runtime and containers share.
 //!
-//! Containers write to some of them, and may do so at any time. See [`guest_files`] for what that means for whoever opens
-//! a path there.
+//! Containers may write to some of them at any time. See [`guest_files`] for how to open paths there safely.
 
 mod disk_usage;
 pub mod guest_files;
@@ -14,6 +13,6 @@ pub use disk_usage::DiskUsage;
 pub use mounts::{is_mount_point, mount_memory, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
 
-/// The extended attribute of folders that a layer's archive only implies by the paths of its files, and of the root of such a layer.
-/// They have the owner and mode that lower layers give them, which differ from image to image.
+/// The extended attribute of directories that a layer's archive only implies by the paths of its files, and of the root
+/// of such a layer. They have the owner and mode that lower layers give them, which differ from image to image.
 pub const IMPLICIT_FOLDER: &str = "trusted.naru.implicit";

@@ -2,8 +2,8 @@
 //! thousand pods that start at once would also compete with the store's log.
 //!
 //! Each agent has a directory in `/dev/shm` that is named after its data directory and readable by its user only.
-//! Containers read it, so agent and runtime both need it, and whichever ends last removes it. If both were killed, the
-//! next agent on this machine does; for that, the directory names its owner. Without `/dev/shm`, the volumes go to the
+//! Containers read it, so agent and runtime both need it, and whichever exits last removes it. If both were killed, the
+//! next agent on this host does; for that, the directory names its owner. Without `/dev/shm`, the volumes go to the
 //! data directory.
 
 use std::{
@@ -17,13 +17,13 @@ use sha2::{Digest as _, Sha256};
 
 const SHARED_MEMORY: &str = "/dev/shm";
 const PREFIX: &str = "naru-";
-/// The file that holds the path of the data directory to which all of it belongs.
+/// The file that holds the path of the owning agent's data directory.
 const OWNER: &str = "data-dir";
 
 /// The lock that a runtime holds while it runs, below the agent's data directory.
 const RUNTIME_LOCK: &str = "runtime/runtime.lock";
-/// The folder with an entry for each pod with Linux containers, below the agent's data directory. These pods run without agent
-/// and runtime, too.
+/// The directory with an entry for each pod with Linux containers, below the agent's data directory. These pods keep
+/// running without agent and runtime.
 const LINUX_PODS: &str = "runtime/linux/sandboxes";
 
 /// An agent's directory, in use while this exists.
@@ -38,7 +38,7 @@ pub fn open(data_dir: &Path) -> Option<MemoryDir> {
     open_below(Path::new(SHARED_MEMORY), data_dir)
 }
 
-/// Removes the directory of an agent whose containers have all ended, unless the agent itself runs.
+/// Removes the directory of an agent whose containers have all exited, unless the agent itself runs.
 pub fn remove(data_dir: &Path) {
     remove_below(Path::new(SHARED_MEMORY), data_dir);
 }
@@ -88,7 +88,7 @@ fn claim(directory: &Path, data_dir: &Path) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    // Everybody may write to the root: what lies there under this name may be somebody else's.
+    // The root is world-writable, so an existing entry with this name may belong to another user.
     if !is_own(directory)? {
         let text = format!("{} belongs to another user", directory.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
@@ -106,13 +106,13 @@ fn path(root: &Path, data_dir: &Path) -> io::Result<PathBuf> {
     Ok(root.join(format!("{PREFIX}{}", hex::encode(&hash[..8]))))
 }
 
-/// A directory, not a link to one, of this process's user.
+/// Whether this is a directory, not a link to one, and owned by this process's user.
 fn is_own(directory: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(directory)?;
     Ok(metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
-/// Directories of agents whose data directories are gone, or of which neither agent nor runtime is left.
+/// Removes the directories of agents whose data directories are gone, or of which neither agent nor runtime is left.
 fn remove_abandoned(root: &Path) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let directory = entry.path();
@@ -120,7 +120,7 @@ fn remove_abandoned(root: &Path) {
         if !is_agents || !is_own(&directory).unwrap_or(false) {
             continue;
         }
-        // Without the file it is just being made.
+        // A directory without this file is still being created.
         let owner = fs::read_to_string(directory.join(OWNER)).unwrap_or_default();
         let has_runtime = |data_dir: &Path| {
             File::open(data_dir.join(RUNTIME_LOCK)).map_or(data_dir.exists(), |lock| lock.try_lock().is_err())

@@ -9,8 +9,8 @@ use std::{
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Mounts a file system in memory on `folder`, of at most `max_bytes`, or of half of the machine's memory. A folder that is a
-/// mount point stays as it is.
+/// Mounts a file system in memory on `folder`, of at most `max_bytes`, or of half of the host's memory. A directory
+/// that is already a mount point stays as it is.
 ///
 /// # Errors
 /// The process may not mount.
@@ -24,7 +24,7 @@ pub fn mount_memory(folder: &Path, max_bytes: Option<u64>) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether something is mounted on `folder`. Does not look into it: its server may not answer.
+/// Whether something is mounted on `folder`. Does not access the mount: its server may not respond.
 pub fn is_mount_point(folder: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else { return Ok(true) };
     let folder = parent.canonicalize()?.join(name);
@@ -34,7 +34,7 @@ pub fn is_mount_point(folder: &Path) -> io::Result<bool> {
 /// Unmounts everything at or below `folder`, the latest first.
 ///
 /// # Errors
-/// The folder does not exist, or the process may not unmount.
+/// The directory does not exist, or the process may not unmount.
 pub fn unmount_below(folder: &Path) -> io::Result<()> {
     let folder = folder.canonicalize()?;
     for point in mount_points()?.iter().rev().filter(|point| point.starts_with(&folder)) {

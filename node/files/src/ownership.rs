@@ -1,4 +1,4 @@
-//! Gives the files of a volume to a group.
+//! Changes the group ownership of a volume's files.
 
 use std::{
     fs::{self, File},
@@ -17,18 +17,18 @@ use rustix::{
 
 use crate::disk_usage::open_found;
 
-/// A group may read and write files, and enter folders, where new files get the folder's group.
+/// The group may read and write files, and enter directories, where new files inherit the directory's group.
 const FILE_MODE: u32 = 0o660;
 const FOLDER_MODE: u32 = 0o2770;
 
-/// Whether the folder itself is the group's already. It is changed last, so all that was in it was changed then.
+/// Whether the directory itself already belongs to the group. It is changed last, so its contents were changed too.
 pub fn is_given_to_group(folder: &Path, group: u32) -> io::Result<bool> {
     let metadata = fs::metadata(folder)?;
     Ok(metadata.gid() == group && metadata.mode() & FOLDER_MODE == FOLDER_MODE)
 }
 
-/// Lets a group read and write everything in `folder`. Takes root. Containers may change files meanwhile: links are not
-/// followed, and what goes away is left out.
+/// Lets a group read and write everything in `folder`. Requires root. Containers may change files meanwhile: links are
+/// not followed, and deleted files are skipped.
 pub fn give_to_group(folder: &Path, group: u32) -> io::Result<()> {
     let top = fs::metadata(folder)?;
     let mut folders = vec![(folder.to_owned(), top.ino())];

@@ -1,6 +1,6 @@
-//! Limits the size of a folder by a project quota, which XFS and ext4 have when they are mounted with `prjquota`.
+//! Limits the size of a directory by a project quota, which XFS and ext4 have when they are mounted with `prjquota`.
 //!
-//! The folder gets a project of its own, and whatever is created below it belongs to that project, too.
+//! The directory gets a project of its own, and everything created below it belongs to that project, too.
 #![allow(unsafe_code)] // Neither nix nor rustix has these three calls.
 
 use std::{
@@ -34,25 +34,25 @@ struct Quota {
     files: u64,
     time: u64,
     file_time: u64,
-    /// Which fields count.
+    /// A bit mask of the valid fields.
     valid: u32,
 }
 
 /// `_IOR('X', 31, struct fsxattr)` and `_IOW('X', 32, struct fsxattr)`.
 const GET_ATTRIBUTES: libc::Ioctl = 0x801c_581f;
 const SET_ATTRIBUTES: libc::Ioctl = 0x401c_5820;
-/// Lets new files in the folder belong to its project.
+/// Makes new files in the directory inherit its project.
 const INHERIT_PROJECT: u32 = 0x200;
 
 /// `QCMD(Q_GETQUOTA, PRJQUOTA)` and `QCMD(Q_SETQUOTA, PRJQUOTA)`.
 const GET_QUOTA: u32 = 0x8000_0702;
 const SET_QUOTA: u32 = 0x8000_0802;
 const SPACE_LIMITS: u32 = 1;
-/// The same on every architecture.
+/// This system call number is the same on every architecture.
 const QUOTACTL_FD: libc::c_long = 443;
 
-/// Lets the files in `folder` take `bytes` at most, or a new number of them. `first_project` is the project's id if the folder
-/// has none yet; where another folder uses it, the next free one is taken.
+/// Sets or changes the size limit of the files in `folder` to `bytes`. `first_project` is the project id if the
+/// directory has none yet; if another directory uses it, the next free id is taken.
 ///
 /// # Errors
 /// [`io::ErrorKind::Unsupported`] if the file system has no project quotas, or this process may not set them.
@@ -89,7 +89,7 @@ fn free_project(first: u32, files: impl Fn(u32) -> io::Result<u64>) -> io::Resul
     Err(io::Error::new(io::ErrorKind::StorageFull, "all quota projects have files"))
 }
 
-/// Asks for or sets a project's quota on the file system of `fd`. Returns the number of the project's files.
+/// Gets or sets a project's quota on the file system of `fd`. Returns the number of the project's files.
 fn quota(fd: RawFd, command: u32, project: u32, quota: &mut Quota) -> io::Result<u64> {
     // SAFETY: the kernel reads or writes a `struct if_dqblk` at the pointer, which is valid for the call.
     check(unsafe { libc::syscall(QUOTACTL_FD, fd, command, project, &raw mut *quota) })?;

@@ -1,6 +1,6 @@
-//! A line of JSON for each request, where a gateway wants it.
+//! Logs a line of JSON for each request, on gateways that enable it.
 //!
-//! Lines are written behind the requests' back. Those for which there is no room are dropped, and counted in the next one.
+//! Lines are written in the background. When the queue is full they are dropped, and counted in the next line.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -25,19 +25,19 @@ use serde_json::{Value, json};
 use super::{Body, BoxError, connection::Client, router::Rule};
 
 const FILE: &str = "access.log";
-/// The file is renamed at this size, in bytes. So there are two at most.
+/// The file is rotated at this size, in bytes. There are two files at most.
 const MAX_SIZE: u64 = 64 << 20;
-/// Lines that wait to be written.
+/// The maximum number of queued lines.
 const WAITING: usize = 4096;
 
 pub struct AccessLog {
     folder: PathBuf,
-    /// Starts with the first line.
+    /// The writer is started with the first line.
     writer: OnceLock<SyncSender<Value>>,
     lost: AtomicU64,
 }
 
-/// The fields of a log line that are known before the answer.
+/// The fields of a log line that are known before the response.
 pub struct Record {
     fields: Value,
     started: Instant,
@@ -67,7 +67,7 @@ impl AccessLog {
         Self { folder, writer: OnceLock::new(), lost: AtomicU64::new(0) }
     }
 
-    /// Writes the line when the client has the whole answer, or is gone.
+    /// Writes the line when the client has the whole response, or has disconnected.
     pub fn follow(log: &Arc<Self>, mut record: Record, mut response: Response<Body>) -> Response<Body> {
         let route = response.extensions_mut().remove::<Arc<Rule>>();
         record.fields["status"] = response.status().as_u16().into();
@@ -128,7 +128,7 @@ fn write_line(folder: &Path, file: &mut Option<(File, u64)>, line: &str) -> io::
     file.write_all(line.as_bytes())
 }
 
-/// A body that counts what is sent of it.
+/// A body that counts the bytes sent.
 struct Followed {
     body: Body,
     log: Arc<AccessLog>,

@@ -43,7 +43,7 @@ const MAX_TRIES: usize = 5;
 pub enum BackendError {
     /// The Service has no endpoint that takes the request.
     NoEndpoint,
-    /// An endpoint took the request, and gave no answer.
+    /// An endpoint accepted the request, but did not respond.
     Failed(String),
 }
 
@@ -51,7 +51,7 @@ pub struct Backends {
     network: Network,
     local: Arc<dyn LocalServices>,
     pool: Arc<Pool>,
-    /// For requests that change the protocol of their connection.
+    /// The client for requests that upgrade their connection.
     plain: Client<HttpConnector, Body>,
     /// Locked for a look-up, never over `.await`.
     clients: Mutex<HashMap<Kind, UsedClient>>,
@@ -60,7 +60,7 @@ pub struct Backends {
 /// A client, and when it was used last.
 type UsedClient = (Client<HttpsConnector<To>, Body>, Instant);
 
-/// Requests that can share connections.
+/// The key of requests that can share connections.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Kind {
     endpoint: SocketAddr,
@@ -114,7 +114,8 @@ impl Backends {
         Err(BackendError::NoEndpoint)
     }
 
-    /// The way to the endpoint: a function call, a kept connection, or a client for TLS, HTTP/2 and changes of the protocol.
+    /// Sends a request to one endpoint: by a function call, over a pooled connection, or with a client for TLS, HTTP/2
+    /// and upgrades.
     async fn send_to(
         &self,
         endpoint: SocketAddr,
@@ -126,7 +127,8 @@ impl Backends {
         let is_http2 = (service.is_http2 || is_grpc(&request.parts)) && !is_upgrade;
         let may_be_local = service.tls.is_none() && !is_upgrade;
         if may_be_local && self.local.serves(endpoint) {
-            // It may stop at this moment, which is a refusal as by any other endpoint.
+            // The local server may stop at this moment, which counts as a refused connection, as for any other
+            // endpoint.
             if let Ok(answer) = self.local.call(endpoint, traffic, request.copy()) {
                 return answer.await.map_err(|why| Unsent::after_copy(why, request));
             }
@@ -145,7 +147,7 @@ impl Backends {
         active.answered(answer.status().is_server_error());
         let mut answer = answer.map(|body| body.map_err(Into::into).boxed_unsync());
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            answer.extensions_mut().insert(Arc::new(active)); // It is over when the connection is.
+            answer.extensions_mut().insert(Arc::new(active)); // The request lasts until the connection closes.
             return Ok(answer);
         }
         Ok(answer.map(|body| BodyWith::new(body, active).boxed_unsync()))
@@ -181,12 +183,12 @@ impl Backends {
         answer.map_err(|error| Unanswered { is_refused: error.is_connect(), reason: innermost(&error) })
     }
 
-    /// Counts a request or connection to an endpoint of another process, for whoever scales it, and for its Service.
+    /// Counts a request or connection to an endpoint of another process, for its autoscaler and for its Service.
     pub fn begin(&self, endpoint: SocketAddr, service: &Arc<Traffic>) -> ActiveRequest {
         ActiveRequest::begin(self.network.counters(service, endpoint))
     }
 
-    /// A new client takes the place of the one that was not used for the longest time.
+    /// The client for this kind of request. A new client evicts the least recently used one.
     fn client(&self, kind: Kind) -> Result<Client<HttpsConnector<To>, Body>, String> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -220,7 +222,7 @@ impl Backends {
     }
 }
 
-/// Connects to one endpoint, whatever the request calls it.
+/// Connects to one endpoint, whatever host the request names.
 #[derive(Clone)]
 struct To {
     endpoint: Uri,
@@ -293,7 +295,7 @@ fn connector() -> HttpConnector {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    // The kernel ends the connection if the endpoint reads nothing for so long.
+    // The kernel closes the connection if the endpoint reads nothing for this long.
     connector.set_tcp_user_timeout(Some(BODY_TIMEOUT));
     connector.enforce_http(false);
     connector

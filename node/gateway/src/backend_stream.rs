@@ -20,16 +20,16 @@ use super::resend::BODY_TIMEOUT;
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A connection whose end can be noticed from outside of the HTTP client that uses it.
+/// A connection whose closing can be detected outside of the HTTP client that uses it.
 ///
-/// An endpoint may answer and close before it has read all of a request. So a failed write is no failure yet: what follows is
-/// dropped, and the answer read. Without one, reading fails, too.
+/// An endpoint may respond and close before it has read the whole request. So a failed write is not an error yet:
+/// further data is dropped, and the response is read. Without a response, reading fails, too.
 pub struct BackendStream {
     stream: Arc<TcpStream>,
     is_deaf: bool,
 }
 
-/// Looks at a connection that another part uses.
+/// Observes a connection that the HTTP client uses.
 pub struct Observer(Arc<TcpStream>);
 
 impl BackendStream {
@@ -40,13 +40,13 @@ impl BackendStream {
         let stream =
             stream.map_err(|_| "it accepts no connection in time")?.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);
-        // The kernel ends the connection if the endpoint reads nothing for so long.
+        // The kernel closes the connection if the endpoint reads nothing for this long.
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         let stream = Arc::new(stream);
         Ok((Self { stream: Arc::clone(&stream), is_deaf: false }, Observer(stream)))
     }
 
-    /// The number of written bytes. `length` is that of all that could be written.
+    /// The number of bytes written. After a failed write, all `length` bytes count as written.
     fn written(&mut self, result: io::Result<usize>, length: usize) -> usize {
         result.unwrap_or_else(|error| {
             tracing::trace!(%error, "an endpoint reads no more of a request");
@@ -121,7 +121,7 @@ impl AsyncWrite for BackendStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(())) // A socket has no buffer of ours.
+        Poll::Ready(Ok(())) // There is no user-space buffer to flush.
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -59,7 +59,7 @@ pub fn config(tls: Option<&BackendTls>, own: Option<&GatewayCertificate>) -> Res
     })
 }
 
-/// The authorities that the host trusts.
+/// The CAs that the host trusts.
 fn host_roots() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -87,7 +87,7 @@ impl Expected {
             || self.is_listed_in(certificate)
     }
 
-    /// Compares letter by letter, which is the way for URIs and for expected names such as `*.example.com`.
+    /// Compares literally, as needed for URIs and for expected names such as `*.example.com`.
     fn is_listed_in(&self, certificate: &CertificateDer<'_>) -> bool {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
         let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };

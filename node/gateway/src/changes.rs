@@ -1,4 +1,4 @@
-//! Changes that a route's filters make in requests and answers.
+//! Changes that a route's filters make to requests and responses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
 use http_body_util::BodyExt as _;
@@ -25,7 +25,7 @@ struct Headers {
     remove: Vec<HeaderName>,
 }
 
-/// The address that a client asked for, before any filter.
+/// The address that a client requested, before any filter.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'a> {
     pub host: &'a str,
@@ -55,7 +55,7 @@ impl Changes {
         changes
     }
 
-    /// The answer that needs no backend: to a question of a browser about other origins, or a redirect.
+    /// A response that needs no backend: to a CORS preflight request, or a redirect.
     pub fn answer(&self, request: &Parts, matched: &MatchedPath, seen: Seen<'_>) -> Option<Response<Body>> {
         if let Some(cors) = self.cors.as_ref().filter(|_| is_preflight(request)) {
             let mut response = empty(StatusCode::NO_CONTENT);
@@ -119,7 +119,7 @@ impl Headers {
     }
 }
 
-/// Whether a browser asks what scripts of another origin may send.
+/// Whether this is a CORS preflight request.
 pub fn is_preflight(request: &Parts) -> bool {
     request.method == Method::OPTIONS && request.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
@@ -165,7 +165,8 @@ fn changed_path(change: &PathChange, path: &str, matched: &MatchedPath) -> Strin
     if changed.starts_with('/') { changed } else { format!("/{changed}") }
 }
 
-/// `$1` ends with its digits in nginx, and with its letters in the library.
+/// Puts braces around group references: `$1` ends after its digits in nginx, but the regex library includes the letters
+/// that follow.
 fn with_braces(template: &str) -> String {
     let mut parts = template.split('$');
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -194,7 +195,7 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
     format!("{path}{query}").parse().ok()
 }
 
-/// Whether the origin may see the answer. If so, the answer says it.
+/// Whether the origin may read the response. If so, adds the CORS headers.
 fn allow_origin(cors: &Cors, origin: &HeaderValue, headers: &mut HeaderMap) -> bool {
     let text = origin.to_str().unwrap_or_default();
     let covers = |pattern: &String| match pattern.split_once('*') {

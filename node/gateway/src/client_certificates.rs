@@ -1,6 +1,6 @@
-//! Listeners that ask their clients for certificates.
+//! Listeners that request client certificates.
 //!
-//! **Invariant:** a request passes only if the listener's present authorities have signed the certificate of its connection,
+//! **Invariant:** a request passes only if the listener's current CAs have signed the certificate of its connection,
 //! however old that connection is.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -19,8 +19,8 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::tls::{self, Identity};
 
-/// Bytes of the authorities' names that clients are told. The handshake has room for 64 KiB; without names, clients offer any
-/// certificate.
+/// The maximum size of the CA names sent to clients, in bytes. The handshake allows 64 KiB; without names, clients
+/// offer any certificate.
 const MAX_HINTS: usize = 16 << 10;
 
 /// The check of clients' certificates on one listener.
@@ -89,7 +89,7 @@ impl ClientChain {
     }
 }
 
-/// Asks for a certificate as the inner verifier does, and accepts every answer. The certificate then proves nothing.
+/// Requests a certificate as the inner verifier does, but accepts every client. The certificate then proves nothing.
 #[derive(Debug)]
 struct AnyClient(Arc<dyn ClientCertVerifier>);
 

@@ -1,4 +1,4 @@
-//! Connections of clients: TLS, HTTP/1.1 and HTTP/2, and what they may cost.
+//! Client connections: TLS, HTTP/1.1 and HTTP/2, and their resource limits.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -21,19 +21,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Gateways, client_certificates::ClientChain, forward, proxy_protocol, tls};
 
-/// The time for a TLS handshake, and for a request's headers.
+/// The timeout for a TLS handshake, and for a request's headers.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The time without requests after which a connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The time that a connection has to end after its client was told.
+/// The time that a connection has to close after a graceful shutdown begins.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a request's headers.
+/// The maximum size of a request's headers, in bytes.
 const MAX_HEADERS: usize = 64 << 10;
-/// Requests at the same time on a connection.
+/// The maximum number of concurrent requests on a connection.
 const MAX_STREAMS: u32 = 256;
-/// Connections at the same time, over all gateways of the node. For more, idle ones are closed. Each may need two descriptors.
+/// The maximum number of connections over all gateways of the node. Beyond that, idle ones are closed. Each may need
+/// two descriptors.
 pub const MAX_CONNECTIONS: usize = 4096;
-/// The interval at which idle clients with HTTP/2 are asked whether they are still there.
+/// The interval between keep-alive pings to idle HTTP/2 clients.
 const PING: Duration = Duration::from_secs(30);
 
 /// The connections to a port of the node.
@@ -51,7 +52,7 @@ pub struct Client {
     pub node_port: u16,
     /// `None` without TLS.
     pub handshake: Option<Arc<Handshake>>,
-    /// Ends the connection, once its listener does not accept it any more.
+    /// Closes the connection once its listener no longer accepts it.
     pub outdated: Arc<Notify>,
     /// Counts against [`MAX_CONNECTIONS`] until the last clone is dropped.
     pub connection: Arc<Connection>,
@@ -59,7 +60,7 @@ pub struct Client {
 
 /// A client's part of the TLS handshake.
 pub struct Handshake {
-    /// The name that it asked for, in lower case.
+    /// The server name (SNI) that the client requested, in lower case.
     pub server_name: String,
     pub chain: ClientChain,
 }
@@ -184,7 +185,7 @@ async fn serve_http(
             Ok::<_, Infallible>(response.map(|body| BodyWith::new(body, active)))
         }
     });
-    // It has a task of its own, so that requests do not look at its timer.
+    // The idle timer has its own task, so that requests do not poll it.
     let mut ending = AbortOnDropHandle::new(tokio::spawn(async move {
         tokio::select! {
             () = connection.idle(PATIENCE, IDLE_TIMEOUT) => {}

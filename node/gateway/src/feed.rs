@@ -21,18 +21,18 @@ use super::{
 #[derive(Default)]
 pub struct ReceivedTable {
     identities: HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
-    /// The ports of the node that lead here.
+    /// The node ports that the gateways serve.
     node_ports: HashSet<u16>,
     /// The number of the newest stream; older ones are ignored.
     stream: u64,
 }
 
 impl Gateways {
-    /// Follows a stream of updates to its end. Until its first `Synced`, the last table counts; what the stream has not
-    /// repeated by then is gone.
+    /// Applies a stream of updates until it ends. The previous table stays in force until the first `Synced`; entries
+    /// that the stream has not repeated by then are removed.
     ///
     /// # Errors
-    /// The stream broke, sent nonsense, or there is a newer one.
+    /// The stream broke, sent invalid data, or was superseded by a newer one.
     pub async fn follow(
         &self,
         mut stream: impl Stream<Item = Result<RoutesRequest, Status>> + Unpin,

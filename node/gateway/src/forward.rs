@@ -39,7 +39,7 @@ use super::{
 
 /// The time that a backend of a TLS route has to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most attempts at a request, whatever its route says.
+/// The maximum number of attempts at a request, whatever its route says.
 const MAX_ATTEMPTS: u32 = 10;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -48,7 +48,7 @@ const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// An answer of the gateway itself.
+/// An error response from the gateway itself.
 #[derive(Clone, Copy)]
 struct Refusal(StatusCode, &'static str);
 
@@ -68,10 +68,10 @@ struct Exchange<'a> {
     certificate: Option<GatewayCertificate>,
 }
 
-/// The body of an answer, and the route's count of the request, which lasts as long.
+/// A response body that keeps the request counted as active for its route.
 type Counted = BodyWith<Body, Option<Arc<ActiveRequest>>>;
 
-/// Answers a request: by its route's backend, or with the reason why not.
+/// Handles a request: returns the response of its route's backend, or an error response.
 pub async fn answer(gateways: &Gateways, client: &Client, request: Request<Incoming>) -> Response<Counted> {
     let shared = &gateways.shared;
     let is_logged =
@@ -143,7 +143,7 @@ async fn route(
 }
 
 impl Exchange<'_> {
-    /// Answers the request as the rule says.
+    /// Handles the request as the rule says.
     async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let (rule, address) = (self.rule, self.address());
         if rule.source_ranges.as_ref().is_some_and(|ranges| !ranges.iter().any(|of| of.contains(&address))) {
@@ -174,7 +174,7 @@ impl Exchange<'_> {
         Ok(response)
     }
 
-    /// The answer, and the index of the backend that gave it.
+    /// Returns the response, and the index of the backend that sent it.
     async fn forward(&self, mut parts: Parts, body: Incoming) -> Result<(Response<Body>, usize), Refusal> {
         let rule = self.rule;
         if rule.backends.is_empty() {
@@ -205,7 +205,7 @@ impl Exchange<'_> {
         Ok((response, target))
     }
 
-    /// Sends the request, and again after a failure, as long as its body is still there.
+    /// Sends the request, and retries after a failure as long as its body can be replayed.
     async fn attempts(
         &self,
         retry: &Retry,
@@ -218,7 +218,8 @@ impl Exchange<'_> {
             let result = self.attempt(parts.clone(), body).await;
             let has_failed = match &result {
                 Ok((response, _)) => retry.codes.contains(&response.status().as_u16()),
-                // Connections that fail or time out count whatever the codes are. Faults of the route do not.
+                // Connections that fail or time out are retried regardless of the configured codes. Errors in the route
+                // are not.
                 Err(Refusal(status, _)) => {
                     status.is_server_error() && *status != StatusCode::INTERNAL_SERVER_ERROR
                 }
@@ -269,7 +270,7 @@ impl Exchange<'_> {
     /// Applies the filters of the rule or of a backend. Returns the body, from which their mirrors get copies.
     fn change(&self, changes: &Changes, parts: &mut Parts, body: Body) -> Result<Body, Refusal> {
         changes.change_request(parts, self.matched, self.seen);
-        // `/public/$1` makes `/public/../secret` of `/static../secret`.
+        // `/public/$1` rewrites `/static../secret` to `/public/../secret`.
         if changes.has_rewrite() && has_dot_elements(parts.uri.path()) {
             return Err(DOTS);
         }
@@ -277,7 +278,7 @@ impl Exchange<'_> {
         Ok(mirrors.fold(body, |body, mirror| mirror.copy(self.gateways, self.address(), parts, body)))
     }
 
-    /// Joins the connections of client and backend as soon as both have changed their protocol.
+    /// Joins the connections of client and backend as soon as both are upgraded.
     fn join_upgraded(&self, of_client: OnUpgrade, response: &mut Response<Body>) {
         let of_backend = hyper::upgrade::on(&mut *response);
         let of_backend_request = response.extensions_mut().remove::<Arc<ActiveRequest>>();
@@ -297,8 +298,8 @@ impl Exchange<'_> {
     }
 }
 
-/// The body, which fails after `max` bytes, and the place for the client's fault if it fails. A body of a known length has no
-/// chunks that could be invalid, and its length was checked before.
+/// Returns the body, which fails after `max` bytes, and a cell that receives the client error if it fails. A body of a
+/// known length has no chunks that could be invalid, and its length was checked before.
 fn watched(body: Incoming, max: Option<u64>) -> (Body, Option<Arc<OnceLock<Refusal>>>) {
     if body.size_hint().exact().is_some() {
         return (body.map_err(Into::into).boxed_unsync(), None);
@@ -349,7 +350,7 @@ async fn join(
     }
 }
 
-/// The host that a request asks for, in lower case and without its port. What could be read in two ways is refused.
+/// The requested host, in lower case and without its port. Ambiguous requests are rejected.
 fn host_of(request: &Request<Incoming>) -> Result<String, Refusal> {
     let bad = |text| Refusal(StatusCode::BAD_REQUEST, text);
     let headers = request.headers();
@@ -393,7 +394,7 @@ fn is_plain_name(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(is_plain)
 }
 
-/// The protocol to which an HTTP/1.1 client wants to change its connection.
+/// The protocol to which an HTTP/1.1 client wants to upgrade its connection.
 fn upgrade_of(request: &Parts) -> Option<HeaderValue> {
     let names = request.headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
     let is_asked =
@@ -404,7 +405,7 @@ fn upgrade_of(request: &Parts) -> Option<HeaderValue> {
     (is_asked && !is_http2 && request.version == Version::HTTP_11).then(|| protocol.clone())
 }
 
-/// Makes the client's request one of this gateway.
+/// Prepares the client's request for forwarding.
 fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<HeaderValue>) {
     let wants_trailers =
         parts.headers.get(header::TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
@@ -428,7 +429,7 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
     if let Some(path) = parts.uri.path_and_query().cloned() {
         parts.uri = path.into();
     }
-    // Clients could forge what they send of these.
+    // Clients could forge these headers.
     headers.reserve(5);
     headers.insert(REAL_IP, client.address_header.clone());
     headers.insert(FORWARDED_FOR, client.address_header.clone());
@@ -451,7 +452,7 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers that belong to one connection.
+/// Removes the hop-by-hop headers.
 fn remove_connection_headers(headers: &mut HeaderMap) {
     let is_of_connection = |name: &&HeaderName| {
         let name = name.as_str();
@@ -464,7 +465,7 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
     if of_connection.contains(&header::CONNECTION) {
         let lists = headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
         let listed = lists.flat_map(|names| names.split(',').filter_map(|name| name.trim().parse().ok()));
-        // These two are never of one connection only, and a message would be another without them.
+        // These two headers are never hop-by-hop, and removing them would change the message's meaning.
         of_connection.extend(listed.filter(|name| ![header::HOST, header::CONTENT_LENGTH].contains(name)));
     }
     // The chunks have decided where the body ends (RFC 9112, section 6.3).

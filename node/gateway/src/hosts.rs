@@ -6,9 +6,9 @@ use ahash::AHashMap;
 #[derive(Debug)]
 pub struct Hosts<T> {
     exact: AHashMap<String, T>,
-    /// By what follows the `*`: `.example.com`.
+    /// Wildcard entries, by the suffix after the `*`: `.example.com`.
     below: AHashMap<String, T>,
-    /// The same for names with only one more label.
+    /// Wildcard entries that match exactly one more label, by suffix.
     right_below: AHashMap<String, T>,
     any: Option<T>,
 }

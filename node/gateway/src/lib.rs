@@ -1,8 +1,9 @@
 //! Forwards requests from outside the cluster: Ingress and the Gateway API, on every node.
 //!
-//! [`Gateways`] gets the table of routes from the agent, and connections from the node's [`Network`], for which the gateway is
-//! the endpoint of its Service. A request for a WebAssembly container of this node is a function call ([`LocalServices`]).
-//! It goes on with the last table while agent and control plane are away, and a change of the table closes no connection.
+//! [`Gateways`] gets the table of routes from the agent, and connections from the node's [`Network`], for which the
+//! gateway is the endpoint of its Service. A request for a WebAssembly container of this node is a function call
+//! ([`LocalServices`]). The last table stays in force while agent and control plane are unavailable, and a change of
+//! the table closes no connection.
 //!
 //! **Invariant:** what clients send is bounded: headers, the time for them, streams, connections.
 //! Not here: which route has an effect where, and why (`naru-routing`).
@@ -10,23 +11,23 @@
 mod access_log;
 mod backend; // Requests to endpoints.
 mod backend_stream; // One connection to an endpoint.
-mod backend_tls; // Certificates of backends, and for them.
-mod changes; // What filters change.
+mod backend_tls; // TLS with backends.
+mod changes; // Applies route filters.
 mod client_certificates;
-mod connection; // From a connection to its requests.
+mod connection; // Serves client connections.
 mod feed; // The table, as the agent sends it.
-mod forward; // From a request to its answer.
+mod forward; // Routes and forwards one request.
 mod hosts; // Look-ups by hostname.
 mod mirror; // Copies of requests.
 mod paths; // Look-ups by path.
-mod plain_path; // Paths that can be read in two ways.
-mod pool; // Kept connections to endpoints.
-mod proxy_protocol; // What balancers in front say of clients.
+mod plain_path; // Ambiguous paths.
+mod pool; // Pooled connections to endpoints.
+mod proxy_protocol; // Client addresses from load balancers in front.
 mod recording; // Bodies that are kept for retries.
 mod resend; // Requests that can be sent again.
-mod route_counters; // Requests by route.
+mod route_counters; // Request counts by route.
 mod router; // The table, ready for look-ups.
-mod time_limits; // The time that backends have.
+mod time_limits; // Backend timeouts.
 mod tls;
 
 use std::{
@@ -55,10 +56,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub type Answer = BoxFuture<'static, Result<Response<Body>, Unanswered>>;
 
-/// Why an endpoint gave no answer.
+/// Why an endpoint did not respond.
 #[derive(Debug)]
 pub struct Unanswered {
-    /// Whether it did not take the request at all, so that another one may get it.
+    /// Whether the endpoint did not accept the request at all, so that another endpoint may get it.
     pub is_refused: bool,
     pub reason: String,
 }
@@ -68,7 +69,8 @@ pub trait LocalServices: Send + Sync + 'static {
     /// Whether a server of this process has the address.
     fn serves(&self, endpoint: SocketAddr) -> bool;
 
-    /// Has the server at this address answer the request, without a connection, and count it for the Service that it came to.
+    /// Has the server at this address handle the request, without a connection, and count it for the Service that
+    /// received it.
     ///
     /// # Errors
     /// Gives the request back if no server of this process has the address.

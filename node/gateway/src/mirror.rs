@@ -1,6 +1,6 @@
-//! Copies of requests for other backends, whose answers are dropped.
+//! Copies of requests for other backends, whose responses are dropped.
 //!
-//! **Invariant:** the real request never waits for a copy. A copy that falls behind is broken off.
+//! **Invariant:** the real request never waits for a copy. A copy that falls behind is aborted.
 
 use std::{
     net::IpAddr,
@@ -23,13 +23,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::{Body, BoxError, Gateways, resend::Resendable};
 
-/// Copies under way on a node. Further requests are not mirrored.
+/// The maximum number of copies in flight on a node. Further requests are not mirrored.
 pub const MAX_COPIES: usize = 256;
-/// Copies under way for one filter, so that a mirror that hangs leaves room for others.
+/// The maximum number of copies in flight for one filter, so that a mirror that hangs leaves capacity for others.
 const MAX_COPIES_OF_MIRROR: usize = 128;
 /// Bytes of a body that may wait for its mirror.
 const MAX_BACKLOG: usize = 1 << 20;
-/// Bytes that each waiting part counts beside its data.
+/// Bytes charged for each queued frame in addition to its data.
 const PART_OVERHEAD: usize = 128;
 /// The time that a copy has after the real backend is done with the request's body.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,10 +47,10 @@ pub struct Mirror {
 /// The body of the real request. If that leaves some of it unread, the task of the copy gets the rest.
 struct RealBody(Option<(Tee, oneshot::Sender<Tee>)>);
 
-/// Reads a body, and hands each part to its copy, too.
+/// Reads a body, and also sends each frame to its copy.
 struct Tee {
     body: Body,
-    /// `None` when the copy is whole or broken off.
+    /// `None` when the copy is complete or aborted.
     copy: Option<mpsc::UnboundedSender<CopiedPart>>,
     /// A permit for each byte that may still wait. It bounds the channel.
     backlog: Arc<Semaphore>,
@@ -80,7 +80,7 @@ impl Mirror {
         }
     }
 
-    /// Sends a copy of the request, if it is one of the share. Returns the body for the real request.
+    /// Sends a copy of the request, if it is sampled. Returns the body for the real request.
     pub fn copy(&self, gateways: &Gateways, client: IpAddr, parts: &Parts, body: Body) -> Body {
         if !self.is_next() {
             return body;
@@ -91,7 +91,7 @@ impl Mirror {
             return body;
         };
         let (real, copy, unread) = split(body);
-        // A connection may go on sending the body after the answer.
+        // A connection may keep sending the body after the response.
         let copy = BodyWith::new(copy, Arc::clone(&permits)).boxed_unsync();
         let request = Resendable::new(parts.clone(), copy);
         let (gateways, service) = (gateways.clone(), self.service.clone());
@@ -105,7 +105,7 @@ impl Mirror {
         real
     }
 
-    /// Whether the next request is one of those to copy.
+    /// Whether the next request is to be mirrored.
     fn is_next(&self) -> bool {
         let number = self.requests.fetch_add(1, Relaxed) % self.denominator;
         // Spread over the requests, not the first ones of each batch.
@@ -127,13 +127,13 @@ fn split(body: Body) -> (Body, Body, oneshot::Receiver<Tee>) {
 
 async fn send(gateways: &Gateways, service: &BackendService, client: IpAddr, request: Resendable) {
     match gateways.shared.backends.send(service, client, request).await {
-        // The backend may only get the whole request if its answer is read.
+        // The backend may only get the whole request if its response is read.
         Ok(mut response) => while let Some(Ok(_)) = response.body_mut().frame().await {},
         Err(error) => tracing::debug!(service = %service.key, ?error, "a mirrored request failed"),
     }
 }
 
-/// Copies the rest of the body. Returns when the time of the copy is over.
+/// Copies the rest of the body. Returns when the copy times out.
 async fn finish(unread: oneshot::Receiver<Tee>) {
     let unread = unread.await;
     let deadline = tokio::time::Instant::now() + COPY_TIMEOUT;
@@ -159,7 +159,7 @@ impl Tee {
         Poll::Ready(frame)
     }
 
-    /// `None` if the copy is over, or too far behind.
+    /// Queues a frame for the copy. `None` if the copy has finished, or is too far behind.
     fn pass_on(&self, frame: &Frame<Bytes>) -> Option<()> {
         let copy = self.copy.as_ref()?;
         let size = u32::try_from(frame.data_ref().map_or(0, Bytes::len) + PART_OVERHEAD).ok()?;
@@ -249,7 +249,7 @@ mod tests {
 
     use super::*;
 
-    /// A body of so many parts of 1,000 bytes.
+    /// A body with this number of 1,000-byte chunks.
     fn streamed(parts: usize) -> Body {
         let part = |_| Ok::<_, BoxError>(Frame::data(Bytes::from_static(&[0; 1000])));
         StreamBody::new(stream::iter((0..parts).map(part))).boxed_unsync()

@@ -14,13 +14,13 @@ use super::router::Rule;
 pub struct Paths {
     exact: AHashMap<String, Vec<Candidate>>,
     regexes: Vec<(Regex, Candidate)>,
-    /// Without the last slash.
+    /// Rules by path prefix, without the trailing slash.
     prefixes: AHashMap<String, Vec<Candidate>>,
     /// The number of elements of the longest prefix.
     depth: usize,
 }
 
-/// A rule that counts if the rest of its match does, too.
+/// A rule that applies if the request also meets its other match conditions.
 #[derive(Debug, Clone)]
 struct Candidate {
     rule: Arc<Rule>,
@@ -46,13 +46,13 @@ enum Value {
 #[derive(Debug, Clone)]
 pub enum MatchedPath {
     Whole,
-    /// Its length in bytes.
+    /// The length of the prefix in bytes.
     Prefix(usize),
     Regex(Regex),
 }
 
 impl Paths {
-    /// Adds a match of a rule. One that can't be read matches nothing.
+    /// Adds a match of a rule. An invalid match never applies.
     pub fn add(&mut self, of: &Match, rule: &Arc<Rule>, order: Order) {
         let Some(candidate) = Candidate::new(of, rule, order) else { return };
         match &of.path {
@@ -132,7 +132,7 @@ impl Candidate {
         })
     }
 
-    /// The lowest comes first.
+    /// The sort key: the lowest takes precedence.
     fn rank(&self) -> (Reverse<(usize, bool, usize, usize)>, &Order) {
         (Reverse((self.length, self.method.is_some(), self.headers.len(), self.query.len())), &self.order)
     }

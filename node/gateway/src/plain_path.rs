@@ -27,8 +27,8 @@ fn decoded(digits: &str) -> Option<char> {
     (letter.is_ascii_alphanumeric() || "-._~/".contains(letter)).then_some(letter)
 }
 
-/// Whether the path may lead out of its folder: `/public/../private`. Clients resolve such paths themselves. Java's servers
-/// ignore what follows a `;` in an element.
+/// Whether the path may escape its directory: `/public/../private`. Clients resolve such paths themselves. Java's
+/// servers ignore what follows a `;` in a segment.
 pub fn has_dot_elements(path: &str) -> bool {
     let is_dots = |element: &str| matches!(element.split(';').next(), Some("." | ".."));
     path.contains(['.', '%']) && plain(path).as_deref().unwrap_or(path).split('/').any(is_dots)

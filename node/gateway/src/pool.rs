@@ -1,7 +1,8 @@
 //! Connections to endpoints that speak HTTP/1.1 without TLS, kept for the next requests.
 //!
-//! A connection has no task of its own: the request that uses it drives it, first for its answer, then for the answer's body. So
-//! nothing is passed between tasks, and an answer that arrived in one piece goes on to the client in one piece.
+//! A connection has no task of its own: the request that uses it drives it, first for the response head, then for the
+//! body. So nothing is passed between tasks, and a response that arrived in one chunk is forwarded to the client in one
+//! chunk.
 
 use std::{
     future::poll_fn,
@@ -33,14 +34,14 @@ use super::{
     resend::{BODY_TIMEOUT, Resendable},
 };
 
-/// A connection that is not used so long is closed, so that endpoints can end.
+/// A connection that is idle for this long is closed, so that endpoints can shut down.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Unused connections to an endpoint.
+/// The maximum number of idle connections per endpoint.
 pub const MAX_IDLE: usize = 256;
 
 #[derive(Default)]
 pub struct Pool {
-    /// The last used connection of an endpoint is its last. Locked for a look-up, never over `.await`.
+    /// Idle connections by endpoint, the most recently used last. Locked for a look-up, never over `.await`.
     idle: Mutex<Idle>,
 }
 
@@ -56,9 +57,9 @@ pub struct Connection {
     endpoint: SocketAddr,
     observer: Observer,
     sender: SendRequest<Body>,
-    /// `None` after its end.
+    /// `None` once the connection has closed.
     driver: Option<http1::Connection<TokioIo<BackendStream>, Body>>,
-    /// Dropped with the answer, if the connection has a task of its own.
+    /// Dropped with the response, if the connection has a task of its own.
     detached: Option<oneshot::Sender<()>>,
 }
 
@@ -115,7 +116,7 @@ async fn sweep(pool: Weak<Pool>) {
     }
 }
 
-/// Why a request has no answer, and the request if it was not sent.
+/// Why a request got no response, and the request if it was not sent.
 pub struct Unsent {
     pub why: Unanswered,
     pub request: Option<Request<Body>>,
@@ -137,14 +138,14 @@ impl Pool {
     /// Sends a request whose path is its whole URI, and whose host is a header.
     ///
     /// # Errors
-    /// The endpoint accepts no connection, or breaks it off.
+    /// The endpoint refuses or aborts the connection.
     pub async fn send(
         self: &Arc<Self>,
         endpoint: SocketAddr,
         request: Request<Body>,
     ) -> Result<Response<Answer>, Box<Unsent>> {
-        // An answer can come before the end of the request. From then on, nobody drives the connection while the client reads
-        // nothing. So `whole` tells whether all of the request has been read: its body is dropped then.
+        // A response can arrive before the end of the request. From then on, nothing drives the connection while the
+        // client does not read. So `whole` tells whether all of the request has been read: its body is dropped then.
         let (mut request, whole) = if request.body().is_end_stream() {
             (request, None)
         } else {
@@ -156,7 +157,8 @@ impl Pool {
         loop {
             let kept = may_be_kept.then(|| self.kept(endpoint)).flatten();
             let was_used = kept.is_some();
-            // RFC 9110, section 9.2.2: a client can repeat such a request when the connection ends before the answer.
+            // RFC 9110, section 9.2.2: a client can repeat such a request when the connection closes before the
+            // response.
             let can_repeat = was_used && whole.is_none() && request.method().is_idempotent();
             let copy = can_repeat.then(|| without_body(&request));
             let mut connection = match kept {
@@ -213,13 +215,13 @@ impl Connection {
 
     /// Reads and writes what is possible now.
     fn drive(&mut self, context: &mut Context<'_>) {
-        // An error has reached the request or its answer.
+        // Any error has already been delivered to the request or its response.
         if self.driver.as_mut().is_some_and(|driver| Pin::new(driver).poll(context).is_ready()) {
             self.driver = None;
         }
     }
 
-    /// Gives the connection a task of its own, which ends with this request, or some time after the answer.
+    /// Gives the connection a task of its own, which stops with this request, or some time after the response.
     fn detach(&mut self) {
         let Some(mut driver) = self.driver.take() else { return };
         let (guard, answered) = oneshot::channel();
@@ -234,7 +236,7 @@ impl Connection {
     }
 }
 
-/// The body of an answer. When it is read or dropped, the next request can have the connection.
+/// A response body. When it is read or dropped, the connection can be reused.
 pub struct Answer {
     /// `None` when it is dropped.
     body: Option<Incoming>,
@@ -272,7 +274,7 @@ impl http_body::Body for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        self.body = None; // The connection sees whether something of it is left.
+        self.body = None; // Lets the connection detect whether part of the body is unread.
         let Some(mut connection) = self.connection.take() else { return };
         if !connection.sender.is_ready() {
             connection.drive(&mut Context::from_waker(Waker::noop()));
@@ -354,7 +356,7 @@ mod tests {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 read_head(&mut stream).await.unwrap();
                 stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n1").await.unwrap();
-                let _ = read_head(&mut stream).await; // The next request gets no answer.
+                let _ = read_head(&mut stream).await; // The next request gets no response.
             }
         });
         let pool = Arc::new(Pool::default());
@@ -416,7 +418,7 @@ mod tests {
             while let Ok((mut stream, _)) = listener.accept().await {
                 read_head(&mut stream).await.unwrap();
                 stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100000000\r\n\r\nbegin").await.unwrap();
-                let _ = stream.read_u8().await; // Until it is closed.
+                let _ = stream.read_u8().await; // Wait until the connection is closed.
             }
         });
         let pool = Arc::new(Pool::default());
@@ -433,7 +435,7 @@ mod tests {
         assert_eq!(unsent.request.expect("it was not sent").uri(), "/");
     }
 
-    /// The server reads the rest of the request while the client does not read the answer.
+    /// The server reads the rest of the request while the client does not read the response.
     #[tokio::test]
     async fn an_upload_goes_on_after_an_early_answer() {
         let (listener, address) = listen().await;

@@ -1,4 +1,4 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer in front says who the client is.
+//! The PROXY protocol, versions 1 and 2: a load balancer in front sends the client's address.
 
 use std::{
     io,
@@ -8,12 +8,12 @@ use std::{
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Bytes of a header of version 1.
+/// The maximum size of a version 1 header, in bytes.
 const MAX_LINE: usize = 107;
-/// Bytes of what follows the first 16 in version 2. Balancers add notes of their own there.
+/// The maximum size of a version 2 header after its first 16 bytes. Load balancers add their own fields there.
 const MAX_REST: usize = 4096;
 
-/// Reads the header, and returns the client's address. `None` if the balancer speaks for itself.
+/// Reads the header, and returns the client's address. `None` if the connection is the load balancer's own.
 ///
 /// # Errors
 /// The connection does not begin with a header.

@@ -1,6 +1,6 @@
 //! Keeps the beginning of a request's body while it goes to a backend, so that a retry can send it again.
 //!
-//! Nothing is read ahead: a backend gets each part as it arrives, and may answer before the last one.
+//! Nothing is read ahead: a backend gets each chunk as it arrives, and may respond before the last one.
 
 use std::{
     pin::Pin,
@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 
 use super::{Body, BoxError};
 
-/// A request is not repeated once more bytes of its body have been sent.
+/// A request is not retried once more than this many bytes of its body have been sent.
 const MAX_RECORDED: usize = 64 << 10;
 
 /// A body that can be read from its beginning again. Locked for one poll of the client's body.
@@ -49,7 +49,7 @@ impl Recording {
         (recording, first.boxed_unsync())
     }
 
-    /// The body for the next attempt, if all of it is still there. That of the last attempt fails from now on.
+    /// The body for the next attempt, if it can still be replayed. The previous attempt's body fails from now on.
     pub fn rewind(&self) -> Option<Body> {
         let mut state = self.lock();
         let earlier = Bytes::copy_from_slice(state.recorded.as_ref()?);

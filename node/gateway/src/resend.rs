@@ -15,7 +15,7 @@ use tokio::time::Sleep;
 
 use super::{Body, BoxError};
 
-/// The longest time between two parts of a body.
+/// The longest time between two chunks of a body.
 pub const BODY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// A request that may need several attempts. Clones share the body.
@@ -32,9 +32,9 @@ struct Untouched(Option<Arc<Mutex<Option<Body>>>>);
 
 struct Attempt {
     untouched: Arc<Mutex<Option<Body>>>,
-    /// Here from the first read on.
+    /// The body, which this attempt owns from its first read on.
     own: Option<Body>,
-    /// Ends the wait for the next part. `None` while there is none.
+    /// The timer for the next chunk. `None` while not waiting.
     timeout: Option<Pin<Box<Sleep>>>,
 }
 

@@ -6,7 +6,7 @@ use ahash::AHashMap;
 use naru_network::Traffic;
 use naru_protocol::dataplane::RouteTraffic;
 
-/// Beyond that, a new route takes the place of the one that was not used for the longest time.
+/// The maximum number of counted routes. Beyond that, a new route evicts the least recently used one.
 const MAX_ROUTES: usize = 10_000;
 
 /// The requests by the names of routes. Locked for a look-up, never over `.await`.

@@ -52,13 +52,13 @@ pub struct Listener {
     identities: Hosts<Vec<Arc<Identity>>>,
     has_default_certificate: bool,
     hosts: Hosts<Paths>,
-    /// Where connections go whose content is not HTTP.
+    /// The routes of non-HTTP connections.
     streams: Hosts<Option<StreamRoute>>,
 }
 
 #[derive(Debug)]
 struct StreamRoute {
-    /// The route's time of creation, and its name. The least one counts.
+    /// The route's creation time and name. The lowest wins.
     order: (String, String),
     rule: Arc<Rule>,
 }
@@ -88,7 +88,7 @@ pub struct Target {
     pub changes: Changes,
 }
 
-/// A part of the table, made ready once. The rules of a route keep their counts while other parts change.
+/// A table entry, prepared once. The rules of a route keep their counts while other entries change.
 pub struct ReadyPart {
     part: Part,
     rules: Vec<Arc<Rule>>,
@@ -176,8 +176,9 @@ impl Port {
         self.listeners.covering(host).flatten().next()
     }
 
-    /// Whether the client's connection may carry a request for this listener. One connection may carry requests for several
-    /// names, but only for the listener of its handshake. One that no listener would accept now is told to end.
+    /// Whether the client's connection may carry a request for this listener. One connection may carry requests for
+    /// several names, but only for the listener of its handshake. A connection that no listener would accept now is
+    /// told to close.
     pub fn admits(&self, client: &Client, listener: &Arc<Listener>) -> bool {
         if !self.is_tls {
             return true;

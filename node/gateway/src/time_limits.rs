@@ -1,4 +1,4 @@
-//! The time that a backend has for its answer, body included.
+//! Timeouts for a backend's response, body included.
 
 use std::{
     pin::Pin,
@@ -20,11 +20,12 @@ use super::{Body, BoxError};
 
 /// The limits of one request, or of one attempt at it.
 pub struct TimeLimits {
-    /// For the end of the answer.
+    /// The deadline for the end of the response.
     deadline: Option<Instant>,
-    /// The longest time in which the backend neither takes a part of the request nor sends one of the answer.
+    /// The idle timeout: the longest time in which the backend neither reads a chunk of the request nor sends one of
+    /// the response.
     pause: Option<Duration>,
-    /// Notified of each part of the request.
+    /// Notified of each chunk of the request.
     upload: Option<Arc<Notify>>,
 }
 
@@ -34,11 +35,11 @@ struct Upload {
     progress: Arc<Notify>,
 }
 
-/// The body of an answer, which fails when its time is over.
+/// A response body that fails when it times out.
 struct TimedBody {
     body: Body,
     limits: TimeLimits,
-    /// Ends the wait for the next part. `None` while there is none, so that a slow client does not count as a pause.
+    /// The timer for the next chunk. `None` while not waiting, so that a slow client does not count as an idle backend.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -49,7 +50,7 @@ impl TimeLimits {
         (deadline.is_some() || pause.is_some()).then_some(Self { deadline, pause, upload: None })
     }
 
-    /// Makes each part of the request's body end a pause, so that a long upload is none.
+    /// Makes each chunk of the request body reset the idle timer, so that a long upload does not time out.
     pub fn watch_upload(&mut self, body: Body) -> Body {
         if self.pause.is_none() || body.is_end_stream() {
             return body;
@@ -57,9 +58,9 @@ impl TimeLimits {
         Upload { body, progress: Arc::clone(self.upload.insert(Arc::default())) }.boxed_unsync()
     }
 
-    /// Waits for the head of the answer. `None` if it comes too late.
+    /// Waits for the response head. `None` on timeout.
     pub fn wait<T>(&self, answer: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
-        // Boxed, so that requests without limits need no room for it.
+        // Boxed, so that requests without limits need no memory for this future.
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -81,7 +82,7 @@ impl TimeLimits {
         while tokio::time::timeout_at(self.end_of_wait(), upload.notified()).await.is_ok() {}
     }
 
-    /// The end of a wait that begins now.
+    /// The deadline of a wait that begins now.
     fn end_of_wait(&self) -> Instant {
         let ends = self.pause.map(|pause| Instant::now() + pause).into_iter().chain(self.deadline);
         ends.min().expect("there is a limit")

@@ -1,4 +1,4 @@
-//! TLS with clients: which certificate, and what the client asked for before anything was answered.
+//! TLS with clients: server certificates, and reading the ClientHello before responding.
 
 use std::{
     io::{self, Cursor},
@@ -21,7 +21,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Bytes of a client's first message.
+/// The maximum size of a ClientHello, in bytes.
 const MAX_HELLO: usize = 64 << 10;
 /// A TLS record with the fatal alert `unrecognized_name` (RFC 6066, section 3).
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
@@ -90,7 +90,7 @@ pub struct Replayed {
     stream: TcpStream,
 }
 
-/// Reads what the client says first, and returns the name that it asks for, in lower case.
+/// Reads the ClientHello, and returns the requested server name in lower case.
 pub async fn read_hello(mut stream: TcpStream) -> io::Result<(String, Replayed)> {
     let (mut acceptor, mut first) = (Acceptor::default(), Vec::new());
     loop {

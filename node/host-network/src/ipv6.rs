@@ -1,4 +1,4 @@
-//! The IPv6 addresses of pods, services and nodes, and the machine's settings for them.
+//! The IPv6 addresses of pods, services and nodes, and the host's settings for them.
 
 use std::{fs, net::Ipv4Addr, net::Ipv6Addr, sync::OnceLock};
 
@@ -8,8 +8,8 @@ use crate::{NetworkError, namespace::set_sysctl};
 
 const INTERFACES: &str = "/proc/sys/net/ipv6/conf";
 
-/// The IPv6 address that a pod, service or node with this address has, too. `None` in mode `loopback`, and if the machine has no
-/// IPv6.
+/// The IPv6 address of the pod, service or node with this IPv4 address. `None` in mode `loopback`, and if the host has
+/// no IPv6.
 pub fn ipv6(address: Ipv4Addr) -> Option<Ipv6Addr> {
     static HAS_IPV6: OnceLock<bool> = OnceLock::new();
     let has_ipv6 = || {
@@ -19,10 +19,10 @@ pub fn ipv6(address: Ipv4Addr) -> Option<Ipv6Addr> {
     loopback::ipv6(address).filter(|_| *HAS_IPV6.get_or_init(has_ipv6))
 }
 
-/// Lets this machine pass packets of pods on, and processes listen on addresses that are local by a route only.
+/// Lets this host forward packets of pods, and lets processes listen on addresses that are local by a route only.
 pub fn enable() -> Result<(), NetworkError> {
     set_sysctl("net/ipv6/ip_nonlocal_bind", "1")?;
-    // A machine that passes packets on ignores router advertisements, and would lose its own way out, unless told otherwise.
+    // By default, a host that forwards packets ignores router advertisements, and would lose its default route.
     let is_on = fs::read_to_string(format!("{INTERFACES}/all/forwarding"));
     if is_on.is_ok_and(|is_on| is_on.trim() == "0") {
         for interface in fs::read_dir(INTERFACES).into_iter().flatten().flatten() {

@@ -1,22 +1,22 @@
 //! Addresses, routes and network namespaces of pods in network mode `host`.
 //!
-//! All ranges of the cluster are local to the machine by one route each ([`HostNetwork::claim`]): pods of WebAssembly alone
+//! All ranges of the cluster are local to the host by one route each ([`HostNetwork::claim`]): WebAssembly-only pods
 //! need nothing more, since the runtime listens on their addresses itself. A pod with a Linux container has a network
-//! namespace. [`HostNetwork::add_pod`] gives it one interface, `eth0`. Its other end is in the namespace of the runtime, which
-//! reaches the pod by a route for this one address. Where the machine has IPv6, every address has a twin ([`ipv6`]), which is
-//! treated alike. Pods on other machines of the cluster have routes of their own ([`HostNetwork::connect_nodes`]).
-//! Where network plugins of others connect the pods, only the addresses of services and nodes are claimed
-//! ([`HostNetwork::claim_without_pods`]).
-//! Not here: making namespaces, services and names (the data plane), and which pod gets which address.
+//! namespace. [`HostNetwork::add_pod`] gives it one interface, `eth0`. Its peer is in the namespace of the runtime,
+//! which reaches the pod by a route for this one address. If the host has IPv6, every address has an IPv6 counterpart
+//! ([`ipv6`]), which is treated alike. Pods on other hosts of the cluster have routes of their own
+//! ([`HostNetwork::connect_nodes`]). If CNI plugins connect the pods, only the addresses of services and nodes are
+//! claimed ([`HostNetwork::claim_without_pods`]). Not here: creating namespaces, services and DNS (the data plane), and
+//! allocating pod addresses.
 
 mod forwarding; // Rules in the FORWARD chain of iptables.
-mod ipv6; // The second address of everything.
-mod machines; // The way to pods on other machines.
-mod masquerade; // Connections of pods to other machines.
+mod ipv6; // IPv6 addresses of pods, services and nodes.
+mod machines; // Routes to pods on other hosts.
+mod masquerade; // Source NAT for connections from pods to other hosts.
 mod namespace; // Network namespaces as files.
 mod netlink; // Requests to the kernel.
-mod nft; // The kernel's packet filter.
-mod spoofing; // Packets with addresses of others.
+mod nft; // Runs nftables commands.
+mod spoofing; // Drops packets with spoofed source addresses.
 
 use std::{
     collections::BTreeSet,
@@ -61,7 +61,7 @@ impl NetworkError {
     }
 }
 
-/// The part of the machine's network that belongs to one node.
+/// The part of the host's network that belongs to one node.
 pub struct HostNetwork {
     netlink: Netlink,
     /// The node's address among those of the cluster. It is the source of connections from the node to its own pods.
@@ -76,7 +76,7 @@ impl HostNetwork {
 
     /// Whether this process may make network namespaces and routes.
     pub async fn is_possible() -> bool {
-        // A namespace that is left at once, with its thread.
+        // A throwaway namespace, which disappears with its thread.
         let may_make = || nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).is_ok();
         let may_make = std::thread::spawn(may_make).join().unwrap_or_default();
         may_make && matches!(Netlink::open(), Ok(netlink) if netlink.set_up("lo").await.is_ok())
@@ -89,8 +89,8 @@ impl HostNetwork {
     pub async fn open(node_address: Ipv4Addr) -> Result<Self, NetworkError> {
         let netlink = Netlink::open()?;
         netlink.set_up("lo").await?;
-        // Packets of pods go on to other hosts, and answers may come by another interface than the one that the kernel would
-        // send them to.
+        // Packets of pods are forwarded to other hosts, and replies may arrive on an interface other than the kernel's
+        // reverse path.
         namespace::set_sysctl("net/ipv4/ip_forward", "1")?;
         namespace::set_sysctl("net/ipv4/conf/all/rp_filter", "0")?;
         if let Some(address) = ipv6(node_address) {
@@ -101,7 +101,7 @@ impl HostNetwork {
         Ok(Self { netlink, node_address })
     }
 
-    /// The IPv4 addresses at which other machines may reach this one.
+    /// The IPv4 addresses at which other hosts may reach this one.
     pub async fn machine_addresses(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
         let cluster = Block::of(self.node_address);
         let is_outside = |address: &Ipv4Addr| !address.is_loopback() && Block::of(*address) != cluster;
@@ -109,7 +109,7 @@ impl HostNetwork {
         Ok(addresses.filter_map(loopback::ipv4).filter(is_outside).collect())
     }
 
-    /// Makes all addresses of `range` local to this machine.
+    /// Makes all addresses of `range` local to this host.
     pub async fn claim(&self, range: Ipv4Net) -> Result<(), NetworkError> {
         self.netlink.add_local_range(range.into()).await?;
         if let Some(twin) = ipv6_range(range) {
@@ -125,35 +125,35 @@ impl HostNetwork {
         Ok(())
     }
 
-    /// Makes the cluster's addresses local to this machine, except for those of pods, which network plugins of others connect.
-    /// Takes back what [`HostNetwork::claim`] and [`HostNetwork::connect_nodes`] did for pods.
+    /// Makes the cluster's addresses local to this host, except for those of pods, which CNI plugins connect. Undoes
+    /// what [`HostNetwork::claim`] and [`HostNetwork::connect_nodes`] did for pods.
     pub async fn claim_without_pods(&self, cluster: Block) -> Result<(), NetworkError> {
         let (all, rest) = (cluster.range(), cluster.without_pods());
         let twins = ipv6_range(all).map(IpNet::from).zip(ipv6_range(rest).map(IpNet::from));
         for (all, rest) in [(all.into(), rest.into())].into_iter().chain(twins) {
-            // In this order, so that services answer all the time.
+            // In this order, so that services stay reachable throughout.
             self.netlink.add_local_range(rest).await?;
             self.netlink.remove_local_range(all).await?;
             forwarding::remove(all).await;
         }
         remove_table("ip", &table_name(all.network())).await;
-        // Those on the same segment need no tunnel, and may be there without one.
+        // Routes to hosts on the same segment need no tunnel, and may exist without one.
         self.set_machine_routes(cluster, &[]).await?;
         self.disconnect_nodes(cluster).await
     }
 
-    /// Makes further addresses local to this machine, so that it answers for them in its networks. Those that it has stay as they
-    /// are.
+    /// Makes further addresses local to this host, so that it responds for them in its networks. Its existing addresses
+    /// stay as they are.
     pub async fn claim_addresses(&self, range: Ipv4Net) -> Result<(), NetworkError> {
         self.netlink.add_local_range(range.into()).await
     }
 
-    /// Takes back what [`HostNetwork::claim_addresses`] did.
+    /// Undoes [`HostNetwork::claim_addresses`].
     pub async fn release_addresses(&self, range: Ipv4Net) -> Result<(), NetworkError> {
         self.netlink.remove_local_range(range.into()).await
     }
 
-    /// Takes back what [`HostNetwork::claim`] did.
+    /// Undoes [`HostNetwork::claim`].
     pub async fn release(&self, range: Ipv4Net) -> Result<(), NetworkError> {
         forwarding::remove(range.into()).await;
         masquerade::stop(range).await;
@@ -192,7 +192,7 @@ impl HostNetwork {
         inside: &Netlink,
         address: Ipv4Addr,
     ) -> Result<(), NetworkError> {
-        // Packets must fit into the tunnel to other machines, if there is one.
+        // Packets must fit into the tunnel to other hosts, if there is one.
         let cluster = Block::of(address);
         let tunnel = match cluster {
             Some(cluster) => self.netlink.find(&machines::tunnel_name(cluster)).await?,
@@ -206,7 +206,7 @@ impl HostNetwork {
         inside.add_address(inner.index, address.into()).await?;
         inside.add_neighbour(inner.index, GATEWAY.into(), &outer.hardware_address).await?;
         inside.add_default_route(inner.index, GATEWAY).await?;
-        // The host need not ask who has the pod's address either.
+        // The host needs no ARP request for the pod's address either.
         self.netlink.add_neighbour(outer.index, address.into(), &inner.hardware_address).await?;
         self.netlink.add_pod_route(outer.index, address, self.node_address).await?;
         let cluster = cluster.map(Block::range).and_then(ipv6_range);
@@ -222,7 +222,7 @@ impl HostNetwork {
         self.netlink.add_pod_route_v6(outer.index, address, node_address).await
     }
 
-    /// Gives a namespace that others connect its localhost.
+    /// Brings up the loopback interface in a namespace that CNI plugins connect.
     pub async fn start_localhost(namespace: &Namespace) -> Result<(), NetworkError> {
         Netlink::inside(namespace)?.set_up("lo").await.map(drop)
     }
@@ -236,7 +236,7 @@ impl HostNetwork {
     }
 }
 
-/// The IPv6 range that goes with a range of the cluster, if the machine has IPv6.
+/// The IPv6 range derived from a range of the cluster, if the host has IPv6.
 fn ipv6_range(range: Ipv4Net) -> Option<Ipv6Net> {
     ipv6(range.network()).and_then(|_| loopback::ipv6_range(range))
 }

@@ -1,19 +1,21 @@
-//! The way to pods on other machines.
+//! Routes to pods on other hosts.
 //!
-//! Each node has a range of pod addresses ([`NodeRange`]). The ranges of other nodes are routes through their nodes' addresses,
-//! which are more specific than the cluster's own range on this machine:
+//! Each node has a range of pod addresses ([`NodeRange`]). The ranges of other nodes are routed through those nodes'
+//! addresses. These routes are more specific than the cluster's own range on this host, and go:
 //!
-//! - directly, where the other machine is on the same segment
-//! - through a VXLAN tunnel where there is a router between, since that would not know the addresses of pods
-//! - always through the tunnel for IPv6: so nodes need no IPv6 addresses in their networks
+//! - directly, if the other host is on the same segment
+//! - through a VXLAN tunnel if there is a router between, since that would not know the addresses of pods
+//! - always through the tunnel for IPv6, so that nodes need no IPv6 addresses in their networks
 //!
-//! The tunnel has a single interface, and learns nothing: hardware addresses follow from those of nodes. The first address of the
-//! node's own range, which no pod gets, is the source of what the machine itself sends through the tunnel.
+//! The tunnel has a single interface, and no MAC learning: hardware addresses are derived from node addresses. The
+//! first address of the node's own range, which no pod gets, is the source of packets that the host itself sends
+//! through the tunnel.
 //!
-//! Beneath each of these routes is one that says "unreachable". When an interface is switched off, the kernel removes its routes, and
-//! this machine would answer in the place of the other one, since the cluster's whole range is local.
+//! Each of these routes has an "unreachable" fallback route. When an interface goes down, the kernel removes its
+//! routes, and this host would otherwise respond in place of the other one, since the cluster's whole range is local.
 //!
-//! The kernel keeps all of it when Naru's processes end. [`HostNetwork::connect_nodes`] compares what there is with what should be.
+//! The kernel keeps routes and tunnel when Naru's processes exit. [`HostNetwork::connect_nodes`] reconciles them with
+//! the desired state.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -31,7 +33,7 @@ const TUNNEL_HEADERS: u32 = 14 + 20 + 8 + 8;
 /// The smallest MTU that IPv6 allows.
 const MIN_MTU: u32 = 1280;
 
-/// A node's address in the network of its machine, and the range of its pods.
+/// A node's address in the network of its host, and the range of its pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeRange {
     pub address: Ipv4Addr,
@@ -44,7 +46,7 @@ pub(crate) fn tunnel_name(cluster: Block) -> String {
     format!("vxlan-{first}-{second}")
 }
 
-/// The cluster's tunnel, seen from the node with this address. Its number belongs to the cluster's range.
+/// The cluster's tunnel, seen from the node with this address. Its VNI is derived from the cluster's range.
 fn tunnel_of(cluster: Block, address: Ipv4Addr) -> Tunnel {
     let [first, second, ..] = cluster.range().network().octets();
     Tunnel { number: u32::from(u16::from_be_bytes([first, second])), address }
@@ -53,7 +55,7 @@ fn tunnel_of(cluster: Block, address: Ipv4Addr) -> Tunnel {
 /// The hardware address of a node's end of the tunnel.
 fn hardware_address(node: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = node.octets();
-    // The first byte says that nobody has assigned the address.
+    // The first byte marks the address as locally administered.
     [0x02, 0x6e, a, b, c, d]
 }
 
@@ -63,8 +65,9 @@ fn next_hop_v6(node: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, high, low)
 }
 
-/// The nodes of `all` on other machines. A node whose address is the cluster's has a control plane that leads to no other machine.
-/// Ranges that are not for pods would take addresses of this machine away.
+/// The nodes of `all` on other hosts. Skips nodes with an address inside the cluster's range, whose control plane is
+/// not connected to other hosts. Also skips ranges outside the pod pool, which would take addresses away from this
+/// host.
 fn on_other_machines(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<NodeRange> {
     let is_other = |node: &&NodeRange| {
         node.address != own.address
@@ -75,8 +78,8 @@ fn on_other_machines(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<N
     all.iter().filter(is_other).copied().collect()
 }
 
-/// The routes to `nodes`, for each range the one beneath first. Each node comes with the interface that leads to it directly, if one
-/// does.
+/// The routes to `nodes`, for each range the fallback route first. Each node comes with the interface that reaches it
+/// directly, if any.
 fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: bool) -> Vec<MachineRoute> {
     let of_node = |(node, segment): &(NodeRange, Option<u32>)| {
         let hop = |gateway, interface: Option<u32>| interface.map(|interface| Hop { gateway, interface });
@@ -92,12 +95,13 @@ fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: boo
     nodes.iter().flat_map(of_node).flat_map(with_last).collect()
 }
 
-/// The rules that keep others out of the tunnel, in a table of its name. Its number and hardware addresses are no secrets, and the
-/// kernel takes packets from everybody. Those of pods must not leave either: the other node would see this one's address.
+/// The nftables rules that keep outsiders out of the tunnel, in a table named after it. Its VNI and hardware addresses
+/// are not secret, and the kernel accepts packets from any sender. Pods must not send tunnel packets either: the other
+/// node would see this node's address.
 fn guard(cluster: Block, nodes: &[(NodeRange, Option<u32>)]) -> String {
     let (table, range) = (tunnel_name(cluster), cluster.range());
     let number = tunnel_of(cluster, Ipv4Addr::UNSPECIFIED).number;
-    // The number comes 12 bytes after the beginning of the UDP header.
+    // The VNI is 12 bytes after the start of the UDP header.
     let is_in_tunnel = format!("udp dport {VXLAN_PORT} @th,96,24 {number}");
     let addresses: Vec<_> = nodes.iter().map(|(node, _)| node.address.to_string()).collect();
     let elements = if addresses.is_empty() {
@@ -139,8 +143,8 @@ impl HostNetwork {
         }
     }
 
-    /// Makes the cluster's tunnel for the node with this address, or finds it as it is. Answers the index of its interface. Pods that
-    /// are connected from now on have its MTU.
+    /// Creates the cluster's tunnel for the node with this address, or reuses the existing one. Returns the index of
+    /// its interface. Pods that are connected from now on have its MTU.
     ///
     /// # Errors
     /// [`NetworkError::Foreign`] if somebody else has an interface of its name, which stays as it is.
@@ -150,7 +154,7 @@ impl HostNetwork {
         if let Some(old) = self.netlink.find(&name).await? {
             match old.tunnel {
                 Some(tunnel) if tunnel == wanted => {}
-                // The machine had another address.
+                // The host's address has changed.
                 Some(tunnel) if tunnel.number == wanted.number => self.netlink.remove(old.index).await?,
                 _ => return Err(NetworkError::Foreign(name)),
             }
@@ -188,8 +192,8 @@ impl HostNetwork {
         guarded.map(drop).map_err(NetworkError::io("cannot keep others out of the tunnel with nft"))
     }
 
-    /// Gives the tunnel this node's addresses, and tells it where the others are. What it knows of nodes that are gone does no harm,
-    /// since no route leads there.
+    /// Gives the tunnel this node's addresses, and entries for the other nodes. Stale entries of removed nodes do no
+    /// harm, since no route uses them.
     async fn prepare_tunnel(
         &self,
         tunnel: u32,
@@ -215,7 +219,7 @@ impl HostNetwork {
         Ok(())
     }
 
-    /// Removes the cluster's routes to other machines, and its tunnel: all of the cluster is on this machine from now on.
+    /// Removes the cluster's routes to other hosts, and its tunnel: the whole cluster is on this host from now on.
     pub async fn disconnect_nodes(&self, cluster: Block) -> Result<(), NetworkError> {
         self.set_machine_routes(cluster, &[]).await?;
         let name = tunnel_name(cluster);
@@ -264,7 +268,7 @@ mod tests {
         Block::of(Ipv4Addr::new(10, 4, 0, 1)).unwrap()
     }
 
-    /// The routes to two nodes: one on the same segment, one behind a router. Without those beneath.
+    /// The routes to two nodes: one on the same segment, one behind a router. Fallback routes are left out.
     fn routed(tunnel: Option<u32>, has_ipv6: bool) -> Vec<String> {
         let near = (node("10.0.0.2", "10.5.64.0/18"), Some(SEGMENT));
         let far = (node("10.0.1.3", "10.5.128.0/18"), None);
@@ -302,12 +306,12 @@ mod tests {
         let all = [
             own,
             other,
-            node("10.0.0.1", "10.5.128.0/18"), // Another node of this machine.
-            node("10.0.0.3", "10.5.0.0/18"),   // It claims our pods,
+            node("10.0.0.1", "10.5.128.0/18"), // Another node on this host.
+            node("10.0.0.3", "10.5.0.0/18"),   // A node that claims our pods,
             node("10.0.0.4", "10.4.0.0/17"),   // the services,
             node("10.0.0.5", "10.4.0.0/14"),   // everything,
             node("10.0.0.6", "192.168.0.0/24"), // or somebody else's network.
-            node("10.4.255.7", "10.5.192.0/18"), // Its machine cannot be reached.
+            node("10.4.255.7", "10.5.192.0/18"), // Its host cannot be reached.
         ];
         assert_eq!(on_other_machines(cluster(), own, &all), [other]);
     }

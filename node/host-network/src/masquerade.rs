@@ -1,4 +1,4 @@
-//! Gives connections from pods to other machines the address of this one, since others have no route to pods.
+//! Masquerades connections from pods to other hosts with this host's address, since they have no route to pods.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +9,7 @@ use crate::{
     nft::{nft, remove_table},
 };
 
-/// The end of the names of a node's tables for NetworkPolicies.
+/// The name suffix of a node's tables for NetworkPolicies.
 const POLICIES: &str = "-policies";
 
 /// The name of the tables of a cluster, by its first address, or of a node.
@@ -23,10 +23,10 @@ pub fn policy_table_name(node: Ipv4Addr) -> String {
 }
 
 /// # Errors
-/// `nft` is not installed, or the kernel refuses.
+/// `nft` is not installed, or the kernel rejects the rules.
 pub async fn start(range: Ipv4Net) -> Result<(), NetworkError> {
     let table = table_name(range.network());
-    // Deleted first: it may be left over.
+    // The table is deleted first, as it may be left over.
     let rules = format!(
         "table ip {table}
 delete table ip {table}

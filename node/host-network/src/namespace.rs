@@ -50,7 +50,7 @@ impl Namespace {
     /// The process may not enter the namespace.
     ///
     /// # Panics
-    /// The thread cannot get back.
+    /// The thread cannot return to its original namespace.
     pub fn within<T>(&self, action: impl FnOnce() -> T) -> io::Result<T> {
         let own = File::open(OWN)?;
         setns(self.as_fd(), CloneFlags::CLONE_NEWNET)?;
@@ -67,7 +67,7 @@ impl AsFd for Namespace {
     }
 }
 
-/// Brings the thread back when it is dropped, also after a panic.
+/// A guard that returns the thread to its original namespace when dropped, also after a panic.
 struct Return(File);
 
 impl Drop for Return {
@@ -81,7 +81,7 @@ impl Drop for Return {
 /// Sets a value below `/proc/sys`, in the network namespace of this thread.
 pub(crate) fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
     let path = Path::new("/proc/sys").join(name);
-    // It may be read-only in a container, and be right already.
+    // In a container, the sysctl may be read-only but already have the right value.
     if fs::read_to_string(&path).is_ok_and(|now| now.trim() == value) {
         return Ok(());
     }

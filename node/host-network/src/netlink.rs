@@ -21,9 +21,9 @@ use crate::{Namespace, NetworkError};
 
 /// The routing table `local`, which the kernel reads first.
 const LOCAL: u32 = 255;
-/// Marks the routes to other machines, so that the next process knows them. No routing daemon uses this number.
+/// Marks the routes to other hosts, so that the next process recognises them. No routing daemon uses this number.
 const TO_MACHINES: RouteProtocol = RouteProtocol::Other(110);
-/// The metric of routes that count when there is no other. That of others is 0, or 1024 for IPv6.
+/// The metric of fallback routes. Other routes have 0, or 1024 for IPv6.
 const LAST: u32 = 65_536;
 /// The port of VXLAN (RFC 7348). The kernel's default is an older one.
 pub const VXLAN_PORT: u16 = 4789;
@@ -31,7 +31,7 @@ const EXISTS: i32 = -17;
 const NO_DEVICE: i32 = -19;
 const NO_SUCH: i32 = -3;
 
-/// A connection to the kernel about one network namespace.
+/// A netlink connection for one network namespace.
 pub struct Netlink {
     handle: Handle,
 }
@@ -42,28 +42,28 @@ pub struct Interface {
     /// Empty where there is none, as for interfaces of VPNs.
     pub hardware_address: Vec<u8>,
     pub mtu: u32,
-    /// If it is one.
+    /// Set if the interface is a VXLAN tunnel.
     pub tunnel: Option<Tunnel>,
 }
 
 /// A VXLAN tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tunnel {
-    /// Its VNI: packets of others are not taken.
+    /// The VNI. Packets with another VNI are not accepted.
     pub number: u32,
-    /// This machine's end.
+    /// This host's end of the tunnel.
     pub address: Ipv4Addr,
 }
 
-/// A route to a range of pods on another machine.
+/// A route to a range of pods on another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MachineRoute {
     pub range: IpNet,
-    /// `None` for the route that counts when the kernel has removed the other one, with its interface.
+    /// `None` for the fallback route, which applies when the kernel has removed the main route with its interface.
     pub hop: Option<Hop>,
 }
 
-/// The next hop on the way to another machine.
+/// The next hop on the route to another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hop {
     /// The next hop, of the same family as the range.
@@ -112,7 +112,7 @@ impl MachineRoute {
 }
 
 impl Netlink {
-    /// Speaks about the namespace of this thread. Must be called in a tokio runtime.
+    /// Opens a connection for this thread's namespace. Must be called in a tokio runtime.
     pub fn open() -> Result<Self, NetworkError> {
         let (connection, handle, _) = rtnetlink::new_connection()
             .map_err(NetworkError::io("cannot speak to the kernel about its network"))?;
@@ -120,7 +120,7 @@ impl Netlink {
         Ok(Self { handle })
     }
 
-    /// Speaks about `namespace`.
+    /// Opens a connection for `namespace`.
     pub fn inside(namespace: &Namespace) -> Result<Self, NetworkError> {
         namespace.within(Self::open).map_err(NetworkError::io("cannot enter a pod's network namespace"))?
     }
@@ -152,7 +152,7 @@ impl Netlink {
         let found: Vec<_> =
             found.try_collect().await.map_err(failed("cannot list this machine's addresses"))?;
         let attributes = found.into_iter().flat_map(|message| message.attributes);
-        // On a link between two ends, `Address` is the other one.
+        // On a point-to-point link, `Address` is the peer's address.
         let own = attributes.filter_map(|attribute| match attribute {
             AddressAttribute::Local(address) => Some(address),
             _ => None,
@@ -180,7 +180,7 @@ impl Netlink {
         self.find(name).await?.ok_or_else(|| NetworkError::Io { action: action(), source })
     }
 
-    /// Switches an interface on.
+    /// Brings an interface up.
     pub async fn set_up(&self, name: &str) -> Result<Interface, NetworkError> {
         let interface = self.get(name).await?;
         let message = LinkUnspec::new_with_index(interface.index).up().build();
@@ -210,7 +210,7 @@ impl Netlink {
         done.map_err(failed(format!("cannot make the interface {name}")))
     }
 
-    /// Makes the tunnel `name`. It learns nothing: [`Self::add_tunnel_end`] tells it where the others are.
+    /// Creates the tunnel `name`, without MAC learning: [`Self::add_tunnel_end`] adds the remote ends.
     pub async fn add_tunnel(&self, name: &str, tunnel: Tunnel, hardware: &[u8]) -> Result<(), NetworkError> {
         let message = LinkVxlan::new(name, tunnel.number)
             .port(VXLAN_PORT)
@@ -222,7 +222,7 @@ impl Netlink {
         done.map_err(failed(format!("cannot make the VXLAN interface {name}")))
     }
 
-    /// Tells a tunnel which machine has the hardware address `hardware`.
+    /// Tells a tunnel which host has the hardware address `hardware`.
     pub async fn add_tunnel_end(
         &self,
         index: u32,
@@ -250,7 +250,7 @@ impl Netlink {
     pub async fn add_address(&self, index: u32, address: IpAddr) -> Result<(), NetworkError> {
         let length = if address.is_ipv4() { 32 } else { 128 };
         let mut request = self.handle.address().add(index, address, length).replace();
-        // Nobody else can have it, so it need not wait for objections.
+        // The address is unique, so skip duplicate address detection.
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
         request.execute().await.map_err(failed(format!("cannot set the address {address}")))
     }
@@ -274,7 +274,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Tells the kernel for good which hardware address `address` has.
+    /// Adds a permanent neighbour entry for `address`.
     pub async fn add_neighbour(
         &self,
         index: u32,
@@ -286,7 +286,7 @@ impl Netlink {
         request.replace().execute().await.map_err(failed(format!("cannot add the neighbour {address}")))
     }
 
-    /// Sends everything to `gateway`, which is on the interface although no address of it says so.
+    /// Adds a default route via `gateway`, which is on-link although it is in none of the interface's subnets.
     pub async fn add_default_route(&self, index: u32, gateway: Ipv4Addr) -> Result<(), NetworkError> {
         let hop =
             RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(gateway, 32).output_interface(index);
@@ -295,7 +295,7 @@ impl Netlink {
         self.add_route(default.build(), "to the world").await
     }
 
-    /// Leads `address` to a pod's interface, although its whole range is local.
+    /// Routes `address` to a pod's interface, although its whole range is local.
     pub async fn add_pod_route(
         &self,
         index: u32,
@@ -326,7 +326,7 @@ impl Netlink {
         self.add_route(route.build(), &format!("to {address}")).await
     }
 
-    /// Sends what is for the cluster to `gateway`.
+    /// Routes the cluster's range via `gateway`.
     pub async fn add_cluster_route(
         &self,
         index: u32,
@@ -350,7 +350,7 @@ impl Netlink {
         self.remove_route(route, range).await
     }
 
-    /// The routes to other machines, whichever process has made them.
+    /// The routes to other hosts, whichever process has created them.
     pub async fn machine_routes(&self) -> Result<Vec<MachineRoute>, NetworkError> {
         let mut routes = Vec::new();
         let families =
@@ -363,7 +363,7 @@ impl Netlink {
         Ok(routes)
     }
 
-    /// Adds a route, or puts it in the place of the one that leads there by another way.
+    /// Adds a route, or replaces the existing route to the same destination.
     pub async fn set_machine_route(&self, route: &MachineRoute) -> Result<(), NetworkError> {
         let done = self.handle.route().add(route.message()).replace().execute().await;
         done.map_err(failed(format!("cannot set the route to {}", route.range)))
@@ -447,7 +447,7 @@ fn tunnel(info: &LinkInfo) -> Option<Tunnel> {
     Some(tunnel)
 }
 
-/// The interface of a route that has no gateway, and does not end on this machine.
+/// The interface of a route that has no gateway, and is not local to this host.
 fn direct_interface(route: &RouteMessage) -> Option<u32> {
     let has_gateway = route
         .attributes
@@ -497,7 +497,7 @@ mod tests {
                 assert_eq!(MachineRoute::read(&route.message()), Some(route));
             }
         }
-        // That of a pod.
+        // The route to a pod.
         let other = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix([10, 5, 0, 7].into(), 32);
         assert_eq!(MachineRoute::read(&other.output_interface(7).table_id(LOCAL).build()), None);
     }

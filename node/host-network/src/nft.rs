@@ -1,13 +1,13 @@
-//! Changes the kernel's packet filter through the program `nft`.
+//! Changes nftables rules through the program `nft`.
 
 use std::{io, process::Stdio};
 
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
-/// Runs commands as one transaction: all of them act, or none. Answers what they print.
+/// Runs commands as one atomic transaction. Returns their output.
 ///
 /// # Errors
-/// `nft` is not installed, or it refuses a command; the error has its words.
+/// `nft` is not installed, or it rejects a command; the error has its message.
 pub async fn nft(commands: &str) -> io::Result<String> {
     let mut command = Command::new("nft");
     command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -22,7 +22,7 @@ pub async fn nft(commands: &str) -> io::Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    // It repeats each command that failed, which may be very long.
+    // The error output repeats each command that failed, which may be very long.
     let text = String::from_utf8_lossy(&output.stderr);
     let reasons: Vec<_> = text.lines().filter(|line| line.contains("Error:")).take(3).collect();
     Err(io::Error::other(if reasons.is_empty() { text.trim().to_owned() } else { reasons.join("; ") }))

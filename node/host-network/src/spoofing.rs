@@ -4,14 +4,14 @@ use ipnet::Ipv4Net;
 
 use crate::{NetworkError, masquerade::table_name, nft::nft};
 
-/// For all pods, also those that come later: a pod's address is the one that a route leads to its interface. Their link-local
-/// addresses are not needed, since both ends know each other's hardware address.
+/// Installs the filter for all current and future pods: a source address must be routed to the interface that it comes
+/// from. Pods do not need link-local addresses, since both ends know each other's hardware address.
 ///
 /// # Errors
-/// `nft` is not installed, or the kernel refuses.
+/// `nft` is not installed, or the kernel rejects the rules.
 pub async fn prevent(range: Ipv4Net) -> Result<(), NetworkError> {
     let table = table_name(range.network());
-    // Deleted first: it may be left over. `masquerade::stop` removes it with the others.
+    // The table is deleted first, as it may be left over. `masquerade::stop` removes it with the others.
     let rules = format!(
         "table inet {table}
 delete table inet {table}

@@ -45,7 +45,7 @@ fn make_namespace(path: &Path) {
     made.join().expect("made");
 }
 
-/// A connection from one to the other, and a greeting.
+/// Connects to the listener and exchanges a greeting.
 fn greet(from: impl FnOnce(SocketAddr) -> TcpStream, listener: TcpListener) -> (SocketAddr, String) {
     let mut client = from(listener.local_addr().expect("an address"));
     let (mut server, peer) = listener.accept().expect("a client");
@@ -87,7 +87,7 @@ fn wasm_pods_linux_pods_and_the_host_reach_each_other() {
         let (peer, text) = greet(from_second, here);
         assert_eq!((peer.ip().to_string(), text.as_str()), (two.to_string(), "hello"));
 
-        // The same over IPv6, if the machine has it.
+        // Repeat the connections over IPv6, if the host has it.
         if let (Some(first_v6), Some(wasm_v6), Some(node_v6)) = (ipv6(one), ipv6(wasm), ipv6(NODE)) {
             let listen = || TcpListener::bind((first_v6, 0));
             let (peer, _) = greet(connect, first.within(listen).expect("entered").expect("a port"));
@@ -95,7 +95,7 @@ fn wasm_pods_linux_pods_and_the_host_reach_each_other() {
             let here = TcpListener::bind((wasm_v6, 0)).expect("the whole range is local");
             assert_eq!(Some(greet(from_second, here).0.ip()), ipv6(two).map(IpAddr::V6));
 
-            // What a pod sends with the address of another one is dropped: the second datagram comes first.
+            // A datagram with a spoofed source address is dropped, so the second one arrives first.
             let here = UdpSocket::bind((wasm_v6, 0)).expect("a port");
             here.set_read_timeout(Some(TIME)).expect("a time-out");
             let to = here.local_addr().expect("an address");
@@ -153,7 +153,7 @@ fn on_node(machine: &Namespace, action: impl AsyncFnOnce(HostNetwork) + Send + '
 #[test]
 fn pods_of_machines_behind_a_router_reach_each_other() {
     alone(async || {
-        // This namespace is the router. To it, a machine is like a pod.
+        // This namespace is the router. It connects each host like a pod.
         let folder = tempfile::tempdir().expect("a folder");
         let router = HostNetwork::open(NODE).await.expect("open");
         router.claim("10.244.0.0/16".parse().expect("a range")).await.expect("claimed");
@@ -186,7 +186,7 @@ fn pods_of_machines_behind_a_router_reach_each_other() {
             assert_eq!((peer.ip(), text.as_str()), (source, "hello"));
         }
 
-        // The other node is gone: its range is this machine's again, as all that is nobody's.
+        // The other node is gone: its range is local to this host again, like all unassigned addresses.
         let bind = || first.within(|| TcpListener::bind((pod, 0))).expect("entered");
         assert!(bind().is_err());
         on_node(&first, async move |network| {

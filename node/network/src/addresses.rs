@@ -30,14 +30,15 @@ struct Range {
 #[derive(Debug, Default)]
 pub(super) struct AddressPool {
     range: Option<Range>,
-    /// Where it begins in a range.
+    /// The offset in a range at which allocation starts.
     begin: u32,
     next: u32,
     used: HashSet<Ipv4Addr>,
 }
 
 impl AddressPool {
-    /// Begins anywhere. After a restart, the API server still tells the addresses that an earlier process gave to other pods.
+    /// Starts at a random offset. After a restart, the API server still reports the addresses that an earlier process
+    /// gave to other pods.
     pub(super) fn anywhere() -> Self {
         Self { begin: RandomState::new().hash_one(()) as u32, ..Self::default() }
     }

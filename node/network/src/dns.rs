@@ -1,7 +1,8 @@
-//! A DNS server for Linux containers: the names of the cluster, and for all others the answers of the host's servers.
+//! A DNS server for Linux containers. It resolves cluster names, and forwards all other queries to the host's servers.
 //!
-//! It answers A, AAAA, SRV and PTR. Search domains are the business of the client's resolver library, which reads them in the
-//! container's `/etc/resolv.conf`. Queries for other names are passed on unchanged, and so are their answers.
+//! It serves A, AAAA, SRV and PTR records. Search domains are left to the client's resolver library, which reads them
+//! from the container's `/etc/resolv.conf`. Queries for other names are forwarded unchanged, and so are their
+//! responses.
 
 use std::{
     io,
@@ -28,21 +29,21 @@ use super::{
     resolver::{self, Record as Known},
 };
 
-/// Seconds for which clients may keep an answer, as cluster DNS has it.
+/// Seconds for which clients may cache a response, as in cluster DNS.
 const TTL: u32 = 5;
-/// Queries that are answered at the same time; more are dropped, and asked again by their clients.
+/// The maximum number of concurrent queries. Further ones are dropped, and retried by their clients.
 const MAX_QUERIES: usize = 1024;
-/// TCP connections at the same time.
+/// The maximum number of concurrent TCP connections.
 const MAX_CONNECTIONS: usize = 256;
 /// How long a TCP connection may be idle.
 const IDLE: Duration = Duration::from_secs(10);
-/// How long one of the host's servers has for an answer before the next one is asked.
+/// How long one of the host's servers has to respond before the next one is queried.
 const PATIENCE: Duration = Duration::from_secs(2);
 const MAX_DATAGRAM: usize = 4096;
-/// The largest answer that every client takes in a datagram.
+/// The largest UDP response that every client accepts, in bytes.
 const SMALL_DATAGRAM: usize = 512;
 
-/// Answers queries on `address` until it is dropped.
+/// Serves queries on `address` until it is dropped.
 ///
 /// # Errors
 /// The address cannot be listened on.
@@ -61,7 +62,7 @@ async fn serve_udp(
     let permits = Arc::new(Semaphore::new(MAX_QUERIES));
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
-        // The kernel reports here that the client of an earlier answer is gone.
+        // The kernel reports here that the client of an earlier response is gone.
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let (network, socket, upstreams) = (network.clone(), Arc::clone(socket), Arc::clone(upstreams));
@@ -84,7 +85,7 @@ async fn serve_tcp(
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(50)).await; // No descriptors are left: others close some.
+            tokio::time::sleep(Duration::from_millis(50)).await; // Out of file descriptors: wait for some to be closed.
             continue;
         };
         let (network, upstreams) = (network.clone(), Arc::clone(upstreams));
@@ -95,7 +96,7 @@ async fn serve_tcp(
     }
 }
 
-/// Queries over TCP have their length before them.
+/// Serves a TCP connection, on which queries have a length prefix.
 async fn converse(network: &Network, upstreams: &[SocketAddr], mut stream: TcpStream) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(IDLE, read_framed(&mut stream)).await??;
@@ -115,7 +116,7 @@ async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> 
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 
-/// The answer to a query; `None` if it is not one.
+/// The response to a query; `None` if the message is not a query.
 async fn answer(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let query = Message::from_vec(bytes).ok()?;
     if query.metadata.message_type != MessageType::Query {
@@ -159,7 +160,7 @@ fn respond(query: &Message, code: ResponseCode, answers: Vec<Record>) -> Message
     response
 }
 
-/// The record for a name, if it has the type that was asked for.
+/// The record for a name, if it has the queried type.
 fn record(asked: &Query, known: Known) -> Option<Record> {
     let data = match (asked.query_type(), known) {
         (RecordType::A | RecordType::ANY, Known::Address(IpAddr::V4(address))) => RData::A(A(address)),
@@ -177,7 +178,7 @@ fn record(asked: &Query, known: Known) -> Option<Record> {
     Some(Record::from_rdata(asked.name().clone(), TTL, data))
 }
 
-/// Asks the host's servers in turn, as its resolver library would.
+/// Queries the host's servers in turn, as its resolver library would.
 async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     for upstream in upstreams {
         let asked = async {
@@ -198,13 +199,13 @@ async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option
     None
 }
 
-/// Sends a query on a socket that is connected to a server, and waits for its answer without a time limit.
+/// Sends a query on a socket that is connected to a server, and waits for the response without a timeout.
 pub async fn exchange_datagrams(socket: &UdpSocket, query: &[u8]) -> io::Result<Vec<u8>> {
     socket.send(query).await?;
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        // An answer has the query's number in its first two bytes.
+        // A response has the query's id in its first two bytes.
         if length > 2 && buffer.get(..2) == query.get(..2) {
             buffer.truncate(length);
             return Ok(buffer);
@@ -212,7 +213,7 @@ pub async fn exchange_datagrams(socket: &UdpSocket, query: &[u8]) -> io::Result<
     }
 }
 
-/// The same over TCP.
+/// Sends a query over TCP, and waits for the response without a timeout.
 pub async fn exchange_framed(stream: &mut TcpStream, query: &[u8]) -> io::Result<Vec<u8>> {
     write_framed(stream, query).await?;
     read_framed(stream).await
@@ -274,7 +275,7 @@ mod tests {
         assert_eq!(srv, found(&[&format!("0 100 80 {back}")]));
         let unknown = ask(&network, "none.shop.svc.cluster.local.", RecordType::A).await;
         assert_eq!(unknown, (ResponseCode::NXDomain, vec![]));
-        // Without a server to ask.
+        // There is no upstream server.
         assert_eq!(ask(&network, "example.com.", RecordType::A).await.0, ResponseCode::ServFail);
     }
 }

@@ -1,4 +1,4 @@
-//! Follows the agent's stream of updates, and answers it.
+//! Applies and acknowledges the agent's stream of updates.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -25,7 +25,7 @@ const LAST_RETRY: Duration = Duration::from_secs(5);
 type Answers = mpsc::Sender<Result<UpdateResponse, Status>>;
 
 impl Network {
-    /// Follows a stream of updates to its end. The newest stream counts: what an older one still says is ignored.
+    /// Applies a stream of updates until it ends. Only the newest stream counts: updates from older ones are ignored.
     pub async fn follow(
         &self,
         stream: impl Stream<Item = Result<UpdateRequest, Status>> + Unpin,
@@ -48,7 +48,7 @@ impl Network {
                 Code::InvalidArgument | Code::Aborted => {
                     tracing::warn!(reason, "a stream of updates was refused");
                 }
-                // The agent is gone, on purpose or not. What it said last holds until another one comes.
+                // The agent has disconnected, on purpose or not. Its last state holds until another agent connects.
                 _ => tracing::info!(reason, "the stream of updates ended"),
             }
             let _ = answers.send(Err(status)).await;
@@ -61,7 +61,7 @@ struct Feed<'a> {
     number: u64,
     settings: Option<Settings>,
     changes: Vec<Change>,
-    /// Policies wait for the next Synced, however long it takes: half of their rules could open a pod.
+    /// Policies wait for the next Synced, however long it takes: partial rules could expose a pod.
     policies: PolicyChanges,
     synced_policies: PolicyChanges,
     is_synced: bool,
@@ -78,10 +78,10 @@ impl Feed<'_> {
         let mut stream = stream.fuse();
         let mut is_first = true;
         let mut retry = None;
-        // The last Synced without an answer.
+        // The last unacknowledged Synced.
         let mut synced = None;
         loop {
-            // What has arrived already belongs to the same batch: many changes take hardly longer than one.
+            // Updates that have already arrived join the batch: many changes take hardly longer than one.
             let arrived = if synced.is_some() && !self.is_overdue() {
                 stream.next().now_or_never().flatten()
             } else {
@@ -90,7 +90,7 @@ impl Feed<'_> {
             if let Some(id) = synced.filter(|_| arrived.is_none()) {
                 let errors = self.commit().await?;
                 if self.network.table().has_pending_changes() {
-                    continue; // A service with thousands of ports takes several times. Others may come between.
+                    continue; // Thousands of ports take several commits. Other services may interleave.
                 }
                 synced = None;
                 retry = (!errors.is_empty()).then_some(FIRST_RETRY);

@@ -19,7 +19,7 @@ use super::{health::LocalEndpoints, traffic::Traffic};
 /// The largest number of clients that a port remembers for session affinity.
 const MAX_CLIENTS: usize = 65_536;
 
-/// A port of a service or a node. It spreads connections over the endpoints that can be used now, in turns.
+/// A port of a service or a node. It spreads connections over the usable endpoints, round-robin.
 #[derive(Debug, Default)]
 pub struct Frontend {
     targets: RwLock<Targets>,
@@ -46,14 +46,15 @@ pub(super) struct Targets {
     pub sleeper: Option<Arc<ServiceKey>>,
     /// Whether this process must see the requests.
     pub is_counted: bool,
-    /// The answer to health checks, if that is what the port is for. Its endpoint is then the port itself, for pods of this node.
+    /// The response to health checks, if this is a health check port. Its endpoint is then the port itself, for pods of
+    /// this node.
     pub health: Option<Arc<LocalEndpoints>>,
 }
 
 /// The endpoints for clients in the cluster, to whom `externalTrafficPolicy` does not apply, as with kube-proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Inside {
-    /// Their addresses.
+    /// The addresses of clients in the cluster.
     pub clients: Arc<[IpNet]>,
     pub endpoints: Arc<[SocketAddr]>,
 }
@@ -69,8 +70,8 @@ impl Targets {
         Self { endpoints: of_family(&self.endpoints), inside, ..self.clone() }
     }
 
-    /// Leaves nobody an endpoint if strangers have none and a socket of this process would accept their connections first. So
-    /// load balancers see that the node does not serve the port.
+    /// Drops the in-cluster endpoints too if external clients have none and a socket of this process would accept their
+    /// connections first. So load balancers see that the node does not serve the port.
     pub(super) fn refuse_strangers(self) -> Self {
         let is_loopback = self.by_side()[1].iter().any(|endpoint| endpoint.ip().is_loopback());
         let must_refuse =
@@ -104,8 +105,8 @@ impl Targets {
         self.sources.is_empty() || self.sources.iter().any(|source| source.contains(&client))
     }
 
-    /// Whether the kernel can forward connections: it does not check their source, counts and answers no requests, and leads to no
-    /// loopback addresses.
+    /// Whether the kernel can forward connections: it does not check their source, count or serve requests, or forward
+    /// to loopback addresses.
     pub(super) fn are_for_kernel(&self) -> bool {
         self.sources.is_empty()
             && !self.is_counted
@@ -149,7 +150,7 @@ impl Frontend {
         self.targets().is_counted
     }
 
-    /// The Service, if it has no endpoints, and gets some when it is wanted.
+    /// The Service, if it has no endpoints and wakes up on demand.
     pub(super) fn asleep(&self) -> Option<Arc<ServiceKey>> {
         let targets = self.targets();
         if targets.has_endpoints() { None } else { targets.sleeper }
@@ -160,7 +161,7 @@ impl Frontend {
         self.woke_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < time)
     }
 
-    /// Waits until there are endpoints, or nobody will make any.
+    /// Waits until there are endpoints, or the Service no longer wakes up on demand.
     pub(super) async fn awake(&self) {
         let mut changed = std::pin::pin!(self.changed.notified());
         loop {
@@ -173,7 +174,7 @@ impl Frontend {
         }
     }
 
-    /// The answer to health checks, if that is what the port is for.
+    /// The response to health checks, if this is a health check port.
     pub(super) fn health(&self) -> Option<Arc<LocalEndpoints>> {
         self.targets.read().unwrap_or_else(PoisonError::into_inner).health.clone()
     }
@@ -207,7 +208,7 @@ impl Frontend {
         if clients.len() >= MAX_CLIENTS && !clients.contains_key(&client) {
             clients.retain(|_, (_, used)| now.duration_since(*used) < timeout);
             if clients.len() >= MAX_CLIENTS {
-                return Some(endpoint); // Affinity is best effort; memory is not.
+                return Some(endpoint); // Affinity is best effort; the memory limit is strict.
             }
         }
         clients.insert(client, (endpoint, now));
@@ -276,11 +277,11 @@ mod tests {
             assert_eq!(again, first);
         }
         assert_ne!(frontend.choose_at(client(2), &[], now).unwrap(), first);
-        // Each use prolongs it; then it ends.
+        // Each use extends the affinity; then it expires.
         let late = now + Duration::from_secs(8) + timeout;
         frontend.choose_at(client(3), &[], late).unwrap();
         assert_ne!(frontend.choose_at(client(1), &[], late).unwrap(), first);
-        // The endpoint went away.
+        // The endpoint was removed.
         set(&frontend, &["127.0.0.1:7"], Some(timeout));
         assert_eq!(frontend.choose_at(client(2), &[], late).unwrap().port(), 7);
     }

@@ -1,8 +1,8 @@
 //! Tells load balancers outside the cluster whether this node has endpoints of a Service.
 //!
-//! With `externalTrafficPolicy: Local`, a node passes connections on to its own pods only. So a load balancer asks each node over
-//! HTTP, on the Service's `healthCheckNodePort`, and leaves out those that do not answer with 200. The answers are those of
-//! kube-proxy.
+//! With `externalTrafficPolicy: Local`, a node forwards connections to its own pods only. So a load balancer probes
+//! each node over HTTP, on the Service's `healthCheckNodePort`, and skips nodes that do not respond with 200. The
+//! responses are the same as kube-proxy's.
 
 use std::{convert::Infallible, future::ready};
 
@@ -22,7 +22,7 @@ pub(super) struct LocalEndpoints {
 }
 
 impl LocalEndpoints {
-    /// Answers one request, and closes the connection: the next answer may differ.
+    /// Serves one request, and closes the connection: the next response may differ.
     pub(super) async fn serve(&self, stream: TcpStream, is_proxy_healthy: bool) {
         let service =
             service_fn(|_: Request<Incoming>| ready(Ok::<_, Infallible>(self.answer(is_proxy_healthy))));

@@ -1,4 +1,5 @@
-//! Services in network mode `host`: the kernel leads connections to endpoints, by the rules of [`super::rules`].
+//! Services in network mode `host`: the kernel forwards connections to endpoints, by the nftables rules of
+//! [`super::rules`].
 //!
 //! It does so for endpoints of both kinds. A WebAssembly container on this node listens on its pod's address in this process:
 //! there the kernel delivers the connection, and its requests are function calls from then on, as without the kernel. So all
@@ -6,8 +7,8 @@
 //! an endpoint is. What the kernel cannot forward stays with the listeners of this process: loopback addresses, on either side,
 //! and host ports.
 //!
-//! Endpoints may be on other machines. Their answers must come back through this one, which has chosen the endpoint. Those to its own
-//! pods do; so that all others do, too, such connections get this machine's address.
+//! Endpoints may be on other hosts. Their replies must return through this host, which has chosen the endpoint. Replies
+//! to its own pods do so anyway; all other such connections are masqueraded with this host's address.
 //!
 //! The rules outlive this process. The next one replaces them as soon as it knows the services, in one transaction.
 
@@ -33,24 +34,25 @@ use super::{
     table::{Listen, Protocol},
 };
 
-/// Attempts to forget clients, which may vanish by themselves while they are being removed.
+/// Attempts to delete session affinity entries, which may expire while they are being deleted.
 const ATTEMPTS: u32 = 3;
-/// Calls of `conntrack` that wait. Each takes a few milliseconds.
+/// The maximum number of queued `conntrack` calls. Each takes a few milliseconds.
 const MAX_CALLS: usize = 1024;
-/// The ports of a service that get a call each when they lose an endpoint together. If there are more, it most likely goes for all
-/// ports, and one call ends the flows of all.
+/// The maximum number of a service's ports that get one `conntrack` call each when they lose an endpoint together. With
+/// more, all ports have most likely lost it, and one call deletes the flows of all.
 const MAX_PORTS: usize = 16;
 
-/// The part of the kernel's packet filter that belongs to this node.
+/// This node's nftables rules.
 #[derive(Debug)]
 pub(super) struct Kernel {
     /// Whether an earlier process has left rules of NetworkPolicies.
     pub had_policies: bool,
     /// Locked while rules are written, so that of two changes the later one comes last.
     state: Mutex<State>,
-    /// The same for the rules of NetworkPolicies.
+    /// Locked while NetworkPolicy rules are written, so that changes are applied in order.
     policies: Mutex<PolicyRules>,
-    /// The work of [`Kernel::end_flows`], which keeps the receiver locked: what `conntrack` has to delete, as its arguments.
+    /// The queue of `conntrack` arguments for flows to delete. [`Kernel::end_flows`] consumes it, and keeps the
+    /// receiver locked.
     lost_flows: mpsc::Sender<Vec<String>>,
     flows_to_end: Mutex<mpsc::Receiver<Vec<String>>>,
 }
@@ -67,16 +69,16 @@ struct LostFlows {
 #[derive(Debug)]
 struct State {
     rules: Rules,
-    /// Whether the agent has said what services there are. Until then, the rules of an earlier process stay.
+    /// Whether the agent has sent the services. Until then, the rules of an earlier process stay.
     is_told: bool,
-    /// Whether the kernel has them. If not, all are written anew.
+    /// Whether the rules are installed. If not, all are rewritten.
     is_written: bool,
 }
 
 /// A client with session affinity.
 #[derive(Debug, PartialEq, Eq)]
 struct Client {
-    /// As `nft` writes it.
+    /// The client's map key, as `nft` prints it.
     key: String,
     address: IpAddr,
     /// The service's port.
@@ -87,9 +89,9 @@ struct Client {
 /// Which ports of services are to be forwarded, and where.
 #[derive(Debug, Default)]
 pub(super) struct Update {
-    /// Whether `ports` are all that there are.
+    /// Whether `ports` is the complete set.
     pub is_whole: bool,
-    /// A port without endpoints goes.
+    /// A port without endpoints is removed.
     pub ports: Vec<(Listen, Targets)>,
 }
 
@@ -110,8 +112,9 @@ impl Kernel {
         })
     }
 
-    /// Ends flows that have lost their endpoint, as long as it is polled. A client that goes on sending datagrams to such an
-    /// endpoint would never get another one. Without the program `conntrack`, it has to be silent for two minutes.
+    /// Deletes flows that have lost their endpoint, as long as it is polled. A client that keeps sending datagrams to
+    /// such an endpoint would never get another one. Without the program `conntrack`, the client has to be silent for
+    /// two minutes.
     pub(super) async fn end_flows(&self) {
         let mut flows_to_end = self.flows_to_end.lock().await;
         while let Some(flows) = flows_to_end.recv().await {
@@ -121,7 +124,7 @@ impl Kernel {
         }
     }
 
-    /// Writes what `take` answers, which is called when it is this caller's turn.
+    /// Writes the update that `take` returns. It is called once this caller holds the lock.
     pub(super) async fn update(&self, take: impl FnOnce() -> Update) -> io::Result<()> {
         let mut state = self.state.lock().await;
         let state = &mut *state;
@@ -175,8 +178,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// Forgets the connections of a pod that is gone: they would go on as those of the next pod with its address, and NetworkPolicies
-    /// do not check open ones.
+    /// Deletes the tracked connections of a removed pod: the next pod with its address would inherit them, and
+    /// NetworkPolicies do not check established ones.
     pub(super) fn forget_pod(&self, address: Ipv4Addr) {
         for address in with_twin(address.into()) {
             for side in ["--orig-src", "--reply-src"] {
@@ -188,8 +191,8 @@ impl Kernel {
         }
     }
 
-    /// Has the kernel follow NetworkPolicies. `take` is called when it is this caller's turn, with whether the last rules were
-    /// written. It answers `None` if nothing has changed.
+    /// Enforces NetworkPolicies with nftables. `take` is called once this caller holds the lock, with whether the last
+    /// rules were written. It returns `None` if nothing has changed.
     pub(super) async fn enforce(
         &self,
         take: impl FnOnce(&[Family], bool) -> Option<Vec<Ruleset>>,
@@ -288,7 +291,7 @@ impl LostFlows {
     }
 }
 
-/// As `conntrack` names it.
+/// The address family, as `conntrack` names it.
 fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ipv4" } else { "ipv6" }
 }

@@ -1,28 +1,28 @@
 //! The data plane: addresses, names and connections of the pods of a node.
 //!
-//! A [`Network`] is told by the agent what services and endpoints there are ([`Network::follow`]) and goes on with
-//! the last state that it was given. It listens on service addresses and node ports and hands each connection to
-//! an endpoint: by a function call when the endpoint is a container of this process ([`Network::serve_locally`]),
-//! else over TCP or UDP. In network mode `host`, the kernel does that instead ([`Network::forward_by_kernel`]).
+//! A [`Network`] receives services and endpoints from the agent ([`Network::follow`]) and keeps the last state that it
+//! was given. It listens on service addresses and node ports and hands each connection to an endpoint: by a function
+//! call when the endpoint is a container of this process ([`Network::serve_locally`]), else over TCP or UDP. In network
+//! mode `host`, the kernel does that instead ([`Network::forward_by_kernel`]).
 //!
-//! It also gives out pod addresses, resolves names as cluster DNS would, and decides what a pod may reach. Invariant: a batch
-//! of updates is seen whole or not at all, and an open connection outlives them all. Only sockets and the kernel's rules follow
-//! a service with thousands of ports piece by piece.
-//! Not here: Kubernetes credentials, network namespaces, and what NetworkPolicies mean (`naru_model::network_policy`).
+//! It also allocates pod addresses, resolves names as cluster DNS would, and decides what a pod may reach. Invariant: a
+//! batch of updates is applied atomically, and open connections survive all updates. Only sockets and nftables rules
+//! are updated in chunks, for a service with thousands of ports. Not here: Kubernetes credentials, network namespaces,
+//! and what NetworkPolicies mean (`naru_model::network_policy`).
 
 mod addresses; // Pod addresses.
 pub mod dns; // DNS on a socket, for Linux containers.
 mod feed; // Updates from the agent.
 mod frontend; // One service port and its endpoints.
 mod health; // Health checks of load balancers.
-mod kernel; // Services that need no socket.
-mod listeners; // Which sockets are open.
-mod policies; // Which connections of pods may be.
-mod policy_rules; // The texts for nftables that say so.
+mod kernel; // Services that nftables forwards.
+mod listeners; // Listening sockets.
+mod policies; // Enforces NetworkPolicies.
+mod policy_rules; // nftables rules for NetworkPolicies.
 mod resolver; // Cluster names.
-mod rules; // The texts for nftables.
+mod rules; // nftables rules for Services.
 mod sleepers; // Services that get endpoints when somebody connects.
-mod table; // What is known.
+mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
 mod traffic; // Counts the requests of pods and Services.
 mod udp; // Datagrams.
@@ -59,11 +59,11 @@ use table::{Change, Settings, Table};
 
 /// A container of this process that takes connections without a TCP hop.
 pub trait ServesConnections: Send + Sync + 'static {
-    /// Does not wait for the connection's end. Gives it back when the container has ended.
+    /// Serves the connection in the background. Returns it if the container has exited.
     fn serve(&self, stream: TcpStream) -> Result<(), TcpStream>;
 
-    /// As [`ServesConnections::serve`], for a connection to a Service. Its requests count for that, too, if the container can tell
-    /// them.
+    /// As [`ServesConnections::serve`], for a connection to a Service. Its requests also count for the Service, if the
+    /// container can detect them.
     fn serve_for(&self, _service: &Arc<Traffic>, stream: TcpStream) -> Result<(), TcpStream> {
         self.serve(stream)
     }
@@ -83,7 +83,7 @@ pub enum Route {
     To(SocketAddr),
     /// An endpoint of a Service or of a host port: see [`Network::choose`].
     ToService(Arc<Frontend>),
-    /// Not for pods.
+    /// Pods may not connect to this address.
     Denied,
 }
 
@@ -104,9 +104,9 @@ struct Shared {
     listeners: Mutex<Listeners>,
     /// In network mode `host`: the node's address, and those of the cluster.
     host: OnceLock<(Ipv4Addr, Vec<Family>)>,
-    /// Not set while the kernel's packet filter cannot be used.
+    /// Not set while nftables cannot be used.
     kernel: OnceLock<Kernel>,
-    /// Whether the kernel refused the last changes of its rules.
+    /// Whether the last update of the nftables rules failed.
     is_kernel_outdated: AtomicBool,
     pods: Mutex<AddressPool>,
     parts: Supervisor,
@@ -136,8 +136,8 @@ impl Network {
         Self { shared: Arc::new(Shared { parts, is_short: Some(is_short), pods, ..Shared::default() }) }
     }
 
-    /// Lets the kernel of `node` lead connections to services from now on, and follow NetworkPolicies. To be called before the agent
-    /// sends any. If it fails, it is tried again as soon as there are policies.
+    /// Makes the kernel of `node` forward connections to services and enforce NetworkPolicies from now on. To be called
+    /// before the agent sends any. If it fails, it is retried as soon as there are policies.
     ///
     /// # Errors
     /// `nft` is missing, or this process may not use it.
@@ -158,7 +158,7 @@ impl Network {
         Ok(())
     }
 
-    /// Tells the kernel what has changed; returns what went wrong.
+    /// Writes changed Services to nftables; returns the error, if any.
     async fn update_kernel(&self) -> Option<String> {
         let take = || self.shared.table.write().unwrap_or_else(PoisonError::into_inner).take_changes();
         let Some(kernel) = self.shared.kernel.get() else {
@@ -178,7 +178,7 @@ impl Network {
         !self.shared.is_kernel_outdated.load(Relaxed)
     }
 
-    /// Removes the kernel's rules for services.
+    /// Removes the nftables rules for services.
     pub async fn close_kernel(&self) {
         if let Some(kernel) = self.shared.kernel.get() {
             kernel.close().await;
@@ -223,8 +223,8 @@ impl Network {
         self.table().settings.cluster_domain.clone()
     }
 
-    /// The authorities for the certificate of the cluster's API, in DER, if that serves at `address`. `None` for
-    /// everything else, and if the host's trusted authorities count.
+    /// The CAs for the API server's certificate, in DER, if the API is served at `address`. `None` for all other
+    /// addresses, and if the host's trusted CAs apply.
     pub fn api_authorities(&self, address: IpAddr) -> Option<Arc<Vec<Vec<u8>>>> {
         let table = self.table();
         let api = table.service("default", "kubernetes")?.service.as_ref()?;
@@ -242,7 +242,7 @@ impl Network {
         self.shared.local.write().unwrap_or_else(PoisonError::into_inner).remove(&address);
     }
 
-    /// From now on connections to this port of the node, as an endpoint, are a function call; with `None`, no more.
+    /// Hands connections whose endpoint is this port of the node to `server` by a function call. `None` unregisters it.
     pub fn serve_node_port(&self, port: u16, server: Option<Arc<dyn ServesConnections>>) {
         let mut servers = self.shared.on_node.write().unwrap_or_else(PoisonError::into_inner);
         match server {
@@ -286,7 +286,7 @@ impl Network {
         Err(ResolveError::NoSuchName(name.to_owned()))
     }
 
-    /// Whether the node has addresses of the network mode `host`, each of which goes with one of IPv6.
+    /// Whether the node has addresses of the network mode `host`, each of which has an IPv6 counterpart.
     pub fn is_on_host(&self) -> bool {
         self.shared.host.get().is_some()
     }
@@ -311,7 +311,7 @@ impl Network {
         frontend.is_counted() && self.listeners().has(listen)
     }
 
-    /// Leads a port of the host to a pod.
+    /// Forwards a host port to a pod.
     ///
     /// # Errors
     /// The port is taken, by another pod or another program, or nothing here forwards its protocol.
@@ -340,18 +340,18 @@ impl Network {
         self.listen();
     }
 
-    /// Has the kernel follow host ports that were opened or closed, where it forwards them itself: those of SCTP.
+    /// Updates nftables for opened or closed host ports that the kernel forwards itself: those of SCTP.
     pub async fn forward_host_ports(&self) {
         self.update_kernel().await;
     }
 
-    /// Closes all listeners; open connections go on.
+    /// Closes all listeners; established connections stay open.
     pub fn close(&self) {
         self.listeners().close(self);
     }
 
-    /// Pods reach each other, services and nodes, and what is outside the machine; of the loopback addresses, which
-    /// the host's own services trust, nothing but the cluster's block.
+    /// Pods may reach each other, services, nodes, and addresses outside the host. Of the loopback addresses, which the
+    /// host's own services trust, they may reach only the cluster's block.
     fn may_reach(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(address) if address.is_loopback() => {
@@ -406,7 +406,7 @@ impl Network {
 /// The addresses that the host's resolver library finds for a name.
 async fn ask_host(name: &str) -> Vec<IpAddr> {
     let found = tokio::net::lookup_host((name, 0)).await;
-    // It has no error kind for "no such name"; all else is rare and tells itself.
+    // The resolver has no error kind for "no such name"; other errors are rare and self-explanatory.
     let found = found.inspect_err(|error| tracing::debug!(name, %error, "the host does not resolve a name"));
     let mut addresses: Vec<_> = found.into_iter().flatten().map(|address| address.ip()).collect();
     addresses.dedup();

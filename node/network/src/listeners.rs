@@ -1,6 +1,6 @@
 //! The listening sockets of the data plane. They follow the table of services.
 //!
-//! All nodes of a machine listen on service addresses (with `SO_REUSEPORT`, the kernel spreads connections over them). A
+//! All nodes of a host listen on service addresses (with `SO_REUSEPORT`, the kernel spreads connections over them). A
 //! node port belongs to one node. A service without endpoints has no listener, so that the kernel refuses connections.
 
 use std::{collections::HashMap, io, net::Shutdown, sync::Arc};
@@ -30,7 +30,7 @@ pub(super) struct Listeners {
 #[derive(Debug)]
 struct Running {
     task: JoinHandle<()>,
-    /// Shared with the task, which may outlive its abortion by a moment.
+    /// Shared with the task, which may keep running briefly after it is aborted.
     tcp: Option<Arc<TcpListener>>,
 }
 
@@ -38,7 +38,7 @@ struct Running {
 #[derive(Debug)]
 struct Failure {
     kind: io::ErrorKind,
-    /// `None` if it does not matter.
+    /// The error to report; `None` if the failure is harmless.
     message: Option<String>,
 }
 
@@ -87,7 +87,7 @@ impl Listeners {
             }
             Err(error) => error,
         };
-        // Attempts are repeated, but each error is told once.
+        // Attempts are repeated, but each error is reported once.
         if self.failed.get(&listen).is_some_and(|failure| failure.kind == error.kind()) {
             return;
         }
@@ -115,8 +115,8 @@ impl Listeners {
 }
 
 impl Running {
-    /// Serves whom the kernel let in already, then gives the port free at once: it may be wanted again, and other
-    /// nodes of the machine take over.
+    /// Serves the connections in the accept queue, then releases the port at once: it may be needed again, and other
+    /// nodes of the host take over.
     fn close(&self, network: &Network, listen: Listen) {
         self.task.abort();
         let Some(listener) = &self.tcp else { return };
@@ -150,7 +150,7 @@ fn open(network: &Network, listen: Listen, is_shared: bool) -> io::Result<Runnin
     let kind = match protocol {
         Protocol::Tcp => Type::STREAM,
         Protocol::Udp => Type::DGRAM,
-        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()), // The kernel alone forwards it.
+        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()), // Only the kernel forwards SCTP.
     };
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
     socket.set_nonblocking(true)?;
@@ -172,7 +172,7 @@ fn open(network: &Network, listen: Listen, is_shared: bool) -> io::Result<Runnin
     Ok(Running { task, tcp: Some(listener) })
 }
 
-/// Runs what `serve` makes until the task is aborted.
+/// Runs the future that `serve` returns until the task is aborted.
 fn keep<F>(network: Network, serve: impl Fn(Network) -> F + Send + Sync + 'static) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,

@@ -1,4 +1,4 @@
-//! NetworkPolicies: which connections of pods may be.
+//! NetworkPolicies: which connections of pods are allowed.
 //!
 //! Connections that this process makes for a pod, or hands to a container by a function call, are checked here. In network mode
 //! `host`, the kernel checks all others by the same table (`policy_rules`). In mode `loopback` there are no others: every pod
@@ -26,21 +26,21 @@ use super::{Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Famil
 #[derive(Default)]
 pub(super) struct Policies {
     table: PolicyTable,
-    /// Whether an agent has said what policies there are. Until then, the kernel keeps the rules of an earlier process.
+    /// Whether an agent has sent the policies. Until then, the nftables rules of an earlier process stay.
     is_told: bool,
     /// Whether every pod has a network namespace, because network plugins connect them.
     has_namespaces: bool,
-    /// Whether the table has changed since the kernel's rules were made.
+    /// Whether the table has changed since the nftables rules were generated.
     is_changed: bool,
 }
 
 /// Changes that the agent has sent.
 #[derive(Default)]
 pub(super) struct PolicyChanges {
-    /// Whether everything before them is void.
+    /// Whether these changes replace the whole table.
     is_whole: bool,
     parts: Vec<(String, Option<Part>)>,
-    /// The beginning of a part that has more.
+    /// The chunks received so far of an incomplete table entry.
     begun: Vec<u8>,
 }
 
@@ -72,7 +72,7 @@ impl PolicyChanges {
     }
 
     /// # Errors
-    /// The part is of another version, or nonsense.
+    /// The entry is of another version, or malformed.
     pub(super) fn upsert(&mut self, part: PolicyPart) -> Result<(), Status> {
         self.begun.extend(part.json);
         if part.has_more {
@@ -100,7 +100,8 @@ impl Network {
             || is_known && self.policies().table.allows(client, protocol.into(), endpoint)
     }
 
-    /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process go on.
+    /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process are
+    /// still running.
     fn are_policies_known(&self) -> bool {
         self.policies().is_told || !self.shared.kernel.get().is_some_and(|kernel| kernel.had_policies)
     }
@@ -110,10 +111,10 @@ impl Network {
         self.policies().table.is_in_use()
     }
 
-    /// Has the policies for the pod `uid` hold for its address. To be called before the pod can send or get anything.
+    /// Applies the policies for the pod `uid` to its address. To be called before the pod can send or receive anything.
     ///
     /// # Errors
-    /// There are policies for the pod, and the kernel does not follow them.
+    /// There are policies for the pod, and the kernel does not enforce them.
     pub async fn start_policies(&self, uid: &str, address: Ipv4Addr) -> Result<(), String> {
         self.change_policies(|table| table.start_pod(uid, address));
         match self.enforce_policies().await {
@@ -122,8 +123,8 @@ impl Network {
         }
     }
 
-    /// Expects every pod to have a network namespace from now on: packets that begin or end on the machine itself are the node's,
-    /// even if it has an address among those of pods.
+    /// Expects every pod to have a network namespace from now on: packets from or to the host itself are the node's,
+    /// even if it has an address in the pod range.
     pub fn expect_namespaces(&self) {
         let mut policies = self.policies_mut();
         policies.is_changed |= !policies.has_namespaces;
@@ -160,7 +161,7 @@ impl Network {
         let namespace = loopback::ipv4(client).and_then(|address| self.namespaces().get(&address).cloned());
         match namespace {
             Some(namespace) => namespace.within(|| create(any))?,
-            // This machine has no addresses of others.
+            // Binding fails if the client's address belongs to another host.
             None => create(client).or_else(|_| create(any)),
         }
     }
@@ -169,7 +170,7 @@ impl Network {
         self.shared.namespaces.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns what went wrong.
+    /// Applies policy changes; returns the error, if any.
     pub(super) async fn apply_policies(&self, changes: PolicyChanges) -> Option<String> {
         if !changes.is_empty() {
             self.change_policies(|table| {
@@ -183,7 +184,7 @@ impl Network {
         self.enforce_policies().await
     }
 
-    /// Tells the kernel what has changed; returns what went wrong.
+    /// Writes changed policies to nftables; returns the error, if any.
     async fn enforce_policies(&self) -> Option<String> {
         if self.shared.kernel.get().is_none()
             && self.has_policies()
@@ -203,7 +204,7 @@ impl Network {
                 policies.is_changed &= !is_due;
                 is_due.then(|| (policies.table.clone(), policies.has_namespaces))?
             };
-            // Connections need the lock, and the texts for many pods take a while.
+            // Connections need the lock, and generating the rules for many pods takes a while.
             Some(families.iter().map(|family| Ruleset::new(*family, &table, has_namespaces)).collect())
         };
         let error = kernel.enforce(take).await.err()?;
@@ -212,7 +213,7 @@ impl Network {
         Some(message)
     }
 
-    /// Whether the address is this node's own, or one that programs of the machine have when they connect to a Service.
+    /// Whether the address is this node's own, or one that host programs have when they connect to a Service.
     fn is_node(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         if is_localhost(address) || self.table().settings.node_addresses.contains(&address) {

@@ -1,15 +1,17 @@
-//! The nftables rules for NetworkPolicies: texts for `nft`, which [`super::kernel`] runs.
+//! The nftables rules for NetworkPolicies: commands for `nft`, which [`super::kernel`] runs.
 //!
-//! They are a table of their own for each address family. A packet that begins a connection takes this way:
+//! They are a table of their own for each address family. The first packet of a connection takes this path:
 //!
-//! 1. Answers, and everything else of a connection that was allowed, pass. So do packets that begin or end at the node itself, and
-//!    those from a pod to itself. Programs of the machine that connect to a WebAssembly pod have its address, too.
-//! 2. `sends` leads from the client's address to the chain with its pod's rules for egress, and `receives` from the server's
-//!    address to those for ingress. Pods with the same rules share a chain. Others are in neither map, and are free.
-//! 3. Such a chain returns if one of its rules fits, and drops the packet otherwise. `peers-N` are the addresses that a rule allows.
+//! 1. Replies and all other packets of an allowed connection pass. So do packets from or to the node itself, and those
+//!    from a pod to itself. Host programs that connect to a WebAssembly pod have its address, too.
+//! 2. `sends` maps the client's address to the chain with its pod's egress rules, and `receives` maps the server's
+//!    address to the ingress rules. Pods with the same rules share a chain. Pods without rules are in neither map, and
+//!    are unrestricted.
+//! 3. Such a chain returns if one of its rules matches, and drops the packet otherwise. `peers-N` are the addresses
+//!    that a rule allows.
 //!
-//! A Service's address has become that of an endpoint before, and no client's address has been replaced yet. A change of pods alone
-//! changes the elements of the sets concerned; a change of rules replaces the table. Each is one transaction.
+//! The rules run after DNAT to an endpoint, and before SNAT of the client's address. A change of pods alone changes the
+//! elements of the sets concerned; a change of rules replaces the table. Each is one transaction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +34,7 @@ type Profiles<'a> = BTreeMap<&'a BTreeSet<String>, BTreeSet<IpAddr>>;
 pub(super) struct PolicyRules {
     table: String,
     families: Vec<Family>,
-    /// For each family. `None` if the kernel may have others.
+    /// The installed rules of each family. `None` if they are not known for certain.
     written: Option<Vec<Ruleset>>,
 }
 
@@ -81,7 +83,7 @@ impl PolicyRules {
 }
 
 impl Ruleset {
-    /// With `has_namespaces`, every pod has a network namespace: what begins or ends on the machine itself is the node's.
+    /// With `has_namespaces`, every pod has a network namespace: traffic from or to the host itself is the node's.
     pub(super) fn new(family: Family, table: &PolicyTable, has_namespaces: bool) -> Self {
         let (mut sends, mut receives) = (Profiles::new(), Profiles::new());
         for (address, pod) in table.pods().filter(|(address, _)| family.has(*address)) {
@@ -123,7 +125,7 @@ impl Ruleset {
         self.elements.insert(format!("set peers-{number}"), ranges.collect());
     }
 
-    /// Adds a chain for each profile, and the pods that are led there. `peers` has the number of each set of addresses.
+    /// Adds a chain for each profile, and maps its pods to it. `peers` has the number of each set of addresses.
     fn add_chains(
         &mut self,
         map: &str,
@@ -150,7 +152,7 @@ impl Ruleset {
         self.elements.insert(format!("map {map}"), pods);
     }
 
-    /// Writes the commands that make these rules of `old`, which is `None` if it is not known. `table` has its family before it.
+    /// Writes the commands that turn `old` (`None` if unknown) into these rules. `table` is prefixed with its family.
     fn write(&self, old: Option<&Self>, table: &str, commands: &mut String) {
         let kept = old.filter(|old| old.frame == self.frame);
         if kept.is_none() {

@@ -1,7 +1,7 @@
-//! Names of the cluster, as a pod sees them: the answers of cluster DNS, given in process.
+//! Resolves cluster names for a pod in process, as cluster DNS would.
 //!
-//! Decides purely over the table of services; the host's resolver is asked by the caller for names outside the
-//! cluster. Linux containers ask over DNS ([`super::dns`]), which takes single names from here ([`records`]).
+//! Pure, over the table of services; the caller queries the host's resolver for names outside the cluster. Linux
+//! containers use the DNS server ([`super::dns`]), which looks up single names here ([`records`]).
 
 use std::{
     collections::BTreeSet,
@@ -10,7 +10,7 @@ use std::{
 
 use super::table::{Entry, Table};
 
-/// A chain of `ExternalName` services is followed so far.
+/// The maximum length of a chain of `ExternalName` services that is followed.
 const MAX_ALIASES: usize = 8;
 
 /// The parts of a pod's DNS configuration that matter for look-ups.
@@ -18,7 +18,7 @@ const MAX_ALIASES: usize = 8;
 pub struct DnsView {
     pub address: Option<IpAddr>,
     pub hostname: String,
-    /// The servers that answer for this pod. None if the node does.
+    /// The pod's name servers. Empty if the node resolves its names.
     pub servers: Vec<IpAddr>,
     /// Search domains, in order.
     pub searches: Vec<String>,
@@ -76,12 +76,12 @@ impl DnsView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Addresses(Vec<IpAddr>),
-    /// Not a name of the cluster: ask the host for these, in turn.
+    /// Not a cluster name: query the host's resolver for these names, in turn.
     Ask(Vec<String>),
     NoSuchName,
 }
 
-/// The answer to a DNS query.
+/// A record in a DNS response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     Address(IpAddr),
@@ -126,8 +126,8 @@ pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Answer {
     if outside.is_empty() { Answer::NoSuchName } else { Answer::Ask(outside) }
 }
 
-/// All records of an absolute name in lower case, without the dot at its end; none if the cluster has no such name, `None` if
-/// it is not the cluster's to know.
+/// All records of an absolute name in lower case, without the trailing dot. Empty if the cluster has no such name,
+/// `None` if it is not authoritative for it.
 pub(super) fn records(table: &Table, name: &str) -> Option<Vec<Record>> {
     if let Some(address) = reverse(name) {
         return Some(vec![Record::Name(name_of(table, address)?)]);
@@ -176,7 +176,7 @@ fn ports(entry: &Entry, name: &str, protocol: &str, base: &str) -> Vec<Record> {
     records.collect()
 }
 
-/// The address that a name such as `9.0.4.10.in-addr.arpa` asks about.
+/// The address in a reverse look-up name such as `9.0.4.10.in-addr.arpa`.
 fn reverse(name: &str) -> Option<IpAddr> {
     if let Some(digits) = name.strip_suffix(".in-addr.arpa") {
         return digits.split('.').rev().collect::<Vec<_>>().join(".").parse().ok();
@@ -221,7 +221,7 @@ fn look_up(table: &Table, name: &str) -> Found {
         [host, service, namespace, "svc"] => {
             table.service(namespace, service).map_or(Found::Nothing, |entry| of_host(entry, host))
         }
-        // A pod's address written as a name, as cluster DNS answers by default.
+        // A pod's address written as a name, which cluster DNS resolves by default.
         [dashed, _, "pod"] => dashed
             .replace('-', ".")
             .parse::<Ipv4Addr>()

@@ -1,18 +1,18 @@
-//! The nftables rules for services: texts for `nft`, which [`super::kernel`] runs.
+//! The nftables rules for services: commands for `nft`, which [`super::kernel`] runs.
 //!
-//! Rules do not grow with the number of services: these are elements of maps, and a change of one service changes its own
-//! elements only. A connection takes this way:
+//! Rules do not grow with the number of services: these are elements of maps, and a change of one service changes its
+//! own elements only. A connection takes this path:
 //!
-//! 1. `services` leads from address, protocol and port to the chain for as many endpoints as there are: `random-3`. With
-//!    `externalTrafficPolicy: Local`, that is for clients outside the cluster. `inside` is asked first for pods and programs of the
-//!    machine, and leads them to all endpoints of the service: `random-5-inside`.
-//! 2. That picks a number below 3, and `endpoints` has the endpoint for it. With session affinity, `clients` is asked first,
-//!    and gets the choice after that. For IPv6, `nft` cannot write such a rule: there the client's address decides, so that a
-//!    client may get another endpoint when their number changes.
-//! 3. The server sees the client's own address, with three exceptions, which get the node's: a pod that reaches itself, programs
-//!    of the machine, to which the kernel gives the service's address, and clients other than pods whose endpoint is on another
-//!    machine: its answer would not come back through this one. With `externalTrafficPolicy: Local`, clients outside the cluster get
-//!    no such endpoints.
+//! 1. `services` maps address, protocol and port to the chain for that number of endpoints: `random-3`. With
+//!    `externalTrafficPolicy: Local`, that is for clients outside the cluster. For pods and host programs, `inside` is
+//!    checked first, and sends them to all endpoints of the service: `random-5-inside`.
+//! 2. The chain picks a number below 3, and `endpoints` has the endpoint for it. With session affinity, `clients` is
+//!    checked first, and records the choice afterwards. For IPv6, `nft` cannot write such a rule: there the client's
+//!    address decides, so a client may get another endpoint when their number changes.
+//! 3. The server sees the client's own address, with three exceptions, which get the node's: a pod that reaches itself;
+//!    host programs, to which the kernel gives the service's address; and non-pod clients whose endpoint is on another
+//!    host, as its replies would not return through this one. With `externalTrafficPolicy: Local`, clients outside the
+//!    cluster get no such endpoints.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -28,7 +28,7 @@ use super::{
     table::{Listen, Protocol},
 };
 
-/// The clients for which session affinity is remembered, per address family.
+/// The maximum number of clients whose session affinity is remembered, per address family.
 const MAX_CLIENTS: u32 = 65_536;
 
 /// The number of the first endpoint for clients in the cluster, if they get others.
@@ -55,7 +55,7 @@ pub(super) struct Rules {
     table: String,
     families: Vec<Family>,
     known: HashMap<Listen, Targets>,
-    /// The ports that lead to each address.
+    /// The number of service ports that forward to each address.
     uses: HashMap<IpAddr, usize>,
     chains: HashSet<String>,
 }
@@ -65,11 +65,11 @@ type Elements = BTreeMap<&'static str, BTreeSet<String>>;
 
 /// Endpoints of a port of a service.
 struct Group<'a> {
-    /// The map that leads to them.
+    /// The nftables map that selects this group.
     map: &'static str,
-    /// The end of the names of their chains: `3`.
+    /// The name suffix of the group's chains: `3`.
     size: String,
-    /// The number of the first one.
+    /// The index of the group's first endpoint.
     first: usize,
     endpoints: &'a [SocketAddr],
 }
@@ -85,12 +85,13 @@ impl Rules {
         self.families.iter().map(|family| (family.name(), self.table.as_str()))
     }
 
-    /// From now on, `all` is what there should be. [`Self::write`] says it to the kernel.
+    /// Sets the desired state to `all`. [`Self::write`] turns it into commands.
     pub(super) fn set(&mut self, all: impl IntoIterator<Item = (Listen, Targets)>) {
         self.known = all.into_iter().filter(|(_, targets)| targets.has_endpoints()).collect();
     }
 
-    /// Commands that replace all rules, whoever has written them. Open connections go on, and remembered clients stay.
+    /// Commands that replace all rules, whichever process has written them. Open connections and session affinity are
+    /// kept.
     pub(super) fn write(&mut self) -> String {
         self.chains.clear();
         self.uses.clear();
@@ -117,7 +118,7 @@ impl Rules {
         text
     }
 
-    /// Commands for the changed ports of services. Without endpoints, a port goes.
+    /// Commands for the changed ports of services. A port without endpoints is removed.
     pub(super) fn change(&mut self, changes: Vec<(Listen, Targets)>) -> String {
         let mut text = String::new();
         let mut by_family: Vec<_> =
@@ -234,7 +235,7 @@ impl Family {
         self.node.is_ipv4() == address.is_ipv4()
     }
 
-    /// As `nft` names it.
+    /// The family, as `nft` names it.
     pub(super) fn name(self) -> &'static str {
         if self.node.is_ipv4() { "ip" } else { "ip6" }
     }
@@ -248,7 +249,7 @@ impl Family {
         let ip = self.name();
         let address = if node.is_ipv4() { "ipv4_addr" } else { "ipv6_addr" };
         let port = format!("{address} . inet_proto . inet_service");
-        // What a connection was made to, before the kernel chose an endpoint.
+        // The connection's original destination, before the kernel chose an endpoint.
         let original = format!("ct original {ip} daddr . meta l4proto . ct original proto-dst");
         let seen = by_protocol(&format!("ct state new ct status dnat {original} vmap @sticky"));
         let leaving = by_protocol(&format!(
@@ -409,7 +410,7 @@ add element ip naru-10-4-255-1 services { 10.4.0.9 . tcp . 80 : goto random-2, }
         let text = rules().write();
         let rule = "oifname != \"lo\" oifname != \"naru*\" ip saddr != { 10.5.0.0/16, 10.6.0.0/16, 10.7.0.0/16 } \
                     ct original ip daddr . meta l4proto . ct original proto-dst @ports masquerade";
-        // The first rule that fits counts: those after it choose an address that leads to this machine's pods only.
+        // The first matching rule wins: the later ones choose an address that only works for this host's pods.
         let (masquerade, snat) = (text.find(rule), text.find("snat to 10.4.255.1"));
         assert!(masquerade.is_some() && masquerade < snat, "{text}");
     }

@@ -15,14 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::{Frontend, Network};
 
-/// Connections that can wait at the same time; more are refused. What their clients send stays with the kernel.
+/// The maximum number of waiting connections; more are refused. Data from their clients stays in the kernel's buffers.
 const MAX_WAITING_CONNECTIONS: usize = 16_384;
 /// Connections that can wait for the same Service.
 const MAX_WAITING_FOR_SERVICE: usize = 1024;
-/// Without a readiness probe, a pod is ready before its server listens. For so long after a Service woke, endpoints that refuse are
-/// tried again.
+/// How long after a Service woke up endpoints that refuse connections are retried. Without a readiness probe, a pod is
+/// ready before its server listens.
 const STARTING: Duration = Duration::from_secs(10);
-/// The pause after the first, second, … refusal, in milliseconds.
+/// The back-off after the first, second, … refused connection, in milliseconds.
 const PAUSES: [u64; 4] = [20, 100, 500, 2500];
 /// The time after which a connection is refused. A new image may have to be pulled first.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -58,8 +58,8 @@ impl Drop for WakeRequest {
 }
 
 impl Network {
-    /// The endpoint for a new connection of `client`; `failed` are those that just refused it. Wakes the Service if it sleeps, and
-    /// waits until it has endpoints. Shortly after that, the answer can be one of `failed`, after a pause.
+    /// The endpoint for a new connection of `client`; `failed` are those that just refused it. Wakes the Service if it
+    /// sleeps, and waits until it has endpoints. Shortly after a wake-up, it may return one of `failed`, after a delay.
     pub async fn choose(
         &self,
         frontend: &Frontend,
@@ -82,7 +82,7 @@ impl Network {
         }
         let pause =
             PAUSES.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
-        // Nothing tells when a server begins to listen.
+        // No event signals that a server has begun to listen.
         tokio::time::sleep(Duration::from_millis(*pause)).await;
         frontend.choose(client, &[])
     }
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(network.choose(&frontend, stranger, &[]).now_or_never(), Some(None));
         network.wake_for_datagram(&frontend, stranger);
         assert!(network.wanted().borrow().is_empty());
-        // A burst waits once.
+        // A burst of datagrams counts as one waiter.
         for _ in 0..3 {
             network.wake_for_datagram(&frontend, client);
         }

@@ -22,7 +22,7 @@ use super::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of endpoints that are tried for a connection.
 const MAX_TRIES: usize = 5;
-/// The pause before the next connection is accepted when file descriptors or memory have run out.
+/// The delay before the next connection is accepted when file descriptors or memory have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Accepts for as long as the service has endpoints; its connections outlive it.
@@ -49,7 +49,8 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
         return health.serve(stream, network.is_proxy_healthy()).await;
     }
     let _ = stream.set_nodelay(true);
-    // A gateway is an endpoint on each node: the connection has arrived, and must not go on to the gateway of another node.
+    // A gateway is an endpoint on each node: the connection has arrived, and must not be forwarded to the gateway of
+    // another node.
     if frontend.has_endpoint(listen.address)
         && frontend.admits(client.ip())
         && let Some(gateway) = network.local(listen.address)
@@ -101,8 +102,9 @@ async fn connect(network: &Network, client: IpAddr, endpoint: SocketAddr) -> io:
     network.socket_for(client, endpoint.ip(), create)?.connect(endpoint).await
 }
 
-/// Waits until the client is gone, and reads nothing. One that has sent something and then ends its sending side may still wait for
-/// the answer, as `echo PING | nc` does. The kernel cannot tell it from one that has closed, so it stays unless it resets the connection.
+/// Waits until the client has disconnected, without reading. A client that has sent data and then half-closes may still
+/// wait for the response, as `echo PING | nc` does. The kernel cannot tell that from a full close, so such a client
+/// stays unless it resets the connection.
 async fn gone(stream: &TcpStream) {
     // This interest is in urgent data and in the end of all data. The socket is not registered for the former, and unlike
     // `READABLE`, it ignores a request that waits to be read.
@@ -119,13 +121,13 @@ async fn splice(client: TcpStream, mut upstream: TcpStream, counters: Arc<[Arc<T
     let mut client = InspectWriter::new(client, |bytes: &[u8]| detector.server_says(bytes));
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut upstream).await {
         tracing::trace!(%error, "a connection was cut");
-        // Both sides learn that it was cut, not ended.
+        // Both sides see a reset, not a clean close.
         refuse(&client.into_inner().into_inner());
         refuse(&upstream);
     }
 }
 
-/// Closes with a reset: the nearest to a refusal that an accepted connection can get.
+/// Closes with a reset, which is the closest to "connection refused" for an accepted connection.
 fn refuse(stream: &TcpStream) {
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }

@@ -162,7 +162,7 @@ async fn connections_go_round_and_open_ones_outlive_their_endpoint() {
     for _ in 0..4 {
         assert_eq!(greeted(service).await.unwrap(), stays);
     }
-    // No endpoint at all: refused at once; the open connection goes on.
+    // No endpoint at all: new connections are refused at once; the established one stays open.
     plane.apply([slice("back", "a", 1, vec![]), slice("back", "b", 1, vec![])]).await;
     eventually("new connections are refused", async || greeted(service).await.is_err()).await;
     open.write_all(b"abc").await.unwrap();
@@ -244,7 +244,7 @@ async fn a_node_port_in_use_is_reported_and_opened_once_free() {
     assert_eq!(errors.len(), 1);
     assert!(errors[0].contains(&taken.to_string()), "{errors:?}");
     drop(holder);
-    // Without another word from the agent.
+    // Without another update from the agent.
     eventually("the port is taken", async || greeted(taken).await.is_ok_and(|name| name == "one")).await;
     assert!(plane.apply([]).await.is_empty());
 }
@@ -376,7 +376,7 @@ async fn updates_are_applied_even_if_there_is_always_another_one() {
     let updates = (1..).map(|id| Update::Synced(Synced { id }));
     let updates = std::iter::once(Update::Reset(Reset::default())).chain(updates);
     let updates = updates.map(|update| Ok(UpdateRequest { update: Some(update) }));
-    // Without the end, a failure would never be one.
+    // The stream must end, or a failing test would hang.
     let updates = futures::stream::iter(updates.take_while(|_| started.elapsed() < DEADLINE));
     let (sender, mut answers) = mpsc::channel(1);
     let network = Network::new();
@@ -386,7 +386,7 @@ async fn updates_are_applied_even_if_there_is_always_another_one() {
     }
 }
 
-/// With the mark of Services whose workload sleeps while it is idle.
+/// Marks the change as one of a Service whose workload sleeps while it is idle.
 fn that_wakes_up(mut change: Change) -> Change {
     if let Change::Slice(slice) = &mut change {
         slice.wakes_up = true;
@@ -410,8 +410,8 @@ async fn a_connection_to_a_sleeping_service_waits_for_its_first_endpoint() {
     }
     wanted.wait_for(HashMap::is_empty).await.unwrap();
 
-    // An endpoint that ends gets no new connections, though it still serves. Whoever waits is refused when the workload ceases
-    // to sleep.
+    // A terminating endpoint gets no new connections, though it still serves. Waiting clients are refused when the
+    // workload ceases to sleep.
     let mut ending = asleep;
     if let Change::Slice(slice) = &mut ending {
         slice.endpoints = vec![endpoint("127.3.0.1", "ending")];
@@ -516,7 +516,7 @@ async fn udp_datagrams_are_forwarded_both_ways() {
         .await;
         assert_eq!(answer[..5], [number; 5]);
     }
-    // They keep the pod awake.
+    // Datagrams keep the pod awake.
     let known: Vec<_> =
         plane.network.traffic_of_pods(&HashMap::new()).into_iter().map(|pod| pod.name).collect();
     assert_eq!(known, ["dns-1"]);
@@ -580,7 +580,7 @@ async fn a_pod_cannot_reach_loopback_services_of_the_host() {
     check("127.64.0.9:81", "127.64.0.9:81");
     check("127.65.1.2:9", "127.65.1.2:9");
     check(&format!("{}:30999", plane.node), "127.65.0.77:8080");
-    // Its own localhost, and not the host's; also under other names.
+    // The pod reaches its own localhost, not the host's; also under other names.
     check("127.0.0.1:30999", &format!("{own}:30999"));
     check("[::1]:80", &format!("{own}:80"));
     check("0.0.0.0:80", &format!("{own}:80"));
@@ -630,7 +630,7 @@ async fn policies_hold_from_the_next_sync_until_an_agent_sends_others() {
         egress: None,
     });
     plane.send(Update::ResetPolicies(PoliciesReset {})).await;
-    // Large parts come in pieces.
+    // Large table entries arrive in chunks.
     let json = serde_json::to_vec(&isolated).unwrap();
     let (first, rest) = json.split_at(json.len() / 2);
     for (json, has_more) in [(first, true), (rest, false)] {

@@ -1,8 +1,8 @@
 //! Counts the requests of pods and Services.
 //!
-//! WebAssembly containers of this process report theirs, whichever way they come. Of connections that are passed on to other
-//! servers, only the bytes are seen: there a request begins when the client speaks after the server, which is right for HTTP/1.1
-//! and most protocols of questions and answers.
+//! WebAssembly containers of this process report their requests, however they arrive. For connections that are
+//! forwarded to other servers, only the bytes are seen: a request begins when the client sends after the server, which
+//! is right for HTTP/1.1 and most request-response protocols.
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ pub struct Traffic {
     seen_at: AtomicU64,
     /// Whether a container of the pod counts its requests here.
     has_counting_container: AtomicBool,
-    /// Whether another container runs beside that, whose requests are only counted where they are passed on.
+    /// Whether the pod also has a container whose requests are only counted where they are forwarded.
     has_other_container: AtomicBool,
 }
 
@@ -38,11 +38,11 @@ pub struct Traffic {
 pub(super) static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 impl Traffic {
-    /// To be called when a container of the pod starts, with what is true of those that run then.
+    /// Records whether the pod's running containers count their own requests. To be called when one starts.
     pub fn note_containers(&self, some_count: bool, some_do_not: bool) {
         if some_count {
             self.has_counting_container.store(true, Relaxed);
-            // For good: a count that is complete at times would jump.
+            // Never reset: a count that is only sometimes complete would jump.
             self.has_other_container.fetch_or(some_do_not, Relaxed);
         }
     }
@@ -56,7 +56,7 @@ impl Traffic {
         self.touch_at(now);
     }
 
-    /// The answer begins, so long after the request.
+    /// Records that the response began, this long after the request.
     pub fn answered(&self, after: Duration, is_error: bool) {
         self.response_micros.fetch_add(after.as_micros() as u64, Relaxed);
         if is_error {
@@ -64,7 +64,7 @@ impl Traffic {
         }
     }
 
-    /// The request is over, answered or not.
+    /// Records the end of a request, with or without a response.
     pub fn end(&self) {
         self.end_at(Instant::now());
     }
@@ -74,7 +74,7 @@ impl Traffic {
         self.touch_at(now);
     }
 
-    /// Notes that the pod is in use, without a new request.
+    /// Records that the pod is in use, without a new request.
     pub(super) fn touch(&self) {
         self.touch_at(Instant::now());
     }
@@ -89,7 +89,7 @@ impl Traffic {
     }
 
     pub fn counts(&self) -> RequestCounts {
-        let ended = self.ended.load(Relaxed); // First: a request never ends before it begins.
+        let ended = self.ended.load(Relaxed); // Read first, so that it never exceeds the requests begun.
         let requests = self.begun.load(Relaxed);
         RequestCounts {
             requests,
@@ -119,7 +119,7 @@ impl Traffic {
     }
 }
 
-/// A request that is not over yet. It counts in several places, such as its pod and its Service.
+/// A request in flight. It counts in several places, such as its pod and its Service.
 pub struct ActiveRequest {
     counters: Arc<[Arc<Traffic>]>,
     began: Instant,
@@ -132,7 +132,7 @@ impl ActiveRequest {
         Self { counters, began }
     }
 
-    /// The answer begins. To be called once.
+    /// Records that the response began. To be called once.
     pub fn answered(&self, is_error: bool) {
         let after = self.began.elapsed();
         self.counters.iter().for_each(|traffic| traffic.answered(after, is_error));
@@ -149,7 +149,7 @@ impl Drop for ActiveRequest {
 /// Finds the requests in the bytes of a connection.
 pub(super) struct RequestDetector {
     counters: Arc<[Arc<Traffic>]>,
-    /// The request that waits for its answer. Locked for single statements.
+    /// The request that waits for its response. Locked for single statements.
     unanswered: Mutex<Option<ActiveRequest>>,
 }
 
@@ -169,12 +169,12 @@ impl RequestDetector {
         let unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).take();
         match unanswered {
             Some(request) => request.answered(bytes.starts_with(b"HTTP/1.") && bytes.get(9) == Some(&b'5')),
-            None => self.counters.iter().for_each(|traffic| traffic.touch()), // The answer goes on.
+            None => self.counters.iter().for_each(|traffic| traffic.touch()), // The response continues.
         }
     }
 }
 
-/// The address by which a pod's requests are counted: the IPv4 one, also if they come by its twin in IPv6.
+/// The address by which a pod's requests are counted: the IPv4 one, even if they arrive over IPv6.
 pub(super) fn counted_address(pod: IpAddr) -> IpAddr {
     loopback::ipv4(pod).map_or(pod, IpAddr::V4)
 }
@@ -190,7 +190,7 @@ impl Network {
         })
     }
 
-    /// The counters for requests of a Service that are passed on to this endpoint.
+    /// The counters for requests of a Service that are forwarded to this endpoint.
     pub fn counters(&self, service: &Arc<Traffic>, endpoint: SocketAddr) -> Arc<[Arc<Traffic>]> {
         Arc::new([self.traffic(endpoint.ip()), Arc::clone(service)])
     }
@@ -200,7 +200,7 @@ impl Network {
         let behind_services = self.table().pods_by_address();
         let mut all = self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner);
         for (address, _) in behind_services.iter().filter(|(_, of)| of.are_counted) {
-            all.entry(*address).or_default(); // To have no requests is known, too.
+            all.entry(*address).or_default(); // Local pods without requests are reported, too.
         }
         let mut reports = Vec::new();
         all.retain(|address, traffic| {
@@ -219,7 +219,7 @@ impl Network {
         reports
     }
 
-    /// The requests to each Service that this process has passed on, or answered itself.
+    /// The requests to each Service that this process has forwarded, or served itself.
     pub fn traffic_of_services(&self) -> Vec<ServiceTraffic> {
         self.table().traffic_of_services()
     }
@@ -261,9 +261,9 @@ mod tests {
         };
         assert!(!is_complete(&[]));
         assert!(!is_complete(&[(false, true)]));
-        // An init container has ended before.
+        // An init container has exited before.
         assert!(is_complete(&[(false, true), (true, false)]));
-        // A sidecar may end for a while.
+        // A sidecar may be down for a while.
         assert!(!is_complete(&[(true, false), (true, true), (true, false)]));
     }
 }

@@ -15,9 +15,9 @@ use tokio::{net::UdpSocket, task::JoinHandle};
 
 use super::{Listen, Network, Protocol, Traffic};
 
-/// A session without a datagram in either direction ends after one to two of these.
+/// A session without a datagram in either direction expires after one to two of these periods.
 const IDLE: Duration = Duration::from_secs(30);
-/// Clients per port; datagrams of more are dropped until a session ends.
+/// The maximum number of clients per port. Datagrams of further clients are dropped until a session expires.
 const MAX_SESSIONS: usize = 4096;
 const MAX_DATAGRAM: usize = 65_535;
 
@@ -43,7 +43,7 @@ pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: List
         let (length, client) = match socket.recv_from(&mut datagram).await {
             Ok(received) => received,
             Err(error) => {
-                // This error belongs to an earlier answer, which could not be delivered.
+                // This error belongs to an earlier response, which could not be delivered.
                 tracing::trace!(%error, "a datagram was lost");
                 continue;
             }

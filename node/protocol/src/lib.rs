@@ -5,7 +5,7 @@
 /// A node condition that the runtime reports beside CRI's own: whether there are file descriptors left for more containers.
 pub const DESCRIPTORS_AVAILABLE: &str = "DescriptorsAvailable";
 
-/// The key of CRI's verbose runtime status that has the number of failures of each part of the runtime, as JSON.
+/// The key of CRI's verbose runtime status that has the number of failures of each task of the runtime, as JSON.
 pub const PART_FAILURES: &str = "partFailures";
 
 /// A key of CRI's `ImageStatusResponse.info`: containers are waiting for the image to be compiled.

@@ -1,9 +1,9 @@
 //! Takes over the pods that an earlier runtime process left running.
 //!
-//! These are the ones with Linux namespaces. Their Linux containers still run, or have ended meanwhile. Their WebAssembly
-//! containers ended with that process: they are reported as lost, as kubelet expects it, which starts them again in the same
-//! sandbox if the pod's restart policy says so. All else that is left is removed: what was half made, or everything after the
-//! machine was restarted.
+//! These are the pods with Linux namespaces. Their Linux containers still run, or have exited meanwhile. Their
+//! WebAssembly containers stopped with that process and are reported as lost, as the kubelet expects; it restarts them
+//! in the same sandbox if the pod's restart policy says so. All other leftovers are removed: partly created objects, or
+//! everything after a reboot.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::{
     sandbox::Sandbox,
 };
 
-/// The exit code of a container whose end nobody saw.
+/// The exit code of a container whose exit was not observed.
 const LOST: i32 = 255;
 
 impl Pods {
@@ -37,7 +37,7 @@ impl Pods {
         }
     }
 
-    /// Tells of pods whose network has changed while no runtime was there.
+    /// Reports pods whose network has changed while no runtime was running.
     async fn check_connections(self: Arc<Self>) {
         let Some(plugins) = self.plugins() else { return };
         for sandbox in self.sandboxes() {

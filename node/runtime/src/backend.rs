@@ -1,4 +1,4 @@
-//! The interface between the CRI server and the parts that run containers.
+//! The interface between the CRI server and the backends that run containers.
 //!
 //! A [`Backend`] runs containers of one kind, such as WebAssembly. The image decides about the kind, so one pod may have
 //! containers of several kinds. Each container goes through [`Backend::create`], [`CreatedContainer::start`],
@@ -44,13 +44,14 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// `stop` is cancelled.
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64;
 
-    /// Does what takes long when the first container with this image is created. Failures are left to that container.
+    /// Does the slow work of creating this image's first container ahead of time. Failures are left for that container
+    /// to report.
     async fn prepare(&self, _image: &Image) {}
 
     /// Whether containers wait for this image to be compiled.
     fn is_compiling(&self, image: &Image) -> bool;
 
-    /// Whether containers go on when this process ends.
+    /// Whether containers keep running when this process exits.
     fn outlives_runtime(&self) -> bool;
 }
 
@@ -72,14 +73,14 @@ impl CreateRequest<'_> {
         env(&self.image.env, &host_name(&self.sandbox.config), &self.config.envs)
     }
 
-    /// The folder with the logs of all pods. A pod may have it mounted, and put links there.
+    /// The directory with the logs of all pods. A pod may have it mounted, and put links there.
     pub fn log_root(&self) -> &Path {
         let of_pod = Path::new(&self.sandbox.config.log_directory);
         of_pod.parent().unwrap_or(of_pod)
     }
 }
 
-/// The host's name, the image's variables over it, and the container's over both.
+/// The environment: the host name, overridden by the image's variables, overridden by the container's.
 fn env(of_image: &[String], host_name: &str, of_container: &[KeyValue]) -> Vec<(String, String)> {
     let of_image = of_image.iter().filter_map(|variable| variable.split_once('='));
     let of_container = of_container.iter().map(|variable| (&*variable.key, &*variable.value));
@@ -104,19 +105,19 @@ pub(super) trait CreatedContainer: Send {
         resources: Option<&LinuxContainerResources>,
     ) -> Result<Arc<dyn RunningContainer>, String>;
 
-    /// The TCP ports on which it is known to listen from within this process.
+    /// The TCP ports on which the container is known to listen from within this process.
     fn ports(&self) -> &[u16] {
         &[]
     }
 }
 
-/// A container that was started. It may have ended since.
+/// A container that was started. It may have exited since.
 #[async_trait]
 pub(super) trait RunningContainer: Send + Sync + 'static {
-    /// Waits for the end of the container. Its log is complete then.
+    /// Waits for the container to exit. Its log is complete then.
     async fn wait(&self) -> ExitStatus;
 
-    /// Asks the container to end, kills it after `grace`, and returns when it has ended.
+    /// Stops the container gracefully, kills it after `grace`, and returns when it has exited.
     async fn stop(&self, grace: Duration);
 
     /// Changes the limits.
@@ -127,7 +128,7 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
 
     async fn usage(&self) -> Usage;
 
-    /// Saves the container's memory and files in the new file `archive`, within `timeout`. The container goes on.
+    /// Saves the container's memory and files in the new file `archive`, within `timeout`. The container keeps running.
     async fn checkpoint(&self, record: &Container, archive: &Path, timeout: Duration)
     -> Result<(), PodError>;
 
@@ -140,7 +141,8 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether the container counts all requests that it gets. Those to others are only counted where they are passed on.
+    /// Whether the container counts all requests that it gets. Otherwise they are only counted where they are
+    /// forwarded.
     fn counts_requests(&self) -> bool {
         false
     }
@@ -151,7 +153,7 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// Connects to the streams of the container's own program. Output begins with the current line.
     async fn attach(&self) -> Result<Session, PodError>;
 
-    /// Goes on in a new log file, after the old one was renamed.
+    /// Continues in a new log file, after the old one was renamed.
     async fn reopen_log(&self) -> io::Result<()>;
 }
 
@@ -163,13 +165,13 @@ pub(super) enum ExitReason {
     Error,
     /// The container needed more memory than its limit.
     OutOfMemory,
-    /// The container ended while no runtime was there to see it.
+    /// The container exited while no runtime was running.
     Unknown,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct ExitStatus {
-    /// 0 to 255. 128 plus the signal's number if a signal ended the container.
+    /// 0 to 255. 128 plus the signal's number if a signal terminated the container.
     pub code: i32,
     pub reason: ExitReason,
     /// Details for the user, such as a backtrace.
@@ -181,7 +183,7 @@ pub(super) struct ExitStatus {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
     pub cpu_time: Duration,
-    /// The periods in which the container reached its CPU limit, and the time for which it was paused then.
+    /// The periods in which the container reached its CPU limit, and the time for which it was throttled.
     pub throttled_periods: u64,
     pub throttled: Duration,
     /// All memory, with the file cache.
@@ -218,13 +220,13 @@ impl Add for Usage {
 pub(super) struct ExecRequest {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// The program gets an input. Otherwise, that is empty.
+    /// Whether the program's stdin is connected. Otherwise it is empty.
     pub stdin: bool,
     /// The program's streams are a terminal, where the container's kind has terminals.
     pub terminal: bool,
 }
 
-/// The streams of a program. Dropping them ends a program that was started with [`RunningContainer::exec`].
+/// The streams of a program. Dropping them terminates a program that was started with [`RunningContainer::exec`].
 pub(super) struct Session {
     pub input: Option<Box<dyn Input>>,
     /// Ends after [`Output::Exited`] or an error.
@@ -240,7 +242,7 @@ pub(super) type Resize = Box<dyn Fn(u16, u16) + Send>;
 pub(super) enum Output {
     Stdout(Bytes),
     Stderr(Bytes),
-    /// The program has ended with this exit code.
+    /// The program has exited with this code.
     Exited(i32),
 }
 

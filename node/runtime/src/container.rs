@@ -32,7 +32,7 @@ pub(super) struct Container {
     pub image_ref: String,
     pub image_id: String,
     pub mounts: Vec<Mount>,
-    /// The container's program has an input.
+    /// Whether the container's program has a standard input.
     pub stdin: bool,
     /// Empty if the output is dropped.
     pub log_path: PathBuf,
@@ -134,7 +134,7 @@ impl Container {
         }
     }
 
-    /// Notes the container's state for the next runtime process, if the pod is to outlive this one.
+    /// Records the container's state for the next runtime process, if the pod is to outlive this one.
     pub(super) fn note(&self) {
         if let Some(linux) = self.sandbox.linux.get() {
             linux.notes.container(&self.id, || messages::container_status(self));
@@ -203,7 +203,7 @@ impl Container {
         }
     }
 
-    /// The time of its start, or 0, and its end.
+    /// The container's start time (0 if not started), and its exit, if any.
     pub(super) fn history(&self) -> (i64, Option<Exited>) {
         match &*self.phase() {
             Phase::Created(_) | Phase::Starting => (0, None),
@@ -212,12 +212,12 @@ impl Container {
         }
     }
 
-    /// Returns when its end is recorded.
+    /// Returns when the container's exit is recorded.
     pub(super) async fn wait_ended(&self) {
         self.wait_until(|phase| matches!(phase, Phase::Exited(_))).await;
     }
 
-    /// Returns when it is not just being started.
+    /// Waits until no start of the container is in progress.
     pub(super) async fn wait_started(&self) {
         self.wait_until(|phase| !matches!(phase, Phase::Starting)).await;
     }
@@ -225,7 +225,7 @@ impl Container {
     async fn wait_until(&self, is_so: impl Fn(&Phase) -> bool) {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // Before the look, so that no change slips between.
+            // Register before the check, so that no change is missed.
             changed.as_mut().enable();
             if is_so(&self.phase()) {
                 return;
@@ -276,7 +276,7 @@ impl Container {
     }
 }
 
-/// `resources` with what `update` says; 0 or nothing in it means: as it is.
+/// `resources` with `update` applied. Zero or empty fields leave the value unchanged.
 fn merged(
     mut resources: LinuxContainerResources,
     update: &LinuxContainerResources,
@@ -307,7 +307,7 @@ fn merged(
     resources
 }
 
-/// The image's name as the user wrote it. A kubelet asks for the image by its digest.
+/// The image's name as the user wrote it. A kubelet requests the image by its digest.
 pub(super) fn image_name(spec: &ImageSpec) -> &str {
     if spec.user_specified_image.is_empty() { &spec.image } else { &spec.user_specified_image }
 }

@@ -28,8 +28,8 @@ impl ImageService for CriImages {
         answer(cri::ListImagesResponse { images: images.iter().map(messages::image).collect() })
     }
 
-    /// An image that is not here is no error but an empty answer. A verbose answer tells whether the image is WebAssembly, and
-    /// whether it is being compiled.
+    /// A missing image gives an empty response, not an error. A verbose response tells whether the image is
+    /// WebAssembly, and whether it is being compiled.
     async fn image_status(
         &self,
         request: Request<cri::ImageStatusRequest>,

@@ -1,4 +1,4 @@
-//! CRI's RuntimeService: unpacks requests, asks [`Pods`], packs answers.
+//! CRI's RuntimeService: unpacks requests, calls [`Pods`], builds responses.
 
 use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
@@ -27,9 +27,9 @@ type Answer<T> = Result<Response<T>, Status>;
 pub(super) struct CriPods {
     pub pods: Arc<Pods>,
     pub streaming: Arc<StreamingServer>,
-    /// A folder on the disk that has the containers' files.
+    /// A directory on the disk that has the containers' files.
     pub folder: PathBuf,
-    /// Ends the streams that would otherwise keep the server from ending.
+    /// Closes the streams that would otherwise keep the server from shutting down.
     pub closing: CancellationToken,
 }
 
@@ -252,7 +252,7 @@ impl RuntimeService for CriPods {
         request: Request<cri::ContainerStatsRequest>,
     ) -> Answer<cri::ContainerStatsResponse> {
         let container = self.pods.container(&request.into_inner().container_id)?;
-        // The measurement ends early when the server does, or when nobody waits for the answer any more.
+        // The measurement stops early when the server does, or when the caller no longer waits for the response.
         let stop = self.closing.child_token();
         let _stop_on_return = stop.clone().drop_guard();
         container.measure_written(stop).await;
@@ -353,7 +353,7 @@ impl RuntimeService for CriPods {
     }
 }
 
-/// Carries a call out even if its caller hangs up: nobody would remove what is half made or half removed.
+/// Completes a call even if its caller disconnects: nothing would clean up partly created or removed objects.
 async fn to_the_end<T: Send + 'static>(
     call: impl Future<Output = Result<T, PodError>> + Send + 'static,
 ) -> Result<T, PodError> {

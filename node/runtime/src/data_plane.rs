@@ -27,7 +27,8 @@ use super::{error::PodError, pods::Pods};
 
 /// The limit of the cluster's image store, in bytes.
 const MAX_IMAGE: u64 = 16 << 30;
-/// The time after which an image is prepared for containers. Those that come earlier know better what they need.
+/// The delay before an imported image is prepared for containers. Containers that are created earlier know better what
+/// they need.
 const PREPARE_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) struct DataPlaneService {
@@ -50,7 +51,7 @@ impl DataPlane for DataPlaneService {
         let (network, closing) = (self.pods.network.clone(), self.closing.clone());
         let updates = request.into_inner();
         tokio::spawn(async move {
-            // The network keeps its state when the agent goes.
+            // The network keeps its state when the agent disconnects.
             closing.run_until_cancelled_owned(network.follow(updates, sender)).await;
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -60,7 +61,7 @@ impl DataPlane for DataPlaneService {
         &self,
         request: Request<Streaming<RoutesRequest>>,
     ) -> Result<Response<RoutesResponse>, Status> {
-        // The gateways keep their routes when the agent goes.
+        // The gateways keep their routes when the agent disconnects.
         let followed = self.closing.run_until_cancelled(self.gateways.follow(request.into_inner())).await;
         followed.unwrap_or(Ok(())).map(|()| Response::new(RoutesResponse {}))
     }
@@ -102,7 +103,7 @@ impl DataPlane for DataPlaneService {
             return Err(Status::failed_precondition("this node's pods have loopback addresses"));
         };
         if self.pods.plugins().is_some() {
-            return Ok(Response::new(ConnectNodesResponse {})); // They lead to other machines, too.
+            return Ok(Response::new(ConnectNodesResponse {})); // CNI plugins also route to other hosts.
         }
         let ConnectNodesRequest { own, nodes } = request.into_inner();
         let own = own.as_ref().and_then(node_range);

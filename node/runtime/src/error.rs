@@ -37,13 +37,13 @@ pub(super) enum PodError {
     Invalid(String),
     #[error("cannot write the log {path}: {source}")]
     Log { path: String, source: std::io::Error },
-    /// In the guest's or the mount's own words.
+    /// A start failed, with the error message of the guest or the mount.
     #[error("{0}")]
     Start(String),
     /// Why the limits cannot be changed.
     #[error("{0}")]
     Resources(String),
-    /// The container has ended.
+    /// The container has exited.
     #[error("{0}")]
     Ended(String),
     /// The node cannot run anything more.
@@ -101,8 +101,8 @@ impl From<PodError> for Status {
 
 /// The beginning and the end of a long text, which may quote an image, a registry or a pod.
 ///
-/// gRPC sends an error in a header, with up to three bytes for each. One that is too long for the client (often 8 KiB) ends the
-/// connection, and with it the calls for all other pods.
+/// gRPC sends an error in a header, with up to three bytes for each byte of text. A header that is too long for the
+/// client (often 8 KiB) closes the connection, and with it the calls for all other pods.
 pub(super) fn shortened(mut text: String) -> String {
     const HALF: usize = 1000;
     if text.len() > 2 * HALF {

@@ -1,4 +1,4 @@
-//! Container events for those who listen, such as the agent.
+//! Container events for subscribers, such as the agent.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,7 +6,7 @@ use k8s_cri::v1::ContainerEventResponse;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// A listener that lags so far behind is cut off and has to list again.
+/// A listener that lags this many events behind is disconnected and has to list again.
 const MAX_BEHIND: usize = 16_384;
 
 type Listener = mpsc::Sender<Result<ContainerEventResponse, Status>>;
@@ -19,7 +19,7 @@ pub(super) struct Events {
 
 impl Events {
     pub(super) fn subscribe(&self) -> mpsc::Receiver<Result<ContainerEventResponse, Status>> {
-        // The last place is for the error that reports lost events.
+        // The last slot is for the error that reports lost events.
         let (sender, receiver) = mpsc::channel(MAX_BEHIND + 1);
         self.listeners().push(sender);
         receiver

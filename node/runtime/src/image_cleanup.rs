@@ -18,17 +18,19 @@ use super::pods::Pods;
 
 /// The time between two cleanings of a disk that stays too full.
 const PERIOD: Duration = Duration::from_mins(5);
-/// The time between two looks at the disk. Also between two cleanings while it is so full that the agent evicts pods, which it does
-/// only if this was not enough.
+/// The interval between disk checks. Also between clean-ups while the disk is so full that the agent evicts pods, which
+/// it does only if the clean-up was not enough.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
 /// The part of the disk that must always be free, in percent. The agent's threshold may be higher.
 const LEAST_FREE: u64 = 10;
-/// Images are removed when less than this is free beyond that, in percent of the disk, until twice as much is.
+/// A margin above the minimum free space, in percent of the disk. Images are removed when less than this margin is
+/// free, until twice as much is.
 const MARGIN: u64 = 5;
-/// A pod may be about to use an image that came only now.
+/// The minimum age of an image to remove: a pod may be about to use one that has just arrived.
 const LEAST_AGE: Duration = Duration::from_mins(2);
 
-/// Looks after the disk that has the folder `images`. With less room than `threshold`, the agent evicts pods.
+/// Keeps free space on the disk that has the directory `images`. With less free space than `threshold`, the agent
+/// evicts pods.
 pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshold) -> Infallible {
     let is_full = || room(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
     let is_urgent = || room(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));

@@ -1,7 +1,8 @@
 //! The container runtime: a CRI server for pods' sandboxes and containers.
 //!
-//! [`serve`] is a process of its own. It serves CRI v1 and the data plane's service on a Unix socket. **Invariant:** it needs
-//! nobody to go on: pods outlive the agent, which finds them again as they are. Linux containers outlive this process, too.
+//! [`serve`] is a process of its own. It serves CRI v1 and the data plane's service on a Unix socket. **Invariant:** it
+//! depends on no other process: pods outlive the agent, which finds them again as they are. Linux containers outlive
+//! this process, too.
 //!
 //! A container's image says what runs it (`backend`): `wasm`, or `linux` in network mode `host`.
 //! Not here: restarts, probes and volumes (the agent), and Kubernetes objects of any kind.
@@ -11,7 +12,7 @@ mod backend; // The interface to whatever runs containers.
 mod container; // The record of a container.
 mod cri_images; // CRI's ImageService.
 mod cri_pods; // CRI's RuntimeService.
-mod data_plane; // The agent's second service.
+mod data_plane; // The data plane's gRPC service, for the agent.
 mod error; // Errors and their gRPC codes.
 mod events; // CRI's GetContainerEvents.
 mod image_cleanup; // Removes unused images from a full disk.
@@ -63,11 +64,11 @@ use process::{Lock, Socket};
 use streaming_server::StreamingServer;
 use wasm::Wasm;
 
-/// Containers that still run when the process is asked to end get so long.
+/// The grace period of containers that still run when the process shuts down.
 const LAST_GRACE: Duration = Duration::from_secs(2);
-/// Calls under way at that time, likewise.
+/// The time that in-flight calls get to finish when the process shuts down.
 const LAST_CALLS: Duration = Duration::from_secs(1);
-/// The time limit for the runtime of a dead parent to end: twice the two limits above.
+/// The time limit for the runtime of a dead parent to exit: twice the two limits above.
 const PREDECESSOR: Duration = Duration::from_secs(6);
 /// The time for which another process may hold the lock just to check it.
 const GLANCE: Duration = Duration::from_millis(100);
@@ -83,28 +84,29 @@ pub struct RuntimeSettings {
     pub socket: PathBuf,
     /// Images and compiled modules.
     pub data_dir: PathBuf,
-    /// The data directory of the agent that uses this runtime. What that keeps in memory goes with the last of the two.
+    /// The data directory of the agent that uses this runtime. Whichever of the two exits last removes the agent's
+    /// in-memory files.
     pub agent_dir: Option<PathBuf>,
-    /// End when the process that started this one is gone.
+    /// Exit when the parent process has exited.
     pub exit_with_parent: bool,
     /// The limit of wasm instances that exist at once. `None` for as many as fit below the kernel's limit of mappings,
     /// up to a default.
     pub max_instances: Option<u32>,
     /// As in [`EngineSettings`].
     pub harden_guests: bool,
-    /// The node's address among those of the cluster, in network mode `host`; `None` in mode `loopback`, which has no Linux
-    /// containers. Where other machines reach the node at another address, only the agent knows that.
+    /// The node's address among those of the cluster, in network mode `host`; `None` in mode `loopback`, which has no
+    /// Linux containers. If other hosts reach the node at another address, only the agent knows it.
     pub host_address: Option<Ipv4Addr>,
-    /// The machine's address, if the runtime serves another kubelet than Naru's agent. Pods then have Linux containers, too, and
-    /// only `network_plugins` connect them. Services and DNS are the business of that cluster.
+    /// The host's address, if the runtime serves a kubelet other than Naru's agent. Pods then have Linux containers,
+    /// too, and only `network_plugins` connect them. Services and DNS are left to that cluster.
     pub kubelet_address: Option<Ipv4Addr>,
     /// The program that runs Linux containers, unless a RuntimeClass names another. `None` for `runc` or `crun`.
     pub oci_runtime: Option<PathBuf>,
     /// The addresses of load balancers in network mode `host`. `None` for those of the cluster's block.
     pub load_balancer_range: Option<Ipv4Net>,
-    /// In network mode `host`, these connect pods as soon as there is a configuration for them.
+    /// CNI plugins. In network mode `host`, they connect pods as soon as they have a configuration.
     pub network_plugins: Option<Plugins>,
-    /// With less room on the disk, the agent evicts pods. Unused images are removed before.
+    /// With less free disk space, the agent evicts pods. Unused images are removed first.
     pub disk_threshold: DiskThreshold,
 }
 
@@ -141,10 +143,10 @@ pub enum RuntimeError {
     Server(#[from] tonic::transport::Error),
 }
 
-/// Serves until `shutdown` or, if so set, until the parent process is gone. WebAssembly containers end with it.
+/// Serves until `shutdown` or, if so set, until the parent process exits. WebAssembly containers stop then, too.
 ///
-/// Linux containers go on, and the next call with the same folder takes them over. Only a runtime that belongs to its parent
-/// process ends them, when that asks for the shutdown: it will not come back.
+/// Linux containers keep running, and the next call with the same directory adopts them. They are only stopped if the
+/// runtime belongs to its parent process and the parent requests the shutdown: such a runtime will not come back.
 pub async fn serve(
     settings: RuntimeSettings,
     shutdown: impl Future<Output = ()> + Send + 'static,
@@ -152,7 +154,7 @@ pub async fn serve(
     process::raise_file_limit();
     let images_dir = settings.data_dir.join("images");
     create_dir(&settings.data_dir)?;
-    // A runtime whose parent was killed first ends its containers, while the next `naru up` may already start.
+    // A runtime whose parent was killed first stops its containers, while the next `naru up` may already start.
     let patience = if settings.exit_with_parent { PREDECESSOR } else { GLANCE };
     let deadline = Instant::now() + patience;
     let _data_lock =
@@ -194,7 +196,7 @@ pub async fn serve(
             true
         }
         never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
-        // Naru's agent asks for the containers whose files matter.
+        // Naru's agent instead requests a measurement for the containers whose files matter.
         never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},
     };
     closing.cancel();
@@ -210,7 +212,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// Asks the runtime that serves `socket` why it cannot run Linux containers. `None` if it can.
+/// Queries the runtime that serves `socket` for the reason why it cannot run Linux containers. `None` if it can.
 pub async fn linux_obstacle(socket: &Path) -> io::Result<Option<String>> {
     let client = DataPlaneClient::connect(format!("unix://{}", socket.display())).await;
     let info = client.map_err(io::Error::other)?.info(InfoRequest {}).await;
@@ -218,7 +220,7 @@ pub async fn linux_obstacle(socket: &Path) -> io::Result<Option<String>> {
     Ok((!info.linux_containers).then_some(info.linux_containers_reason))
 }
 
-/// The engine's pool and the store's index take milliseconds each: at the same time, off the async threads.
+/// Opens the engine's pool and the store's index concurrently, off the async threads: each takes milliseconds.
 async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods>, Gateways), RuntimeError> {
     let engine_settings = EngineSettings {
         cache_dir: settings.data_dir.join("modules"),
@@ -231,7 +233,7 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
     let engine =
         engine.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(RuntimeError::Engine)?;
     let images = images.await.unwrap_or_else(|error| Err(PullError::Io(io::Error::other(error))));
-    // WebAssembly containers end with this process; what the last one left of theirs is of no use.
+    // WebAssembly containers stop with this process, so their files from the previous process are useless.
     let containers = settings.data_dir.join("containers");
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.parts().clone(), || Descriptors::now().are_short());
@@ -270,7 +272,7 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
     Ok((pods, gateways))
 }
 
-/// Lets the kernel lead connections to services, if it can. Else this process does, as in mode `loopback`.
+/// Lets the kernel forward connections to services, if it can. Else this process does, as in mode `loopback`.
 async fn forward_services(network: &Network, address: Ipv4Addr, own_balancers: Option<Ipv4Net>) {
     let Some(block) = Block::of(address) else { return };
     let (cluster, services, balancers) = (block.range(), block.service_range(), block.load_balancer_range());
@@ -295,7 +297,7 @@ async fn forward_services(network: &Network, address: Ipv4Addr, own_balancers: O
     }
 }
 
-/// Answers the DNS queries of Linux containers on the node's address.
+/// Serves DNS for Linux containers on the node's address.
 fn serve_names(network: &Network, address: Ipv4Addr) {
     let names = network.clone();
     network.parts().keep_endless("DNS server", move || {

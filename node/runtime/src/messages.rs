@@ -84,7 +84,7 @@ pub(super) fn container_status(container: &Container) -> cri::ContainerStatus {
         ..cri::ContainerStatus::default()
     };
     if let Some(exited) = exited {
-        // The state was read before; it may have ended since.
+        // The state was read earlier; the container may have exited since.
         status.state = ContainerState::ContainerExited.into();
         status.finished_at = exited.finished_at;
         status.exit_code = exited.code;

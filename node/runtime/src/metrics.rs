@@ -23,7 +23,7 @@ use super::{
     sandbox::Sandbox,
 };
 
-/// The pause between two measurements of all containers' files.
+/// The delay between two measurements of all containers' files.
 const DISK_PERIOD: Duration = Duration::from_secs(10);
 /// Containers whose files are measured at the same time. One with millions of files must not hold up the others.
 const MAX_MEASUREMENTS: usize = 4;
@@ -131,7 +131,7 @@ pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
                 })
             });
         }
-        tokio::time::sleep(DISK_PERIOD).await; // Nothing tells when a container writes a file.
+        tokio::time::sleep(DISK_PERIOD).await; // No event signals that a container has written a file.
     }
 }
 
@@ -144,9 +144,9 @@ pub(super) async fn container_stats(container: &Arc<Container>, folder: &Path) -
 pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path) -> cri::PodSandboxStats {
     let samples = Sample::all(pods, sandbox).await;
     let mut total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
-    // A counter must not fall when a container ends.
+    // A counter must not decrease when a container exits.
     total.cpu_time = Duration::from_nanos(sandbox.cpu_nanoseconds.load(Relaxed));
-    // The sum of the containers' limits, if all have one. That in the sandbox's config does not follow resizes.
+    // The sum of the containers' limits, if all have one. The limit in the sandbox's config does not follow resizes.
     let add = |sum: u64, sample: &Sample| Some(sum.saturating_add(sample.memory_limit()?));
     let limit = samples.iter().try_fold(0, add).filter(|sum| *sum > 0);
     let network = network_usage(&interfaces(sandbox));
@@ -168,7 +168,7 @@ pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path)
     }
 }
 
-/// All metrics that [`sandbox_metrics`] may answer.
+/// All metrics that [`sandbox_metrics`] may return.
 pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
     let describe = |name: &str, help: &str, more: Option<&'static str>| cri::MetricDescriptor {
         name: name.to_owned(),
@@ -213,7 +213,7 @@ impl Sample {
         Self { usage, limits: container.resources().unwrap_or_default(), container }
     }
 
-    /// One of each running container of a pod.
+    /// One sample of each running container of a pod.
     async fn all(pods: &Pods, sandbox: &Sandbox) -> Vec<Self> {
         let members = pods.members(&sandbox.id).into_iter();
         join_all(members.filter(|container| container.running().is_some()).map(Self::of)).await
@@ -271,11 +271,11 @@ impl Interface {
 
 /// The interfaces of the pod's own network namespace, without localhost. None if it has no namespace, or was stopped.
 fn interfaces(sandbox: &Sandbox) -> Vec<Interface> {
-    /// A pod that may change its network can make any number of them.
+    /// A pod that may change its network can create any number of interfaces.
     const MAX_INTERFACES: usize = 32;
     let has_own = sandbox.is_ready() && sandbox.own_address.is_some();
     let Some(namespace) = sandbox.namespace.get().filter(|_| has_own) else { return Vec::new() };
-    // The name leads to the namespace that the thread is in.
+    // This path refers to the thread's current namespace.
     let text = namespace.within(|| std::fs::read("/proc/thread-self/net/dev"));
     let text = text.and_then(|read| read).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

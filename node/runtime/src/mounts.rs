@@ -36,11 +36,12 @@ pub(super) struct Mounted {
 
 pub(super) enum Source {
     Path(PathBuf),
-    /// It need not be readable, and may be a file or a folder.
+    /// A handle to a file or directory, which need not be readable.
     Handle(File),
 }
 
-/// A file or folder that is mounted at a path of the node's own until this is dropped. What was mounted from there stays.
+/// A file or directory that is bind-mounted at a path of the node's own until this is dropped. Mounts made from that
+/// path stay.
 pub(super) struct BoundMount(PathBuf);
 
 impl BoundMount {
@@ -67,7 +68,7 @@ impl Drop for BoundMount {
             tracing::warn!(path = %self.0.display(), %error, "a pod's volume stays mounted");
             return;
         }
-        // The empty folder or file that it was mounted on, and the folder of its container's mounts after the last one.
+        // Remove the empty mount point, and the directory of the container's mounts after the last one.
         let _ = fs::remove_dir(&self.0).or_else(|_| fs::remove_file(&self.0));
         let _ = self.0.parent().map(fs::remove_dir);
     }
@@ -142,9 +143,9 @@ impl Mounted {
         fs::copy(path_of(&self.file()?), place).map(drop)
     }
 
-    /// Gives the file another name: what is written there is in the file. One of another file system cannot have that
-    /// (text from the API is kept in memory); where it is read-only it is copied, as it would not follow the API either way.
-    /// Otherwise it is mounted there, which needs root; [`guest_files::remove`] unmounts it.
+    /// Hard-links the file, so that writes through the link reach it. That is impossible across file systems (text from
+    /// the API is kept in memory). Then a read-only file is copied, as it would not follow the API either way. A
+    /// writable one is mounted there, which needs root; [`guest_files::remove`] unmounts it.
     pub(super) fn link_to(&self, link: &Path) -> io::Result<()> {
         link.parent().map_or(Ok(()), fs::create_dir_all)?;
         // Through a handle, as the path may be a link.

@@ -1,7 +1,7 @@
-//! The pods of this process: sandboxes, their containers, and what CRI asks of them.
+//! The pods of this process: sandboxes, their containers, and CRI's operations on them.
 //!
-//! Invariant: an address belongs to one sandbox from its start to its removal; a container's record says how it
-//! ended before anybody is told that it did. Only Linux containers outlive this process (`adoption`).
+//! Invariant: an address belongs to one sandbox from its start to its removal; a container's exit is recorded before it
+//! is announced. Only Linux containers outlive this process (`adoption`).
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -32,7 +32,7 @@ use super::{
     sandbox::{Sandbox, is_host_network},
 };
 
-/// The grace period of containers that end with their sandbox or by their removal.
+/// The grace period of containers that are stopped with their sandbox or by their removal.
 const FORCED: Duration = Duration::ZERO;
 
 /// The sandbox annotation with the images of the pod's containers, separated by spaces.
@@ -43,10 +43,10 @@ pub(super) struct Pods {
     pub network: Network,
     pub events: Events,
     pub wasm: Arc<dyn Backend>,
-    /// Why there are no Linux containers, if that is so.
+    /// The backend for Linux containers, or the reason why there is none.
     pub linux: Result<Arc<Linux>, String>,
     linux_backend: Option<Arc<dyn Backend>>,
-    /// Network plugins of others, which connect pods once they are in charge.
+    /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
     /// Guards look-ups and changes of the maps, never held over `.await`.
     tables: Mutex<Tables>,
@@ -58,7 +58,8 @@ struct Tables {
     containers: HashMap<String, Arc<Container>>,
     /// Containers by sandbox, in order of their creation.
     members: HashMap<String, Vec<String>>,
-    /// Sandboxes and containers by name and attempt: kubelet never makes the same one twice, unless it lost an answer.
+    /// Sandboxes and containers by name and attempt: a kubelet never creates the same one twice, unless it lost a
+    /// response.
     names: BTreeMap<String, String>,
 }
 
@@ -110,8 +111,8 @@ impl Pods {
         })
     }
 
-    /// Leaves the pods' network to plugins. Pods that Naru has connected begin anew there, since their addresses may be those of
-    /// others now.
+    /// Hands the pod network over to plugins. Pods that Naru has connected restart in that network, since their
+    /// addresses may belong to others now.
     async fn hand_pods_over(&self, linux: &Linux) {
         self.network.expect_namespaces();
         if let Err(error) = linux.leave_pods_to_plugins().await {
@@ -193,7 +194,8 @@ impl Pods {
     /// Prepares a sandbox that has its address.
     async fn open(&self, sandbox: &Sandbox) -> Result<(), PodError> {
         self.start_policies(sandbox).await.map_err(PodError::Start)?;
-        // The machine's localhost is only for guests beside Linux containers, so a guess is not enough with `hostNetwork`.
+        // Only guests beside Linux containers may use the host's localhost, so a guess is not enough with
+        // `hostNetwork`.
         let needs_linux = if sandbox.own_address.is_some() { Self::may_have_linux } else { Self::has_linux };
         if needs_linux(self, &sandbox.config) {
             self.open_linux(sandbox).await?;
@@ -201,12 +203,12 @@ impl Pods {
         sandbox.open_host_ports().map_err(PodError::Start)
     }
 
-    /// Has the policies for the pod hold from the first moment on.
+    /// Enforces the pod's NetworkPolicies from the first moment on.
     pub(super) async fn start_policies(&self, sandbox: &Sandbox) -> Result<(), String> {
         self.note_namespace(sandbox);
         match sandbox.own_address {
             Some(address) => self.network.start_policies(&sandbox.metadata().uid, address).await,
-            None => Ok(()), // With `hostNetwork`, it is part of the node.
+            None => Ok(()), // With `hostNetwork`, the pod is part of the node.
         }
     }
 
@@ -233,7 +235,7 @@ impl Pods {
         let Some(namespace) = &opened.network else { return Ok(()) };
         if sandbox.namespace.set(namespace.clone()).is_ok() {
             self.note_namespace(sandbox);
-            // The pod's address now leads into the namespace.
+            // The pod's address is now routed into the namespace.
             for running in self.members(&sandbox.id).iter().filter_map(|container| container.running()) {
                 running.join_namespace(sandbox.own_address.is_none()).map_err(PodError::Start)?;
             }
@@ -241,8 +243,8 @@ impl Pods {
         Ok(())
     }
 
-    /// Gives a pod of WebAssembly alone a network namespace if a program of the machine has one of its ports on all addresses.
-    /// Without one, the pod's address is among these.
+    /// Gives a WebAssembly-only pod a network namespace if a host program has bound one of its ports on all addresses.
+    /// Without a namespace, those include the pod's address.
     async fn avoid_taken_ports(&self, sandbox: &Sandbox, ports: &[u16]) -> Result<(), PodError> {
         let shares_network = sandbox.own_address.is_some() && sandbox.namespace.get().is_none();
         if !(self.linux.is_ok() && shares_network && ports.iter().copied().any(is_taken_on_all_addresses)) {
@@ -268,7 +270,7 @@ impl Pods {
         tables.sandboxes.insert(sandbox.id.clone(), sandbox);
     }
 
-    /// Whether the pod has a container that is not known to be WebAssembly. Only kubelets of Naru tell the images.
+    /// Whether the pod has a container that is not known to be WebAssembly. Only Naru's agent lists the images.
     fn may_have_linux(&self, config: &PodSandboxConfig) -> bool {
         let is_wasm = |image: &str| {
             self.images.get(image).is_some_and(|image| matches!(image.kind, ImageKind::Wasm { .. }))
@@ -284,7 +286,7 @@ impl Pods {
         config.annotations.get(IMAGES).is_some_and(|images| images.split_whitespace().any(is_linux))
     }
 
-    /// Ends all of its containers. What is gone already is stopped.
+    /// Stops all containers of the sandbox. Succeeds if the sandbox no longer exists.
     pub(super) async fn stop_sandbox(&self, id: &str) -> Result<(), PodError> {
         let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
         let was_ready = sandbox.stop();
@@ -317,7 +319,7 @@ impl Pods {
         {
             let mut tables = self.tables();
             if tables.sandboxes.remove(&sandbox.id).is_none() {
-                return Ok(()); // Somebody else was faster.
+                return Ok(()); // A concurrent call was faster.
             }
             tables.members.remove(&sandbox.id);
             tables.names.remove(&sandbox_name(&sandbox.metadata()));
@@ -368,7 +370,7 @@ impl Pods {
             ImageKind::Wasm { .. } => None,
         };
         let container = Arc::new(self.create(&id, &sandbox, image, config, of_pod).await?);
-        // It may have been stopped, or removed, while a module was compiled.
+        // The sandbox may have been stopped or removed while a module was compiled.
         let is_ready = {
             let mut tables = self.tables();
             let is_ready = sandbox.is_ready();
@@ -398,21 +400,21 @@ impl Pods {
         let created = container
             .begin_start()
             .map_err(|state| PodError::NotCreated { id: container.id.clone(), state })?;
-        // In a task of its own: a caller that hangs up must not leave it half started.
+        // In a task of its own: a caller that disconnects must not leave the container half started.
         let pods = Arc::clone(self);
         let started = tokio::spawn(async move { pods.start(container, created).await });
         started.await.unwrap_or_else(|error| Err(PodError::Start(error.to_string())))
     }
 
-    /// Returns when it ended. A container that does not run is stopped already.
+    /// Returns when the container has exited. Succeeds if it is not running.
     pub(super) async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), PodError> {
         let container = self.container(id)?;
-        // In a task of its own: a caller that hangs up must not take the grace period's end with it.
+        // In a task of its own: a caller that disconnects must not cancel the kill after the grace period.
         let stopped = tokio::spawn(end(container, grace));
         stopped.await.map_err(|error| PodError::Start(error.to_string()))
     }
 
-    /// Ends it if it still runs. What is gone already is removed.
+    /// Stops the container first if it still runs. Succeeds if it no longer exists.
     pub(super) async fn remove_container(&self, id: &str) -> Result<(), PodError> {
         let Ok(container) = self.container(id) else { return Ok(()) };
         end(Arc::clone(&container), FORCED).await;
@@ -497,7 +499,7 @@ impl Pods {
         ids.filter_map(|id| tables.containers.get(id).cloned()).collect()
     }
 
-    /// By its id or the beginning of it, if no other begins so.
+    /// Finds a sandbox by its id, or by a unique prefix of it.
     pub(super) fn sandbox(&self, id: &str) -> Result<Arc<Sandbox>, PodError> {
         find(&self.tables().sandboxes, id).ok_or_else(|| PodError::NoSandbox(id.to_owned()))
     }
@@ -506,12 +508,12 @@ impl Pods {
         find(&self.tables().containers, id).ok_or_else(|| PodError::NoContainer(id.to_owned()))
     }
 
-    /// Ends everything, when the process ends. With `keeps_linux`, Linux containers go on for the next process.
+    /// Stops everything when the process exits. With `keeps_linux`, Linux containers keep running for the next process.
     pub(super) async fn shut_down(&self, grace: Duration, keeps_linux: bool) {
         self.network.close();
         let sandboxes = self.sandboxes().into_iter().filter(|sandbox| sandbox.linux.initialized());
         if keeps_linux {
-            // To the next process, the pods' other containers are lost: they have not ended by themselves.
+            // To the next process, the pods' other containers are lost: they have not exited by themselves.
             for sandbox in sandboxes.clone() {
                 sandbox.linux.get().into_iter().for_each(|linux| linux.notes.close());
             }
@@ -520,9 +522,9 @@ impl Pods {
         let ending = ending.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
         futures::future::join_all(ending.map(|container| end(container, grace))).await;
         if keeps_linux && sandboxes.clone().next().is_some() {
-            return; // Connections to these pods go on, too.
+            return; // Connections to these pods keep working, too.
         }
-        // Network namespaces, cgroups and mounts do not end with the process.
+        // Network namespaces, cgroups and mounts outlive the process.
         let removals = sandboxes.map(|sandbox| async move {
             if let Err(error) = self.remove_sandbox(&sandbox.id).await {
                 tracing::warn!(sandbox = sandbox.id, %error, "a pod leaves something behind");
@@ -584,7 +586,8 @@ impl Pods {
         Ok(())
     }
 
-    /// Tells the pod's counter which containers run: it may have to be added to what others have counted.
+    /// Tells the pod's counter whether the running containers count their own requests: its count may have to be added
+    /// to those of others.
     fn note_who_counts(&self, sandbox: &Sandbox) {
         let Some(address) = sandbox.own_address else { return };
         let running = self.members(&sandbox.id).into_iter().filter_map(|container| container.running());
@@ -592,7 +595,7 @@ impl Pods {
         self.network.traffic(address.into()).note_containers(count.contains(&true), count.contains(&false));
     }
 
-    /// Records the end of a container when it comes.
+    /// Records the container's exit when it happens.
     fn watch(self: Arc<Self>, container: Arc<Container>, running: Arc<dyn RunningContainer>) {
         tokio::spawn(async move {
             let status = running.wait().await;
@@ -604,7 +607,7 @@ impl Pods {
 
     fn sandbox_address(&self, config: &PodSandboxConfig) -> Result<IpAddr, PodError> {
         if is_host_network(config) {
-            // Only Naru's agent tells the node's address. A kubelet takes the one that it was given itself.
+            // Only Naru's agent sends the node's address. A kubelet uses the one that it was configured with.
             let by_option = || self.linux.as_ref().ok().map(|linux| linux.node_address().into());
             let own = self.network.node_address().or_else(by_option);
             return own.ok_or(PodError::Missing("the node has no address yet for pods with hostNetwork"));
@@ -640,7 +643,7 @@ impl Pods {
     }
 }
 
-/// A name that is free again unless it is kept: also when the caller hangs up in the middle of a call.
+/// A reserved name that is released unless it is kept, even if the caller disconnects in the middle of a call.
 struct Reservation<'a> {
     pods: &'a Pods,
     name: Option<String>,
@@ -660,7 +663,7 @@ impl Drop for Reservation<'_> {
     }
 }
 
-/// Tries addresses that nobody uses. On the pod's own, another of its containers may have the port.
+/// Tests the port on unused addresses. On the pod's own address, another of its containers may have bound it.
 fn is_taken_on_all_addresses(port: u16) -> bool {
     let bind = |address: IpAddr| {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -730,7 +733,7 @@ fn new_id() -> String {
     hex::encode(rand::random::<[u8; 32]>())
 }
 
-/// The status of a sandbox with its containers, as one look.
+/// The statuses of a sandbox's containers.
 pub(super) fn statuses(pods: &Pods, sandbox: &Sandbox) -> Vec<cri::ContainerStatus> {
     pods.members(&sandbox.id).iter().map(|container| messages::container_status(container)).collect()
 }

@@ -22,7 +22,7 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    /// Waits for another holder to end until `deadline`.
+    /// Waits until `deadline` for another holder to exit.
     ///
     /// # Errors
     /// [`RuntimeError::Taken`] when another process still holds it then.
@@ -33,7 +33,7 @@ impl Lock {
             match file.try_lock() {
                 Ok(()) => return Ok(Self { _file: file }),
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                    // Another process: its lock gives no sign that it is free.
+                    // Poll, because nothing signals that another process has released its lock.
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
                 Err(TryLockError::WouldBlock) => return Err(RuntimeError::Taken(what.to_owned())),
@@ -43,7 +43,7 @@ impl Lock {
     }
 }
 
-/// The listening socket; its file goes with it.
+/// The listening socket. Its file is removed on drop.
 pub(super) struct Socket {
     pub listener: Option<UnixListener>,
     path: PathBuf,
@@ -51,15 +51,15 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Replaces what a dead runtime left behind, never a living one's socket. Only this user may connect.
-    /// Waits for a living one to end until `deadline`.
+    /// Replaces the socket of a dead runtime, never that of a running one. Only this user may connect. Waits until
+    /// `deadline` for a running one to exit.
     pub(super) async fn bind(path: &Path, deadline: Instant) -> Result<Self, RuntimeError> {
         let failed = |source| RuntimeError::Io { path: path.to_owned(), source };
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).map_err(failed)?;
         }
         let lock = Lock::take(&beside(path, ".lock"), path, deadline).await?;
-        // Under a name of its own until its permissions are right; then it appears.
+        // Bind under a temporary name until the permissions are set, then rename.
         let temporary = beside(path, ".new");
         let _ = fs::remove_file(&temporary);
         let listener = UnixListener::bind(&temporary).map_err(failed)?;
@@ -81,10 +81,10 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Returns when the process that started this one is gone.
+/// Returns when the parent process has exited.
 ///
-/// Watches the process and not, as `PR_SET_PDEATHSIG` does, the thread that started it: a parent with a thread pool
-/// ends threads while it lives.
+/// Watches the process and not, as `PR_SET_PDEATHSIG` does, the thread that started it: in a parent with a thread pool,
+/// threads exit while the process lives.
 pub(super) async fn parent_is_gone() -> io::Result<()> {
     let Some(parent) = getppid().filter(|parent| *parent != Pid::INIT) else { return Ok(()) };
     let handle: OwnedFd = match pidfd_open(parent, PidfdFlags::empty()) {
@@ -92,14 +92,14 @@ pub(super) async fn parent_is_gone() -> io::Result<()> {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    // It may have gone between the two calls, and its number to another.
+    // The parent may have exited between the two calls, and its pid been reused.
     if getppid() != Some(parent) {
         return Ok(());
     }
     exited(handle).await
 }
 
-/// Returns when the process `pid` of this machine, whoever started it, has ended.
+/// Returns when the process `pid` on this host has exited, whoever started it.
 pub async fn until_exit(pid: i32) -> io::Result<()> {
     let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };
     match pidfd_open(pid, PidfdFlags::empty()) {
@@ -111,7 +111,7 @@ pub async fn until_exit(pid: i32) -> io::Result<()> {
 
 async fn exited(process: OwnedFd) -> io::Result<()> {
     let (gone, wait) = tokio::sync::oneshot::channel();
-    // A thread that does nothing but wait; the process does not wait for it when it ends.
+    // A thread that only waits. It does not keep this process from exiting.
     std::thread::Builder::new().name("process".to_owned()).stack_size(64 << 10).spawn(move || {
         let _ = gone.send(wait_for_exit(&process));
     })?;
@@ -128,7 +128,7 @@ fn wait_for_exit(process: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Each pod takes a socket or two: as many files as the system lets this process have.
+/// Raises the limit of open files as far as the system allows: each pod takes a socket or two.
 pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum

@@ -18,7 +18,7 @@ use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 
 use super::linux::{LinuxSandbox, SandboxNote, maps_ports};
 
-/// Resolver libraries ask no more name servers than this.
+/// Resolver libraries query no more name servers than this.
 pub(super) const MAX_NAME_SERVERS: usize = 3;
 
 pub(super) struct Sandbox {
@@ -28,7 +28,7 @@ pub(super) struct Sandbox {
     pub created_at: i64,
     /// The address of all containers.
     pub address: IpAddr,
-    /// The second address of all containers, if the first is one of IPv4.
+    /// The IPv6 address of all containers, if their first address is IPv4.
     pub ipv6: Option<Ipv6Addr>,
     pub dns: Arc<DnsView>,
     /// The pod's own address; none with `hostNetwork`.
@@ -97,7 +97,7 @@ impl Sandbox {
         self.linux.get().is_some_and(|linux| linux.attachment.is_some())
     }
 
-    /// Notes the sandbox for the next runtime process, if it is to outlive this one.
+    /// Records the sandbox for the next runtime process, if it is to outlive this one.
     pub(super) fn note(&self) {
         let Some(linux) = self.linux.get() else { return };
         linux.notes.sandbox(&SandboxNote {
@@ -118,7 +118,7 @@ impl Sandbox {
         self.is_ready.load(Ordering::Acquire)
     }
 
-    /// Whether it was ready until now.
+    /// Marks the sandbox as stopped. Returns whether it was ready until now.
     pub(super) fn stop(&self) -> bool {
         self.is_ready.swap(false, Ordering::AcqRel)
     }
@@ -133,10 +133,10 @@ impl Sandbox {
         drop(self.creations.write().await);
     }
 
-    /// Ports of the host that lead to this pod. With `hostNetwork` its ports are the host's already.
+    /// Opens the pod's host ports. With `hostNetwork` its ports are the host's already.
     ///
     /// # Errors
-    /// Which port is taken.
+    /// A port is taken; the message names it.
     pub(super) fn open_host_ports(&self) -> Result<(), String> {
         self.host_ports().try_for_each(|(place, target)| self.network.open_host_port(place, target))
     }
@@ -165,7 +165,7 @@ impl Sandbox {
                 Protocol::Sctp => naru_network::Protocol::Sctp,
             };
             let port = u16::try_from(mapping.host_port).ok().filter(|port| *port != 0)?;
-            // Any address of the host is what no or an unspecified address means.
+            // A missing or unspecified address means all addresses of the host.
             let ip = mapping.host_ip.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
             let target = SocketAddr::new(address?.into(), u16::try_from(mapping.container_port).ok()?);
             Some((HostPort { ip, port, protocol }, target))
@@ -184,7 +184,7 @@ pub(super) fn is_host_network(config: &PodSandboxConfig) -> bool {
     options.is_some_and(|options| options.network() == NamespaceMode::Node)
 }
 
-/// The pod's host name; with `hostNetwork` it is the machine's.
+/// The pod's host name; with `hostNetwork` it is the host's.
 pub(super) fn host_name(sandbox: &PodSandboxConfig) -> String {
     match sandbox.hostname.as_str() {
         "" => rustix::system::uname().nodename().to_string_lossy().into_owned(),
@@ -198,7 +198,7 @@ pub(super) fn uses_node_dns(config: &PodSandboxConfig) -> bool {
         || config.annotations.get(USES_NODE_DNS).is_some_and(|value| value == "true")
 }
 
-/// The servers that guests ask for names. None if the node answers them.
+/// The name servers that guests query. Empty if the node resolves their names.
 fn name_servers(config: &PodSandboxConfig) -> Vec<IpAddr> {
     let named = config.dns_config.iter().filter(|_| !uses_node_dns(config)).flat_map(|dns| &dns.servers);
     named.take(MAX_NAME_SERVERS).filter_map(|server| server.parse().ok()).collect()

@@ -1,4 +1,4 @@
-//! The HTTP server behind CRI's Exec, Attach and PortForward: they answer a URL, which their client opens.
+//! The HTTP server behind CRI's Exec, Attach and PortForward: they return a URL, which their client opens.
 //!
 //! A URL is good for one connection. The server listens on 127.0.0.1 only, from the first of these calls on.
 //! Not here: `Stream` of the data plane, by which Naru's own agent runs programs without a URL.
@@ -35,7 +35,7 @@ const MAX_WAITING: usize = 1000;
 
 pub(super) struct StreamingServer {
     pods: Arc<Pods>,
-    /// Ends the server and its connections.
+    /// Stops the server and closes its connections.
     closing: CancellationToken,
     port: OnceCell<u16>,
     /// Destinations of unused URLs with the time of their creation, by the token in the URL's path. Never locked over an await.
@@ -61,7 +61,7 @@ impl StreamingServer {
         self.url(Destination::Program(stream_request::Request::Exec(start), options)).await
     }
 
-    /// The URL that leads to a container's own program.
+    /// The URL that attaches to a container's own program.
     pub(super) async fn attach(self: &Arc<Self>, request: cri::AttachRequest) -> Result<String, PodError> {
         let cri::AttachRequest { container_id, stdin, tty, stdout, stderr } = request;
         let options = checked(Options { stdin, stdout, stderr, tty })?;
@@ -70,7 +70,7 @@ impl StreamingServer {
         self.url(Destination::Program(stream_request::Request::Attach(start), options)).await
     }
 
-    /// The URL that leads to ports of a pod.
+    /// The URL that forwards ports of a pod.
     pub(super) async fn port_forward(
         self: &Arc<Self>,
         request: cri::PortForwardRequest,
@@ -115,7 +115,7 @@ impl StreamingServer {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => drop(tokio::spawn(Arc::clone(&self).serve(stream))),
-                // Out of file descriptors, most likely: let some connections end.
+                // Most likely out of file descriptors: wait for some connections to close.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -163,7 +163,7 @@ impl StreamingServer {
     }
 }
 
-/// As CRI wants them.
+/// Validates stream options as CRI requires.
 fn checked(options: Options) -> Result<Options, PodError> {
     let invalid = |text: &str| Err(PodError::Invalid(text.to_owned()));
     match options {

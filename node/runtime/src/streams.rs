@@ -17,7 +17,7 @@ use super::{
     pods::Pods,
 };
 
-/// Bytes of each output stream that are kept of a program whose whole output is asked for.
+/// The maximum number of bytes kept per stream when a program's whole output is requested.
 const MAX_OUTPUT: usize = 16 << 20;
 
 /// Messages from a client: the start of a program, then its input.
@@ -30,7 +30,7 @@ impl Pods {
         Ok((container, running))
     }
 
-    /// Runs a program to its end, for at most `timeout` seconds; 0 is no limit.
+    /// Runs a program to completion, for at most `timeout` seconds; 0 is no limit.
     pub(super) async fn exec_sync(
         &self,
         request: cri::ExecSyncRequest,
@@ -48,7 +48,8 @@ impl Pods {
         }
     }
 
-    /// Starts what the first of `requests` asks for, and serves it in the background until it ends or its client goes.
+    /// Starts the session that the first of `requests` describes, and serves it in the background until it ends or its
+    /// client disconnects.
     pub(super) async fn stream(
         &self,
         mut requests: Requests,
@@ -123,7 +124,7 @@ fn response(output: Output) -> Response {
     }
 }
 
-/// Hands the client's input on. Returns when the client is gone.
+/// Forwards the client's input. Returns when the client disconnects.
 async fn feed(mut input: Option<Box<dyn Input>>, resize: Option<Resize>, mut requests: Requests) {
     while let Some(Ok(message)) = requests.next().await {
         if let (Some(Request::Resize(size)), Some(resize)) = (&message.request, &resize) {
@@ -139,7 +140,7 @@ async fn feed(mut input: Option<Box<dyn Input>>, resize: Option<Resize>, mut req
             _ => true,
         };
         if !is_open {
-            input = None; // A program that takes no more input goes on without.
+            input = None; // A program that takes no more input keeps running.
         }
     }
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Pieces that wait to be sent on a connection, and on each of its streams to be read: a slow reader slows the writer.
+/// The capacity, in chunks, of a connection's send queue and of each stream's receive queue: a slow reader slows the
+/// writer.
 const QUEUE: usize = 16;
 
 /// A message for the client.
@@ -20,18 +21,18 @@ pub enum Outgoing {
     End {
         channel: u32,
     },
-    /// A stream that the client opened is taken.
+    /// Accepts a stream that the client opened.
     Accept {
         channel: u32,
     },
-    /// A stream ends here, in both directions.
+    /// Resets a stream in both directions.
     Reset {
         channel: u32,
     },
     Pong {
         id: u32,
     },
-    /// Everything before this, then the end of the connection.
+    /// Closes the connection after all earlier messages are sent.
     Close,
 }
 
@@ -94,7 +95,7 @@ pub struct Stream {
     pub headers: Vec<(String, String)>,
     pub input: Input,
     pub output: Output,
-    /// The client wants nothing more of it, in either direction.
+    /// Cancelled when the client resets the stream in both directions.
     pub is_reset: Arc<CancellationToken>,
 }
 

@@ -5,12 +5,12 @@
 //! all of them become the same channels. The node's agent and the runtime serve them, each to its own clients.
 //! Not here: who may connect (the servers), and running programs (the runtime).
 
-mod channel; // Streams, whatever carries them.
+mod channel; // Streams, independent of their transport.
 mod negotiation; // Chooses the protocol of a connection.
 mod port_forward;
 mod remote_command; // exec and attach.
 mod spdy;
-mod upgrade; // From an HTTP request to the connection that is served.
+mod upgrade; // Upgrades an HTTP request and serves the connection.
 mod websocket;
 
 pub use negotiation::Refusal;

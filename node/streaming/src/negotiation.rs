@@ -53,7 +53,7 @@ impl From<tonic::Status> for Refusal {
     }
 }
 
-/// The carrier, and the headers by which the client learns of it.
+/// Chooses the transport, and returns it with the response headers that announce it.
 pub fn negotiate(headers: &HeaderMap, known: KnownProtocols) -> Result<(Carrier, HeaderMap), Refusal> {
     let wants = |protocol: &str| {
         list(headers, &header::UPGRADE).any(|asked| asked.eq_ignore_ascii_case(protocol))
@@ -104,7 +104,7 @@ fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &
     values.flat_map(|value| value.split(',')).map(str::trim).filter(|text| !text.is_empty())
 }
 
-/// The first of the client's that is known.
+/// The first protocol offered by the client that is supported.
 fn choose(offered: &[&str], known: &[&'static str]) -> Option<&'static str> {
     offered.iter().find_map(|protocol| known.iter().find(|known| *known == protocol).copied())
 }

@@ -1,7 +1,7 @@
 //! Port-forward: bytes between a client's streams and a port of a pod.
 //!
-//! Each forwarded connection is two streams: the data, and an error stream on which the client learns why it ended,
-//! if it did not end well.
+//! Each forwarded connection is two streams: the data, and an error stream that tells the client why the connection
+//! failed, if it did.
 
 use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -70,7 +70,7 @@ impl Target {
     }
 }
 
-/// Serves a client that opens a pair of streams per connection, until it goes.
+/// Serves a client that opens a pair of streams per connection, until it disconnects.
 pub async fn over_spdy(reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin, target: Target) {
     let (queue, outgoing) = Queue::new();
     let (sender, mut streams) = mpsc::channel(8);
@@ -84,7 +84,7 @@ pub async fn over_spdy(reader: impl AsyncRead + Unpin, writer: impl AsyncWrite +
             }
         }
     };
-    // With the client its connections go, too.
+    // When the client disconnects, its forwarded connections are closed, too.
     tokio::select! {
         () = spdy::serve(reader, writer, sender, (queue, outgoing)) => {}
         () = pairing => {}
@@ -101,7 +101,7 @@ async fn pair(waiting: &mut Waiting, stream: Stream) -> Option<Connection> {
     let is_known = matches!(stream.header("streamtype"), "data" | "error");
     let id = stream.header("requestid").to_owned();
     let Some(port) = port.filter(|_: &u16| is_known && !id.is_empty()) else {
-        let _ = stream.output.reset().await; // The client may be gone, which the connection learns by itself.
+        let _ = stream.output.reset().await; // The client may have disconnected, which the connection detects by itself.
         return None;
     };
     match waiting.remove(&id) {
@@ -139,7 +139,7 @@ pub async fn over_websocket<S: AsyncRead + AsyncWrite + Unpin>(
         let (data, error) = (queue.channel(2 * index), queue.channel(2 * index + 1));
         let target = target.clone();
         connections.spawn(async move {
-            // By the port's number the client knows which is which.
+            // The port number tells the client which channel belongs to which port.
             let number = Bytes::copy_from_slice(&port.to_le_bytes());
             if data.send(number.clone()).await.is_ok() && error.send(number).await.is_ok() {
                 let is_reset = Arc::new(CancellationToken::new());
@@ -195,7 +195,7 @@ async fn from_pod(mut reader: OwnedReadHalf, data: &Output) {
     }
 }
 
-/// The end of the input is passed on, too: many servers answer only then.
+/// Forwards the input to the pod, including EOF: many servers respond only then.
 async fn to_pod(mut input: Input, mut writer: OwnedWriteHalf) {
     while let Some(bytes) = input.recv().await {
         if writer.write_all(&bytes).await.is_err() {

@@ -1,7 +1,7 @@
-//! exec and attach: a program's standard streams, and how it ended, over the channels of one connection.
+//! exec and attach: a program's standard streams and exit status, over the channels of one connection.
 //!
-//! Over a WebSocket a channel is a number; over SPDY the client opens a stream for each. How the program ended is told
-//! on the error channel, as a `Status`: `Success`, or with the exit code among its causes.
+//! Over a WebSocket a channel is a number; over SPDY the client opens a stream for each. The exit status is sent on the
+//! error channel, as a `Status`: `Success`, or with the exit code among its causes.
 
 use std::{pin::pin, time::Duration};
 
@@ -23,8 +23,8 @@ use super::{
     websocket::{self, Dialect},
 };
 
-/// In version 5 a client can end its input; its other channels are those of version 4. Before that, the error channel
-/// has nothing but the message of a failure.
+/// In version 5 a client can close its stdin; its other channels are those of version 4. Before version 4, the error
+/// channel carries only the message of a failure.
 pub const PROTOCOLS: KnownProtocols = KnownProtocols {
     websocket: &[
         "v5.channel.k8s.io",
@@ -54,10 +54,10 @@ pub struct Options {
     pub tty: bool,
 }
 
-/// A program in the runtime, from here. It ends when `requests` is dropped.
+/// A handle to a program in the runtime. The program stops when `requests` is dropped.
 pub struct Program {
-    /// For messages: `[sh -c exit]`, as Go prints lists. None for a container that is attached to, whose end is no
-    /// matter of this connection.
+    /// The command, for error messages: `[sh -c exit]`, as Go prints lists. None for attach, where the container's exit
+    /// does not concern this connection.
     pub command: Option<String>,
     pub requests: mpsc::Sender<StreamRequest>,
     pub responses: Responses,
@@ -67,7 +67,7 @@ pub struct Program {
 pub type Responses = BoxStream<'static, Result<StreamResponse, Status>>;
 
 impl Program {
-    /// Starts a program, or joins one, as `start` says. `open` hands the requests to the runtime.
+    /// Starts a program or attaches to one, as `start` specifies. `open` sends the requests to the runtime.
     pub async fn start<F: Future<Output = Result<Responses, Status>>>(
         start: stream_request::Request,
         open: impl FnOnce(mpsc::Receiver<StreamRequest>) -> F,
@@ -83,7 +83,7 @@ impl Program {
     }
 }
 
-/// The client's side.
+/// The client's streams of an exec or attach session.
 struct Session {
     stdin: Option<Input>,
     /// Sizes of the client's terminal, as JSON.
@@ -115,11 +115,11 @@ pub async fn over_websocket<S: AsyncRead + AsyncWrite + Unpin>(
         has_status: protocol.starts_with('v'),
     };
     drop(queue);
-    // An empty message tells the client that it is connected; a new queue has room for it.
+    // An empty message tells the client that it is connected; a new queue has capacity for it.
     let _ = session.stdout.as_ref().or(session.stderr.as_ref()).unwrap_or(&session.error).send("").await;
     let channels =
         websocket::channels(socket, vec![stdin, None, None, None, resize], Dialect::of(protocol), outgoing);
-    // The program ends with its client; the connection once everything is said.
+    // The program stops when its client disconnects; the connection closes once all output is sent.
     let mut channels = pin!(channels);
     tokio::select! {
         () = &mut channels => {}
@@ -140,7 +140,7 @@ pub async fn over_spdy(
         if let Some(session) = Session::gather(streams, options).await {
             session.serve(program).await;
         }
-        let _ = closing.push(Outgoing::Close).await; // It may be gone already.
+        let _ = closing.push(Outgoing::Close).await; // It may be closed already.
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -150,7 +150,7 @@ pub async fn over_spdy(
 }
 
 impl Session {
-    /// Waits for the streams that the client's options promise.
+    /// Waits for the streams that the client's options announce.
     async fn gather(mut streams: mpsc::Receiver<channel::Stream>, options: Options) -> Option<Self> {
         let mut found: [Option<channel::Stream>; 5] = Default::default();
         let wanted = [options.stdin, options.stdout, options.stderr, true, options.tty];
@@ -184,7 +184,7 @@ impl Session {
         })
     }
 
-    /// Until the program has ended and everything is said, or the client is gone.
+    /// Runs until the program has exited and all output is sent, or the client disconnects.
     async fn serve(self, program: Program) {
         let Self { stdin, resize, stdout, stderr, error, has_status } = self;
         let Program { command, requests, mut responses } = program;
@@ -232,7 +232,8 @@ async fn send(output: Option<&Output>, bytes: Vec<u8>) -> Result<(), Gone> {
     }
 }
 
-/// Passes the client's input on, and its end. Keeps `requests`, by which the runtime knows that somebody is there.
+/// Forwards the client's stdin, including EOF. Keeps `requests` open, which tells the runtime that a client is
+/// connected.
 async fn feed(stdin: Option<Input>, requests: mpsc::Sender<StreamRequest>) -> std::convert::Infallible {
     use stream_request::Request;
     if let Some(mut stdin) = stdin {
@@ -243,12 +244,12 @@ async fn feed(stdin: Option<Input>, requests: mpsc::Sender<StreamRequest>) -> st
             }
         }
         let request = StreamRequest { request: Some(Request::StdinEnd(true)) };
-        let _ = requests.send(request).await; // A program that ended needs none.
+        let _ = requests.send(request).await; // A program that has exited needs no input.
     }
     std::future::pending().await
 }
 
-/// Passes the sizes of the client's terminal on.
+/// Forwards the sizes of the client's terminal.
 async fn pass_sizes(resize: Option<Input>, requests: mpsc::Sender<StreamRequest>) {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "PascalCase")]

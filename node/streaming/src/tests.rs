@@ -26,7 +26,7 @@ fn target() -> Target {
     Target { address: [127, 0, 0, 1].into(), new_socket: None, pod: "web_default".into(), uid: "u".into() }
 }
 
-/// A server that answers, once its client has said everything, with what that was.
+/// A server that reads until EOF and then echoes what it received.
 async fn echo() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -167,7 +167,7 @@ async fn exec_works_in_all_older_protocol_versions() {
     let input = Message::binary(b"\0hi".to_vec());
     for protocol in ["", "channel.k8s.io"] {
         let (messages, received) = remote_command_in(protocol, input.clone()).await;
-        // The first one says that the connection is made.
+        // The first message signals that the connection is established.
         let expected = ["\x01".to_owned(), "\x01hello".to_owned(), format!("\x03{failure}")];
         assert_eq!(messages, expected.map(|text| Message::binary(text.into_bytes())));
         assert_eq!(received, b"hi");

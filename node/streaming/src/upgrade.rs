@@ -1,4 +1,4 @@
-//! From an HTTP request to the connection that is served.
+//! Upgrades an HTTP request and serves the resulting connection.
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::{
@@ -15,11 +15,11 @@ use super::{
     websocket::{self, Dialect},
 };
 
-/// The client's connection once it speaks another protocol.
+/// The client's connection after the protocol upgrade.
 type Connection = TokioIo<Upgraded>;
 
-/// A request for a connection, and the protocol that was agreed on. The client learns of it by the answer that
-/// [`Upgrade::run`] and [`Upgrade::forward`] return; they serve the connection beside that, until `shutdown`.
+/// An upgrade request and the negotiated protocol. [`Upgrade::run`] and [`Upgrade::forward`] return the response that
+/// announces the protocol, and serve the connection in the background until `shutdown`.
 pub struct Upgrade {
     carrier: Carrier,
     headers: HeaderMap,
@@ -27,12 +27,12 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// exec or attach.
+    /// Negotiates an upgrade for exec or attach.
     pub fn for_program(request: &Request<Incoming>) -> Result<Self, Refusal> {
         Self::new(request, remote_command::PROTOCOLS)
     }
 
-    /// port-forward.
+    /// Negotiates an upgrade for port-forward.
     pub fn for_ports(request: &Request<Incoming>) -> Result<Self, Refusal> {
         Self::new(request, port_forward::PROTOCOLS)
     }

@@ -21,9 +21,9 @@ use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 use super::channel::Outgoing;
 
 const MAX_MESSAGE: usize = 16 << 20;
-/// The time that a client has to answer the closing message. Closing earlier could lose messages to it.
+/// How long a client has to respond to the close frame. Closing earlier could lose messages to it.
 const GOODBYE: Duration = Duration::from_secs(2);
-/// In protocol v5: the channel whose number follows ends.
+/// In protocol v5, closes the channel whose number follows.
 const CLOSE_CHANNEL: u8 = 255;
 
 /// The encoding of a message's channel.
@@ -31,7 +31,7 @@ const CLOSE_CHANNEL: u8 = 255;
 pub enum Dialect {
     /// A byte with the channel's number, then the data.
     Binary,
-    /// As `Binary`, and clients can end a channel.
+    /// Like `Binary`, but clients can close a channel.
     BinaryWithClose,
     /// A digit and base64, for clients that can send only text.
     Base64,
@@ -49,7 +49,7 @@ impl Dialect {
         }
     }
 
-    /// The channel and what is for it; nothing where the message makes no sense.
+    /// Decodes a message into its channel and payload. Returns nothing if it is malformed.
     fn read(self, message: &Bytes) -> Option<(u8, Bytes)> {
         let first = *message.first()?;
         match self {
@@ -80,9 +80,9 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(connection: S) -> WebSock
     WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await
 }
 
-/// Carries channels until the client goes, or until all that would send are gone; then says goodbye.
+/// Multiplexes channels until the client disconnects or all senders are dropped; then sends a close frame.
 ///
-/// `inputs` are by number; what comes for another channel is dropped.
+/// `inputs` is indexed by channel number; data for other channels is dropped.
 pub async fn channels<S: AsyncRead + AsyncWrite + Unpin>(
     socket: WebSocketStream<S>,
     mut inputs: Vec<Option<mpsc::Sender<Bytes>>>,
@@ -101,7 +101,7 @@ pub async fn channels<S: AsyncRead + AsyncWrite + Unpin>(
                 }
                 continue;
             }
-            // An input that nobody reads any more is no reason to end the others.
+            // An input without a reader is no reason to close the others.
             if let Some(Some(input)) = inputs.get(usize::from(channel))
                 && !bytes.is_empty()
             {
@@ -127,7 +127,7 @@ async fn write<S: AsyncRead + AsyncWrite + Unpin>(
         let (channel, bytes) = match outgoing {
             Outgoing::Data { channel, bytes } => (channel as u8, bytes),
             Outgoing::Close => break,
-            // The protocol has no words for the end of one channel.
+            // The protocol cannot signal the end of a single channel.
             _ => continue,
         };
         if sink.send(dialect.write(channel, &bytes)).await.is_err() {

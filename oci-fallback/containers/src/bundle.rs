@@ -21,8 +21,8 @@ use crate::{
     seccomp,
 };
 
-/// In the order of their numbers.
-#[rustfmt::skip] // One a line would be a page.
+/// All capabilities, ordered by number.
+#[rustfmt::skip] // One capability per line would fill a page.
 const CAPABILITIES: [Capability; 41] = {
     use Capability::*;
     [
@@ -122,7 +122,7 @@ fn process(
     }
     let granted: oci::Capabilities = capabilities.iter().filter_map(|name| name.parse().ok()).collect();
     let mut sets = LinuxCapabilities::default();
-    // Without inheritable ones, a program with file capabilities gets no more than its user has.
+    // Without inheritable capabilities, a program with file capabilities gets no more than its user has.
     sets.set_bounding(Some(granted.clone()))
         .set_permitted(Some(granted.clone()))
         .set_effective(Some(granted))
@@ -136,13 +136,13 @@ fn process(
         .set_cwd(if spec.cwd.as_os_str().is_empty() { "/".into() } else { spec.cwd.clone() })
         .set_capabilities(Some(sets))
         .set_rlimits(Some(limits))
-        .set_no_new_privileges(spec.no_new_privileges.then_some(true)) // youki takes `false` for `true` in places.
+        .set_no_new_privileges(spec.no_new_privileges.then_some(true)) // youki treats `false` as `true` in places.
         .set_apparmor_profile(spec.apparmor_profile.clone())
         .set_oom_score_adj(spec.oom_score_adj.map(|score| permitted_oom_score(score, privileges)));
     Ok(process)
 }
 
-/// The lowest score that this process may give others, if the wanted one is below it.
+/// Raises the requested OOM score to the lowest that this process may assign, if necessary.
 fn permitted_oom_score(score: i32, privileges: &Privileges) -> i32 {
     if privileges.has(Capability::SysResource) && !is_in_user_namespace() {
         return score;
@@ -159,7 +159,7 @@ pub(crate) fn user(identity: &Identity) -> oci::User {
     user
 }
 
-/// Adds what every program expects.
+/// The container's environment, plus the variables that every program expects.
 pub(crate) fn environment(
     variables: &[(String, String)],
     identity: &Identity,
@@ -176,7 +176,7 @@ pub(crate) fn environment(
     usual.chain(given).map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-/// Their names without `CAP_`.
+/// The names of the container's capabilities, without `CAP_`.
 fn capabilities(changes: &Capabilities, privileges: &Privileges) -> Result<BTreeSet<String>, Error> {
     let plain = |name: &String| {
         let name = name.to_uppercase();
@@ -227,7 +227,7 @@ fn linux(
         Namespace::Path(path) => Some(namespace(kind, Some(path.clone()))),
         Namespace::Host => None,
     }));
-    // In version 1, programs expect the paths that /proc/self/cgroup tells to exist.
+    // With cgroup v1, programs expect the paths listed in /proc/self/cgroup to exist.
     if cgroups.is_v2() {
         namespaces.push(namespace(LinuxNamespaceType::Cgroup, None));
     }
@@ -249,7 +249,7 @@ fn linux(
         (_, true) => Some("rslave"),
         _ => None,
     };
-    // gVisor is a filter itself. It would answer `clone3` with EPERM, not with ENOSYS, and then glibc starts no threads.
+    // gVisor is a filter itself. It would fail `clone3` with EPERM, not with ENOSYS, and then glibc starts no threads.
     let filter = match &spec.seccomp {
         Seccomp::Default if has_gvisor(spec) => None,
         wanted => seccomp::profile(wanted, capabilities)?,
@@ -287,7 +287,7 @@ pub(crate) fn resources(wanted: &Resources, cgroups: &Cgroups) -> LinuxResources
         pids.set_limit(limit);
         pids
     });
-    // Most machines that lack this controller have no huge pages, either.
+    // Most hosts that lack this controller have no huge pages, either.
     let pages = wanted.hugepage_limits.iter().filter(|_| cgroups.has("hugetlb")).map(|(size, bytes)| {
         let mut limit = LinuxHugepageLimit::default();
         limit.set_page_size(size.clone()).set_limit(*bytes as i64);

@@ -1,4 +1,4 @@
-//! Control groups of version 1, 2 and hybrid: limits of whole sandboxes, usage, and the end of all processes in one.
+//! Control groups of version 1, 2 and hybrid: limits of whole sandboxes, usage, and killing all processes in a cgroup.
 //!
 //! The limits of a single container are the OCI runtime's job.
 
@@ -12,20 +12,20 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{Error, Resources, error::Tried};
 
-/// How long the kernel gets to end killed processes.
+/// How long to wait for killed processes to exit.
 const REMOVAL: Duration = Duration::from_secs(5);
-/// The number of times that a sum of weights is taken while it keeps changing.
+/// How many times the sum of CPU weights is recomputed while it keeps changing.
 const MAX_WEIGHINGS: usize = 8;
 
-/// The cgroup hierarchies of this machine.
+/// The cgroup hierarchies of this host.
 #[derive(Debug, Clone)]
 pub struct Cgroups {
-    /// Controller and folder: one per controller in version 1, a single one without a name in version 2.
+    /// Controller and directory: one per controller in version 1, a single one without a name in version 2.
     hierarchies: Vec<(String, PathBuf)>,
     is_v2: bool,
 }
 
-/// One cgroup, with its folder in each hierarchy.
+/// One cgroup, with its directory in each hierarchy.
 #[derive(Debug, Clone)]
 pub struct Cgroup {
     hierarchies: Cgroups,
@@ -35,16 +35,16 @@ pub struct Cgroup {
 /// Cgroups whose CPU quota is lifted. It applies again when this value is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct LiftedQuotas {
-    /// Each file with its former text, from the inside out.
+    /// Each quota file with its previous content, innermost cgroup first.
     files: Vec<(PathBuf, String)>,
 }
 
 /// The resource usage of a cgroup's processes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Since the cgroup was made.
+    /// CPU time since the cgroup was created.
     pub cpu_nanoseconds: u64,
-    /// The periods in which the CPU quota was used up, and the time for which the processes were paused then.
+    /// The periods in which the CPU quota was used up, and the time for which the processes were throttled.
     pub throttled_periods: u64,
     pub throttled_nanoseconds: u64,
     pub memory_bytes: u64,
@@ -105,7 +105,7 @@ impl Cgroup {
             for part in &self.path {
                 if self.hierarchies.is_v2 {
                     for controller in ["cpu", "cpuset", "memory", "pids", "hugetlb", "io"] {
-                        let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}")); // Not all exist.
+                        let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}")); // May be missing.
                     }
                 }
                 let parent = folder.clone();
@@ -128,7 +128,7 @@ impl Cgroup {
     /// Limits all processes of the cgroup together.
     pub fn limit(&self, resources: &Resources) -> Result<(), Error> {
         for (controller, file, value) in self.limits(resources) {
-            // Like other runtimes: most machines that lack this controller have no huge pages, either.
+            // Like other runtimes: most hosts that lack this controller have no huge pages, either.
             if controller == "hugetlb" && !self.hierarchies.has(controller) {
                 continue;
             }
@@ -221,7 +221,7 @@ impl Cgroup {
         limits
     }
 
-    /// Zeros for what cannot be read, for example because the cgroup is gone.
+    /// The cgroup's usage. Values that cannot be read, for example because the cgroup is gone, are zero.
     pub fn usage(&self) -> Usage {
         let is_v2 = self.hierarchies.is_v2;
         let memory = self.read("memory", "memory.stat");
@@ -253,7 +253,7 @@ impl Cgroup {
         field(&self.read("memory", file), "oom_kill")
     }
 
-    /// Lifts the CPU quotas of this cgroup and the one above it, the pod's. Killed processes need CPU time to end, and
+    /// Lifts the CPU quotas of this cgroup and its parent, the pod's. Killed processes need CPU time to exit, and
     /// thousands of them within a small quota would take a minute.
     pub(crate) fn lift_cpu_quota(&self) -> LiftedQuotas {
         let (name, unlimited) =
@@ -280,7 +280,7 @@ impl Cgroup {
                 result = result.and(remove_tree(&root.join(&self.path)));
             }
             match result {
-                // Killed processes need a moment to leave.
+                // Killed processes need a moment to exit.
                 Err(error) if error.raw_os_error() == Some(libc::EBUSY) && start.elapsed() < REMOVAL => {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -296,7 +296,7 @@ impl Cgroup {
         {
             return;
         }
-        // What is frozen cannot fork faster than it is killed.
+        // Frozen processes cannot fork faster than they are killed.
         let freezer = self.folder("freezer").filter(|folder| folder.join("freezer.state").exists());
         if self.processes().is_empty() {
             return;
@@ -308,7 +308,7 @@ impl Cgroup {
         for pid in self.processes() {
             let _ = kill_process(pid, Signal::KILL);
         }
-        // In version 1, a frozen process does not end. A privileged container may have frozen cgroups of its own.
+        // In version 1, a frozen process does not exit. A privileged container may have frozen cgroups of its own.
         tree(freezer).for_each(|folder| set(&folder, "THAWED"));
     }
 
@@ -333,7 +333,7 @@ impl Cgroup {
         Some(self.folder(controller)?.join(name))
     }
 
-    /// The first word of a file, which has a name in each version.
+    /// Parses the first word of a cgroup file, whose name differs between versions 1 and 2.
     fn number(&self, controller: &str, v1: &str, v2: &str) -> Option<u64> {
         let text = self.read(controller, if self.hierarchies.is_v2 { v2 } else { v1 });
         text.split_whitespace().next()?.parse().ok()
@@ -346,7 +346,7 @@ impl Cgroup {
 
 impl Drop for LiftedQuotas {
     fn drop(&mut self) {
-        // From the outside in: no quota may be larger than the one above it.
+        // Outermost cgroup first: no quota may exceed its parent's.
         for (file, quota) in self.files.iter().rev() {
             let _ = fs::write(file, quota); // The cgroup may be gone.
         }
@@ -371,7 +371,7 @@ fn remove_tree(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// A folder and all below it.
+/// A directory and all directories below it.
 fn tree(top: Option<PathBuf>) -> impl Iterator<Item = PathBuf> {
     let mut folders: Vec<_> = top.into_iter().collect();
     std::iter::from_fn(move || folders.pop().inspect(|folder| folders.extend(subfolders(folder))))
@@ -382,7 +382,7 @@ fn subfolders(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }
 
-/// The number behind a word at the start of a line.
+/// The number that follows a key at the start of a line.
 fn field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.trim().parse().ok()).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! Checkpoints: the memory, processes and files of a running container in one archive.
 //!
-//! The OCI runtime has CRIU save the processes, which stand still meanwhile and then go on. The files are read right after that.
-//! The archive is a tar file in the layout that `checkpointctl` reads (Kubernetes' KEP-2008):
+//! The OCI runtime has CRIU save the processes, which are frozen meanwhile and then resume. The files are read right
+//! after that. The archive is a tar file in the layout that `checkpointctl` reads (Kubernetes' KEP-2008):
 //!
 //! | name | content |
 //! | --- | --- |
@@ -34,12 +34,12 @@ use crate::{
     oci_runtime::OciRuntime,
 };
 
-/// The folder of CRIU's images, in the archive and in the work folder.
+/// The directory of CRIU's images, in the archive and in the work directory.
 const IMAGES: &str = "checkpoint";
-/// The beginning of the names of work folders, which are in the container's folder.
+/// The name prefix of work directories, which are in the container's directory.
 const WORK: &str = "checkpoint-work";
 const LOG: &str = "dump.log";
-/// The deepest nesting of folders in a container's changes. Each level takes a file descriptor.
+/// The deepest nesting of directories in a container's changes. Each level takes a file descriptor.
 const MAX_DEPTH: usize = 256;
 /// CRIU refuses processes with open connections or file locks unless it is told to save these, too.
 const OPTIONS: [&str; 4] = ["--leave-running", "--tcp-established", "--ext-unix-sk", "--file-locks"];
@@ -51,7 +51,7 @@ pub struct CheckpointSpec {
     pub archive: PathBuf,
     /// The time limit of the whole checkpoint.
     pub timeout: Duration,
-    /// The container's name for people.
+    /// The container's human-readable name.
     pub name: String,
     /// The image's name, and its name with the digest.
     pub image_name: String,
@@ -92,11 +92,11 @@ pub(crate) fn save(container: &Container, spec: &CheckpointSpec) -> Result<(), E
         }
         dump(container, &work, spec.timeout)?;
         pack(&container.folder, &work, &descriptions(container, spec)?, &file, deadline).tried(what)?;
-        // Unlike a new name by `rename`, this replaces no file.
+        // Unlike `rename`, a hard link never replaces an existing file.
         fs::hard_link(&draft, &spec.archive).tried(what)
     };
     let saved = write();
-    let _ = folder::remove(&work); // Otherwise it goes with the container.
+    let _ = folder::remove(&work); // Otherwise it is removed with the container.
     let _ = fs::remove_file(&draft);
     saved
 }
@@ -106,10 +106,10 @@ pub(crate) fn claim_name(id: &str) -> String {
     format!("{id}/checkpoint")
 }
 
-/// Removes the work folders that a killed process has left in a container's folder.
+/// Removes the work directories that a killed process has left in a container's directory.
 pub(crate) fn sweep(container: &Path) {
     for name in folder::names(container).iter().filter(|name| name.starts_with(WORK)) {
-        let _ = folder::remove(&container.join(name)); // Otherwise it goes with the container.
+        let _ = folder::remove(&container.join(name)); // Otherwise it is removed with the container.
     }
 }
 
@@ -119,7 +119,7 @@ fn room(file: &File) -> io::Result<u64> {
     Ok(disk.f_bavail * disk.f_frsize / 2)
 }
 
-/// Has CRIU write its images and its log to the new folder `work`.
+/// Has CRIU write its images and its log to the new directory `work`.
 fn dump(container: &Container, work: &Path, timeout: Duration) -> Result<(), Error> {
     folder::create(work).tried(|| format!("create {}", work.display()))?;
     let oci_runtime = OciRuntime { timeout, ..container.oci_runtime() };
@@ -138,7 +138,7 @@ fn dump(container: &Container, work: &Path, timeout: Duration) -> Result<(), Err
     })
 }
 
-/// The last errors in CRIU's log, if it has given up. It also logs errors that it gets over.
+/// The last errors in CRIU's log, if the dump failed. CRIU also logs errors that it recovers from.
 fn criu_errors(log: &str) -> Option<String> {
     let errors = log.lines().filter_map(|line| line.split_once(" Error (")?.1.split_once("): "));
     let errors: Vec<_> = errors.map(|(_, error)| error).collect();
@@ -196,7 +196,7 @@ fn pack(
         archive.append_path_with_name(work.join(name), name)?;
     }
     let upper = container.join(folder::UPPER);
-    // A root that is a ready folder has none.
+    // A root file system that is a plain directory has no upper layer.
     if upper.exists() {
         let mut header = plain_header(0);
         let mut layer = Builder::new(archive.append_writer(&mut header, "rootfs-diff.tar")?);
@@ -207,9 +207,11 @@ fn pack(
     file.sync_all()
 }
 
-/// Appends what is in a folder of an overlay's upper layer, under the name `path`. No file may have more than `room` bytes.
+/// Appends the contents of a directory of an overlay's upper layer, under the name `path`. No file may have more than
+/// `room` bytes.
 ///
-/// The container may change the folder meanwhile. So all is opened below a folder that is held open, and never through a link.
+/// The container may change the directory meanwhile. So everything is opened relative to an open directory, and never
+/// through a symlink.
 fn append_changes(layer: &mut Builder<impl Write>, folder: &File, path: &Path, room: u64) -> io::Result<()> {
     if path.components().count() > MAX_DEPTH {
         return Err(io::Error::other(format!("the container has folders more than {MAX_DEPTH} levels deep")));
@@ -235,14 +237,14 @@ fn append_changes(layer: &mut Builder<impl Write>, folder: &File, path: &Path, r
             if metadata.len() > room {
                 return Err(too_large());
             }
-            // The header has the size, whatever becomes of the file.
+            // The content must match the size in the header, even if the file changes.
             let content = file.chain(io::repeat(0)).take(metadata.len());
             layer.append_data(&mut header_of(&metadata), name, content)?;
         } else if kind.is_symlink() {
             let Some(target) = unless_changed(fs::read_link(source))? else { continue };
             layer.append_link(&mut header_of(&metadata), name, target)?;
         } else if kind.is_char_device() && metadata.rdev() == 0 {
-            // This is how overlayfs notes a removed file.
+            // This is how overlayfs marks a removed file.
             let mut whiteout = std::ffi::OsString::from(".wh.");
             whiteout.push(entry.file_name());
             layer.append_data(&mut plain_header(0), path.join(whiteout), io::empty())?;
@@ -311,7 +313,7 @@ mod tests {
 
     use super::*;
 
-    /// The names and sizes in the layer of this folder.
+    /// The names and sizes in the layer made from this directory.
     fn changes(folder: &Path) -> io::Result<Vec<(String, u64)>> {
         let mut layer = Builder::new(Vec::new());
         append_changes(&mut layer, &File::open(folder)?, Path::new(""), 1 << 20)?;

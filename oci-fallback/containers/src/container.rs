@@ -34,14 +34,15 @@ use crate::{
     streams,
 };
 
-/// How long a container may take to end after it was killed.
+/// How long a container may take to exit after it was killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time after SIGKILL at which all processes of a container are killed and thawed. Its first one waits for the others.
+/// The time after SIGKILL at which all processes of a container are killed and thawed. Its init process waits for the
+/// others.
 const KILL_ALL_AFTER: Duration = Duration::from_secs(1);
-/// The pause before a monitor that gave no answer is asked again.
+/// The delay before retrying a monitor that did not respond.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// A container that was created. Clones stand for the same one; dropping them changes nothing.
+/// A handle to a created container. Clones refer to the same container; dropping them has no effect on it.
 #[derive(Debug, Clone)]
 pub struct Container {
     pub(crate) shared: Arc<Shared>,
@@ -56,7 +57,7 @@ pub(crate) struct Definition {
     pub identity: Identity,
 }
 
-/// Written by the monitor.
+/// The container's state record, written by the monitor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub pid: i32,
@@ -67,7 +68,7 @@ pub(crate) struct Record {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
     pub state: State,
-    /// The ID of its first process, in this machine's PID namespace.
+    /// The PID of the container's init process, in the host's PID namespace.
     pub pid: i32,
     pub created_at: SystemTime,
     pub started_at: Option<SystemTime>,
@@ -82,13 +83,13 @@ pub enum State {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitStatus {
-    /// 128 plus the signal's number if a signal ended it; 255 if nobody knows.
+    /// The exit code: 128 plus the signal's number if killed by a signal; 255 if unknown.
     pub code: i32,
     pub signal: Option<i32>,
     /// The container failed after the kernel had killed one of its processes for want of memory.
     pub is_oom_killed: bool,
-    /// The machine or the container's monitor was stopped first, so nobody saw the end. If the container still ran, it was
-    /// killed, and `signal` says so.
+    /// The host or the container's monitor stopped first, so the exit was not observed. If the container still ran, it
+    /// was killed, and `signal` says so.
     pub is_lost: bool,
     pub finished_at: SystemTime,
 }
@@ -102,7 +103,7 @@ impl Container {
         &self.known.spec.id
     }
 
-    /// As it was when this value was made: later updates are not in it.
+    /// The spec at the time this handle was created, without later updates.
     pub fn spec(&self) -> &ContainerSpec {
         &self.known.spec
     }
@@ -120,7 +121,7 @@ impl Container {
         self.clone().blocking(Self::read_status).await
     }
 
-    /// Waits for the end of the container, for as long as it takes. May be called again, and by many.
+    /// Waits for the container to exit, without a timeout. May be called repeatedly and concurrently.
     pub async fn wait(&self) -> Result<ExitStatus, Error> {
         loop {
             if let Some(exit) = self.wait_with_monitor().await {
@@ -129,12 +130,12 @@ impl Container {
             if let State::Exited(exit) = self.status().await?.state {
                 return Ok(exit);
             }
-            // A killed monitor closes its socket before its lock, and nothing tells when a lock is free again.
+            // A killed monitor closes its socket before it releases its lock, and the lock can only be polled.
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
     }
 
-    /// `None` if the monitor cannot be reached, or ends without an answer.
+    /// `None` if the monitor cannot be reached, or exits without responding.
     async fn wait_with_monitor(&self) -> Option<ExitStatus> {
         let user = self.clone().blocking(|container| container.connect(&Request::Wait, &[])).await.ok()?;
         let mut line = String::new();
@@ -145,13 +146,13 @@ impl Container {
         }
     }
 
-    /// Sends a signal to the first process: `SIGHUP`, `HUP` or `1`.
+    /// Sends a signal to the container's init process: `SIGHUP`, `HUP` or `1`.
     pub async fn signal(&self, signal: &str) -> Result<(), Error> {
         let signal = signal_argument(signal);
         self.clone().blocking(move |container| container.kill(&signal)).await
     }
 
-    /// Asks the container to end, and kills it when the time is over.
+    /// Sends the container its stop signal, and kills it after the grace period.
     pub async fn stop(&self, grace: Duration) -> Result<ExitStatus, Error> {
         if !grace.is_zero() {
             match self.signal(self.spec().stop_signal.as_deref().unwrap_or("TERM")).await {
@@ -180,7 +181,7 @@ impl Container {
         if let Ok(exit) = timeout(KILL_TIMEOUT, self.wait()).await {
             return exit;
         }
-        // A monitor that does not notice the end is stuck, and would keep the container forever.
+        // A monitor that does not notice the exit is stuck, and would keep the container forever.
         let kill_monitor = |container: Self| {
             if container.has_ended() {
                 folder::kill_owner(&container.folder);
@@ -230,12 +231,12 @@ impl Container {
         self.request("resize the terminal of", Request::Resize(size)).await
     }
 
-    /// Goes on in a new log file, after the old one was renamed.
+    /// Continues in a new log file, after the old one was renamed.
     pub async fn reopen_log(&self) -> Result<(), Error> {
         self.request("reopen the log of", Request::ReopenLog).await
     }
 
-    /// Changes the limits that `resources` has.
+    /// Updates the limits that are set in `resources`.
     pub async fn update(&self, resources: Resources) -> Result<(), Error> {
         self.clone().blocking(move |container| container.apply(&resources)).await
     }
@@ -245,8 +246,8 @@ impl Container {
         self.clone().blocking(|container| Ok(container.cgroup().usage())).await
     }
 
-    /// The bytes on disk of what the container has written to its root file system and the volumes of its image. Takes long
-    /// if it has many files, until `stop` is cancelled. A root that is a ready folder does not count.
+    /// The bytes on disk that the container has written to its root file system and the volumes of its image. Slow with
+    /// many files; cancelling `stop` aborts it. A root that is a plain directory does not count.
     pub async fn writable_layer(&self, stop: CancellationToken) -> Result<u64, Error> {
         let measure = move |container: Self| {
             let used = |name| DiskUsage::below(&container.folder.join(name), &stop).all();
@@ -255,7 +256,8 @@ impl Container {
         self.clone().blocking(measure).await
     }
 
-    /// Saves the container's memory, processes and files in an archive. It goes on afterwards. Needs the program `criu`.
+    /// Saves the container's memory, processes and files in an archive. The container keeps running. Needs the program
+    /// `criu`.
     pub async fn checkpoint(&self, spec: CheckpointSpec) -> Result<(), Error> {
         self.clone().blocking(move |container| checkpoint::save(&container, &spec)).await
     }
@@ -290,7 +292,7 @@ impl Container {
         Ok(user)
     }
 
-    /// Why there is no monitor.
+    /// The error that explains why the container has no monitor.
     fn absence(&self) -> Error {
         if self.folder.exists() {
             Error::NotRunning(self.id().into())
@@ -320,7 +322,7 @@ impl Container {
         let exit = match read_exit()? {
             Some(exit) => Some(exit),
             None if folder::is_owned(&self.folder) => None,
-            // It may have ended just now.
+            // The container may have just exited.
             None => match read_exit()? {
                 Some(exit) => Some(exit),
                 None => Some(self.shared.give_up(self.id())?),
@@ -343,7 +345,7 @@ impl Container {
         })
     }
 
-    /// The OCI runtime knows of the end first: the monitor completes the log before it writes its note.
+    /// The OCI runtime knows of the exit first: the monitor completes the log before it writes the exit record.
     fn has_ended(&self) -> bool {
         let is_noted = || self.folder.join(folder::EXIT).exists();
         let log = self.folder.join(unique("state"));
@@ -353,7 +355,7 @@ impl Container {
     fn apply(&self, resources: &Resources) -> Result<(), Error> {
         let what = || format!("note the limits of container {}", self.id());
         if self.oci_runtime().is_gvisor() {
-            self.cgroup().limit(resources)?; // Debian's has no call `update`.
+            self.cgroup().limit(resources)?; // Debian's gVisor has no `update` command.
         } else {
             let name = unique("update");
             let file = self.folder.join(&name);
@@ -387,12 +389,12 @@ impl Container {
 }
 
 impl ExitStatus {
-    /// For a container whose end nobody saw.
+    /// The status of a container whose exit was not observed.
     pub(crate) fn lost() -> Self {
         Self { code: 255, signal: None, is_oom_killed: false, is_lost: true, finished_at: SystemTime::now() }
     }
 
-    /// For a container that was killed because it had no monitor any more.
+    /// The status of a container that was killed because it had lost its monitor.
     pub(crate) fn orphaned() -> Self {
         let signal = rustix::process::Signal::KILL.as_raw();
         Self { code: 128 + signal, signal: Some(signal), ..Self::lost() }

@@ -1,4 +1,4 @@
-//! All containers of a state folder.
+//! All containers of a state directory.
 
 use std::{
     collections::HashSet,
@@ -31,23 +31,23 @@ use crate::{
     user,
 };
 
-/// More than any API object has room for.
+/// The maximum size of a spec in bytes: larger than any API object.
 const MAX_SPEC: usize = 4 << 20;
 /// How long a monitor may take to clean up after its container was killed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time in which the lock of a killed process gets free.
+/// How long to wait for the lock of a killed process to be released.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where containers are kept, and what runs them.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The state folder. It must not be on an overlay file system.
+    /// The state directory. It must not be on an overlay file system.
     pub dir: PathBuf,
     /// The OCI runtime's program. `None` for the first of `runc` and `crun` on `PATH`.
     pub oci_runtime: Option<PathBuf>,
     /// The cgroup above containers whose spec names none.
     pub cgroup_parent: PathBuf,
-    /// The command that calls [`monitor::run`](crate::monitor::run) with the folder that follows as an argument.
+    /// The command that calls [`monitor::run`](crate::monitor::run) with the directory that follows as an argument.
     pub monitor: Vec<PathBuf>,
     /// The time limit of each call of the OCI runtime.
     pub call_timeout: Duration,
@@ -66,7 +66,7 @@ impl Settings {
     }
 }
 
-/// The containers and namespaces of a state folder. Clones are the same; one process uses a folder at a time.
+/// The containers and namespaces of a state directory. Clones share state; one process uses a directory at a time.
 #[derive(Debug, Clone)]
 pub struct Containers(Arc<Shared>);
 
@@ -75,7 +75,7 @@ pub(crate) struct Shared {
     settings: Settings,
     oci_runtime: PathBuf,
     pub cgroups: Cgroups,
-    /// Containers and sandboxes that are being created or removed. Held for single lines only.
+    /// Containers and sandboxes that are being created or removed. Locked only briefly.
     busy: Mutex<HashSet<String>>,
     _lock: File,
 }
@@ -86,7 +86,7 @@ impl Containers {
         blocking(|| Shared::open(settings).map(|shared| Self(Arc::new(shared)))).await
     }
 
-    /// The cgroups of this machine, for limits on several containers together.
+    /// The cgroups of this host, for limits on several containers together.
     pub fn cgroups(&self) -> &Cgroups {
         &self.0.cgroups
     }
@@ -116,7 +116,7 @@ impl Containers {
         .await
     }
 
-    /// Removes processes, mounts, cgroups and folders that belong to no container.
+    /// Removes processes, mounts, cgroups and directories that belong to no container.
     pub async fn sweep(&self) -> Result<(), Error> {
         let shared = self.0.clone();
         blocking(move || shared.sweep()).await
@@ -167,7 +167,7 @@ impl Shared {
             Some(program) => find_program(program).unwrap_or_else(|| program.clone()),
             None => self.oci_runtime.clone(),
         };
-        // Each kind keeps its notes in a format of its own.
+        // Each OCI runtime keeps its state in its own format.
         let root = self.settings.dir.join("oci").join(program.file_name().unwrap_or_default());
         OciRuntime { program, root, timeout: self.settings.call_timeout }
     }
@@ -206,7 +206,8 @@ impl Shared {
             RootFs::Layers(layers) => {
                 let root = folder.join(folder::ROOTFS);
                 rootfs::mount_layers(layers, &folder.join(folder::UPPER), &folder.join(folder::WORK), &root)?;
-                // youki does not make it. Where this fails, the OCI runtime has the better message.
+                // youki does not create the working directory. If this fails, the OCI runtime has the better error
+                // message.
                 let _ = rootfs::make_folder(&root, &spec.cwd);
                 root
             }
@@ -219,7 +220,7 @@ impl Shared {
             return Err(Error::Invalid("the image's /dev is a symbolic link; it must be a folder".into()));
         }
         let identity = user::resolve(&spec.user, &root)?;
-        // They must live until the OCI runtime has mounted them.
+        // The volumes must live until the OCI runtime has mounted them.
         let _volumes = ImageVolumes::add(&mut spec, &root, &folder.join(folder::VOLUMES))?;
         let cgroup = self.cgroup_path(&spec);
         let config = bundle::config(&spec, &identity, &root, &cgroup, &self.cgroups)?;
@@ -243,7 +244,7 @@ impl Shared {
         Ok(known)
     }
 
-    /// Starts a monitor and waits for its first word: whether it did what it should.
+    /// Starts a monitor and waits for its first message, which reports success or failure.
     pub fn run_monitor(&self, folder: &Path, role: &Role) -> Result<Result<(), String>, Error> {
         let what = || format!("start a monitor in {}", folder.display());
         folder::write_json(folder, folder::ROLE, role).tried(what)?;
@@ -257,7 +258,7 @@ impl Shared {
             Command::new(words.next().ok_or_else(|| Error::Invalid("the monitor has no command".into()))?);
         command.args(words).arg(folder).stdin(lock).stdout(theirs).stderr(errors);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()));
-        // The async kind collects the exit code of a child that nobody waits for.
+        // tokio's command reaps a child that is never waited for.
         let child = tokio::process::Command::from(command).spawn().tried(what)?;
         drop(child);
         let limit = self.settings.call_timeout + Duration::from_secs(5);
@@ -292,7 +293,7 @@ impl Shared {
         Some(Container::new(self.clone(), folder, known))
     }
 
-    /// For a container whose monitor is gone without a note: ends what is left of it, and notes that.
+    /// Handles a container whose monitor died without an exit record: kills its remaining processes and records that.
     pub fn give_up(&self, id: &str) -> Result<ExitStatus, Error> {
         let what = || format!("note the end of container {id}");
         let folder = self.containers().join(id);
@@ -317,7 +318,7 @@ impl Shared {
     }
 
     pub fn remove(&self, id: &str) -> Result<(), Error> {
-        // Somebody else may be removing it: then this returns when it is gone, too.
+        // Another caller may be removing the container: then this also returns once it is gone.
         let _busy = self
             .claim_within(id, 2 * CLEANUP_TIMEOUT)
             .ok_or_else(|| Error::Invalid(format!("container {id} is being created or removed")))?;
@@ -330,7 +331,7 @@ impl Shared {
             return Ok(());
         }
         if self.is_created(&folder) && folder::is_owned(&folder) {
-            // The monitor cleans up when the container ends.
+            // The monitor cleans up when the container exits.
             if let Some(settings) = settings(&folder).filter(|_| !folder.join(folder::EXIT).exists()) {
                 let _ = settings.oci_runtime.call(id, &folder.join(unique("kill")), "kill", &[id, "KILL"]);
             }
@@ -350,7 +351,7 @@ impl Shared {
         is_created()
     }
 
-    /// Everything that a monitor does at the end, as far as it is not done yet.
+    /// Completes the cleanup that a monitor does when its container exits.
     fn end_processes(&self, id: &str, folder: &Path) -> Result<(), Error> {
         if let Some(settings) = settings(folder) {
             delete(&settings.oci_runtime, id, &folder.join(unique("delete")));
@@ -367,7 +368,7 @@ impl Shared {
             if let Some(_idle) = self.claim(&checkpoint::claim_name(&id)) {
                 checkpoint::sweep(&folder);
             }
-            // Without a spec, it was being removed when the process ended.
+            // A container without a spec was being removed when the process exited.
             if !self.is_created(&folder) || !folder.join(folder::SPEC).exists() {
                 self.clean(&id)?;
             } else if !folder::is_owned(&folder) && !folder.join(folder::EXIT).exists() {
@@ -376,7 +377,7 @@ impl Shared {
         }
         for program in folder::names(&self.settings.dir.join("oci")) {
             let root = self.settings.dir.join("oci").join(&program);
-            // `runc` and `crun` have a folder for each container, others have files with names of their own.
+            // `runc` and `crun` have a directory for each container, others have files with names of their own.
             for id in folder::names(&root).into_iter().filter(|id| root.join(id).is_dir()) {
                 let Some(_busy) = self.claim(&id).filter(|_| !self.containers().join(&id).exists()) else {
                     continue;
@@ -391,7 +392,7 @@ impl Shared {
         namespaces::sweep(self)
     }
 
-    /// Keeps others away from a container until the result is dropped.
+    /// Claims exclusive access to a container until the result is dropped.
     pub fn claim(&self, id: &str) -> Option<Claim<'_>> {
         let is_free = self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
         is_free.then(|| Claim { shared: self, id: id.to_owned() })
@@ -405,7 +406,7 @@ impl Shared {
             if claim.is_some() || Instant::now() > deadline {
                 return claim;
             }
-            thread::sleep(Duration::from_millis(10)); // Nothing tells when a claim is dropped.
+            thread::sleep(Duration::from_millis(10)); // A claim can only be polled.
         }
     }
 }
@@ -421,7 +422,7 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// Finds out without any change whether Linux containers can run on this machine. Answers the OCI runtime.
+/// Checks, without side effects, whether Linux containers can run on this host. Returns the OCI runtime's path.
 ///
 /// # Errors
 /// [`Error::Unavailable`] with what is missing.
@@ -448,8 +449,8 @@ pub fn find_runtime(settings: &Settings) -> Result<PathBuf, Error> {
     }
 }
 
-/// Locks the folder of all containers. When its last user was killed, a process that it had just forked may hold the lock for
-/// some more milliseconds.
+/// Locks the directory of all containers. When its last user was killed, a process that it had just forked may hold the
+/// lock for some more milliseconds.
 fn lock(dir: &Path) -> Result<File, Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
@@ -459,11 +460,11 @@ fn lock(dir: &Path) -> Result<File, Error> {
         if Instant::now() > deadline {
             return Err(Error::Unavailable(format!("another process uses {}", dir.display())));
         }
-        thread::sleep(Duration::from_millis(10)); // Nothing tells when a lock is free again.
+        thread::sleep(Duration::from_millis(10)); // The lock can only be polled.
     }
 }
 
-/// Runs work that may wait for a disk or a process. It goes on if the caller stops waiting.
+/// Runs work that may block on a disk or a process. It continues if the caller stops waiting.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -486,7 +487,7 @@ fn check(spec: &ContainerSpec) -> Result<(), Error> {
     Ok(())
 }
 
-/// Does nothing if the OCI runtime has no notes about the container.
+/// Does nothing if the OCI runtime has no state for the container.
 fn delete(oci_runtime: &OciRuntime, id: &str, log: &Path) {
     if folder::names(&oci_runtime.root).iter().any(|name| name.starts_with(id))
         && let Err(error) = oci_runtime.call(id, log, "delete", &["--force", id])

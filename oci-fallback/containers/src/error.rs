@@ -4,20 +4,20 @@ use std::{io, time::Duration};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This machine, or the privileges of this process, do not allow Linux containers.
+    /// This host, or the privileges of this process, do not allow Linux containers.
     #[error("Linux containers cannot run here: {0}")]
     Unavailable(String),
     #[error("container {0} already exists")]
     AlreadyExists(String),
     #[error("container {0} not found")]
     NotFound(String),
-    /// The container has ended, or was never started.
+    /// The container has exited, or was never started.
     #[error("container {0} is not running")]
     NotRunning(String),
-    /// The spec asks for something impossible. The message says what.
+    /// The spec cannot be fulfilled. The message says why.
     #[error("{0}")]
     Invalid(String),
-    /// The OCI runtime's own words, for example that a program does not exist.
+    /// The OCI runtime's error message, for example that a program does not exist.
     #[error("failed to {call} container {id}: {message}")]
     Refused { call: &'static str, id: String, message: String },
     #[error("{what} took longer than {} s", after.as_secs())]
@@ -40,7 +40,7 @@ impl Error {
     }
 }
 
-/// Says what was tried when an input or output error came.
+/// Adds the attempted operation to an I/O error as context.
 pub(crate) trait Tried<T> {
     /// `what` continues the sentence "cannot …".
     fn tried(self, what: impl FnOnce() -> String) -> Result<T, Error>;

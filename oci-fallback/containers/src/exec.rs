@@ -1,4 +1,4 @@
-//! Further processes in a container.
+//! Exec: additional processes in a container.
 
 use std::{
     fs,
@@ -28,16 +28,16 @@ use crate::{
     streams, user,
 };
 
-/// How long output is still read after the end of a process whose children keep its streams open.
+/// How long output is still read after a process exits while its children keep its streams open.
 const LAST_OUTPUT: Duration = Duration::from_secs(1);
 
-/// A process that is to run in a container, with the container's own rights.
+/// A process to run in a container, with the container's privileges.
 #[derive(Debug, Clone, Default)]
 pub struct ExecSpec {
     pub args: Vec<String>,
     /// Added to the container's own variables.
     pub env: Vec<(String, String)>,
-    /// `None` for the container's own.
+    /// The working directory. `None` for the container's own.
     pub cwd: Option<String>,
     pub user: Option<User>,
     pub stdin: bool,
@@ -48,7 +48,7 @@ pub struct ExecSpec {
 /// A process in a container. Dropping it kills the process.
 pub struct ExecProcess {
     pub stdin: Option<Writer>,
-    /// Everything, if there is a terminal.
+    /// With a terminal, this carries stderr, too.
     pub stdout: Option<Reader>,
     pub stderr: Option<Reader>,
     pub terminal: Option<Terminal>,
@@ -57,7 +57,7 @@ pub struct ExecProcess {
     exit: Option<ExitStatus>,
 }
 
-/// The output of a process until its end.
+/// The output of a process until it exited.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecOutput {
     pub code: i32,
@@ -72,7 +72,7 @@ impl ExecSpec {
 }
 
 impl ExecProcess {
-    /// Waits for the end of the process. May be cut off and called again.
+    /// Waits for the process to exit. May be cancelled and called again.
     pub async fn wait(&mut self) -> Result<ExitStatus, Error> {
         if let Some(exit) = self.exit {
             return Ok(exit);
@@ -85,7 +85,7 @@ impl ExecProcess {
         }
     }
 
-    /// Closes the input, waits for the end, and returns the first `limit` bytes of each stream.
+    /// Closes stdin, waits for the process to exit, and returns the first `limit` bytes of each stream.
     pub async fn output(mut self, limit: usize) -> Result<ExecOutput, Error> {
         self.stdin = None;
         let mut output = ExecOutput::default();
@@ -111,7 +111,7 @@ impl ExecProcess {
     }
 }
 
-/// Reads to the end, so that the process is never held up, and keeps the beginning.
+/// Reads until EOF, so that the process never blocks, and keeps the beginning.
 async fn collect(stream: Option<Reader>, kept: &mut Vec<u8>, limit: usize) {
     let Some(mut stream) = stream else { return };
     let mut buffer = vec![0; 16 << 10];
@@ -178,14 +178,14 @@ fn run(
 }
 
 fn accept_terminal(console: &UnixListener) -> std::io::Result<OwnedFd> {
-    // It was sent before the process started, so this does not wait.
+    // The terminal was sent before the process started, so this does not block.
     console.set_nonblocking(true)?;
     let (stream, _) = console.accept()?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     protocol::receive_terminal(&stream)
 }
 
-/// Describes the container's own process, with what is different. Returns the user's number.
+/// Writes the process spec: that of the container's main process, with the exec's overrides. Returns the UID.
 fn write_process(container: &Container, spec: &ExecSpec, name: &str) -> Result<u32, Error> {
     let what = || format!("prepare a process in container {}", container.id());
     let config = folder::read_json::<Spec>(&container.folder, folder::CONFIG).tried(what)?;
@@ -208,7 +208,7 @@ fn write_process(container: &Container, spec: &ExecSpec, name: &str) -> Result<u
         .set_env(Some(bundle::environment(&variables, &identity, spec.terminal.is_some())))
         .set_terminal(Some(spec.terminal.is_some()));
     if let Some(size) = spec.terminal {
-        // Known to the process from its first moment, if the OCI runtime takes note of it.
+        // The process has the terminal size from the start, if the OCI runtime honours it.
         let size = BoxBuilder::default().width(size.width).height(size.height).build();
         process.set_console_size(Some(size.expect("both fields are set")));
     }

@@ -1,4 +1,4 @@
-//! The folder of a container: the only memory that its users and its monitor share.
+//! The directory of a container: the only state that its clients and its monitor share.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,7 +21,7 @@ use rustix::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The container's spec, as it was asked for.
+/// The container's spec, as requested.
 pub(crate) const SPEC: &str = "spec.json";
 /// The file that the OCI runtime reads.
 pub(crate) const CONFIG: &str = "config.json";
@@ -29,25 +29,25 @@ pub(crate) const CONFIG: &str = "config.json";
 pub(crate) const ROLE: &str = "monitor.json";
 /// Written by the monitor when the container is created, and again when it is started.
 pub(crate) const STATUS: &str = "status.json";
-/// Written by the monitor when the container has ended.
+/// Written by the monitor when the container has exited.
 pub(crate) const EXIT: &str = "exit.json";
 /// The monitor's socket.
 pub(crate) const SOCKET: &str = "monitor.sock";
 pub(crate) const ROOTFS: &str = "rootfs";
 /// The container's changes to its image.
 pub(crate) const UPPER: &str = "upper";
-/// A folder for each volume of the image.
+/// A directory for each volume of the image.
 pub(crate) const VOLUMES: &str = "volumes";
 pub(crate) const WORK: &str = "work";
-/// Locked as long as a process makes the container or looks after it. Holds the monitor's process id.
+/// Locked while a process creates or monitors the container. Holds the monitor's process id.
 const LOCK: &str = "lock";
 
-/// Only its owner may enter: specs hold secrets.
+/// Creates a directory that only its owner can access: specs hold secrets.
 pub(crate) fn create(folder: &Path) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(folder)
 }
 
-/// Replaces a file at once, so that no reader ever sees half of it.
+/// Replaces a file atomically, so that no reader ever sees half of it.
 pub(crate) fn write_json(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
     let draft = folder.join(format!(".{name}"));
     let _ = fs::remove_file(&draft);
@@ -67,7 +67,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(folder: &Path, name: &str) -> io::R
     }
 }
 
-/// Marks the folder as looked after, until the file and all its copies are closed. `None` if it is already.
+/// Locks the directory until the file and all its duplicates are closed. `None` if it is already locked.
 ///
 /// A monitor inherits the file as its standard input, so there is no moment in between without an owner.
 pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
@@ -80,23 +80,23 @@ pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Notes that this process has inherited the lock of the folder.
+/// Records that this process has inherited the directory's lock.
 pub(crate) fn take_over(folder: &Path) -> io::Result<()> {
     fs::write(folder.join(LOCK), std::process::id().to_string())
 }
 
-/// Lets others have the folder, although this process goes on.
+/// Releases the directory's lock while this process keeps running.
 pub(crate) fn release() {
-    let _ = flock(io::stdin(), FlockOperation::Unlock); // The end of the process does it, too.
+    let _ = flock(io::stdin(), FlockOperation::Unlock); // Exiting releases the lock, too.
 }
 
-/// Whether a process looks after the folder.
+/// Whether a process holds the directory's lock.
 pub(crate) fn is_owned(folder: &Path) -> bool {
     let Ok(file) = File::open(folder.join(LOCK)) else { return false };
     flock(&file, FlockOperation::NonBlockingLockShared).is_err()
 }
 
-/// Waits until no process looks after the folder, or until `is_enough`.
+/// Waits until no process holds the directory's lock, or until `is_enough`.
 pub(crate) fn is_released_within(folder: &Path, timeout: Duration, is_enough: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     let mut pause = Duration::from_millis(1);
@@ -113,7 +113,7 @@ pub(crate) fn is_released_within(folder: &Path, timeout: Duration, is_enough: im
     true
 }
 
-/// Kills the process that looks after the folder, if there is one.
+/// Kills the process that holds the directory's lock, if there is one.
 pub(crate) fn kill_owner(folder: &Path) {
     let pid = fs::read_to_string(folder.join(LOCK)).ok().and_then(|pid| pid.parse().ok());
     if let Some(pid) = pid.and_then(Pid::from_raw).filter(|_| is_owned(folder)) {
@@ -121,13 +121,13 @@ pub(crate) fn kill_owner(folder: &Path) {
     }
 }
 
-/// The subfolders' names.
+/// The names of the subdirectories.
 pub(crate) fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Removes a folder that may be gone already, however deep a container nested folders in it.
+/// Removes a directory that may be gone already, however deeply a container nested directories in it.
 pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     match naru_files::guest_files::remove(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -135,19 +135,19 @@ pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Names of containers and sandboxes become names of folders, cgroups and sockets.
+/// Names of containers and sandboxes become names of directories, cgroups and sockets.
 pub(crate) fn is_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=200).contains(&name.len()) && name.bytes().all(is_plain) && !name.starts_with(['.', '-'])
 }
 
-/// Connects to a socket in the folder, whose path may be longer than names of sockets can be.
+/// Connects to a socket in the directory, even if its path is too long for a socket address.
 pub(crate) fn connect(folder: &Path, name: &str) -> io::Result<UnixStream> {
     let folder = open_folder(folder)?;
     UnixStream::connect(short_path(&folder, name))
 }
 
-/// Makes a socket in the folder.
+/// Creates a listening socket in the directory.
 pub(crate) fn listen(folder: &Path, name: &str) -> io::Result<UnixListener> {
     let folder = open_folder(folder)?;
     UnixListener::bind(short_path(&folder, name))

@@ -1,8 +1,9 @@
-//! The `VOLUME`s of an image: folders that a container can write to, even if its root file system is read-only.
+//! The `VOLUME`s of an image: directories that a container can write to, even if its root file system is read-only.
 //!
 //! Nothing is copied, so that no image can fill the disk that way:
-//! - A volume that is empty in the image is a plain folder. Programs such as Docker need one that is not on overlayfs.
-//! - A volume with files is that folder of the container's root file system, mounted once more.
+//! - A volume that is empty in the image is a plain directory. Programs such as Docker need one that is not on
+//!   overlayfs.
+//! - A volume with files is a bind mount of that directory of the container's root file system.
 
 use std::{
     fs, io,
@@ -23,17 +24,18 @@ use crate::{
 };
 
 const MAX_VOLUMES: usize = 256;
-/// Every container has file systems of its own there.
+/// Directories on which every container mounts its own file systems.
 const SYSTEM_FOLDERS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// The folders from which the OCI runtime mounts the volumes. Dropping this unmounts them, but not in the container.
+/// The directories from which the OCI runtime mounts the volumes. Dropping this unmounts them, but not in the
+/// container.
 pub(crate) struct ImageVolumes {
     mounted: Vec<PathBuf>,
 }
 
 impl ImageVolumes {
-    /// Makes the volumes in `folder`, and adds them to the mounts of `spec`. Leaves out those at or below one of its mounts:
-    /// they would hide a part of it, and data that is meant to last would go with the container.
+    /// Creates the volumes in `folder`, and adds them to the mounts of `spec`. Skips volumes at or below one of its
+    /// mounts: they would hide a part of it, and persistent data would be deleted with the container.
     pub fn add(spec: &mut ContainerSpec, root: &Path, folder: &Path) -> Result<Self, Error> {
         if spec.image_volumes.len() > MAX_VOLUMES {
             return Err(Error::Invalid(format!("the image has more than {MAX_VOLUMES} volumes")));
@@ -58,14 +60,15 @@ impl ImageVolumes {
         Ok(volumes)
     }
 
-    /// Makes `source` like the image's folder, if the image has one.
+    /// Creates `source` to match the image's directory, if the image has one.
     fn make(&mut self, of_image: Option<&OwnedFd>, source: &Path) -> io::Result<()> {
         fs::create_dir_all(source)?;
         let Some(of_image) = of_image.map(path_of) else {
             return fs::set_permissions(source, fs::Permissions::from_mode(0o755));
         };
         if fs::read_dir(&of_image)?.next().is_some() {
-            // The OCI runtime must not get a path into the root file system: it would follow links there as this machine's.
+            // The OCI runtime must not get a path into the root file system: it would resolve symlinks there against
+            // the host's root.
             mount(&of_image, source, "", libc::MS_BIND, "")?;
             self.mounted.push(source.to_owned());
         } else {
@@ -85,12 +88,12 @@ impl Drop for ImageVolumes {
     }
 }
 
-/// A path that leads to what `handle` holds, as long as that is open.
+/// A path to the file behind `handle`, valid while the handle is open.
 fn path_of(handle: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }
 
-/// The path in the container, without links, of a folder below `root`.
+/// The path in the container, with symlinks resolved, of a directory below `root`.
 fn real_path(root: &Path, handle: &OwnedFd) -> io::Result<PathBuf> {
     let on_host = fs::read_link(path_of(handle))?;
     Ok(Path::new("/").join(on_host.strip_prefix(root).map_err(io::Error::other)?))

@@ -1,7 +1,7 @@
-//! Gives folders that a layer only implies the owner and mode that they have in the layers below.
+//! Gives directories that a layer only implies the owner and mode that they have in the layers below.
 //!
-//! An archive may have `app/file` without `app/`. Overlayfs shows the attributes of the highest folder, which unpacking had to
-//! invent. Images share layers, so these are corrected in each container's own files.
+//! An archive may have `app/file` without `app/`. Overlayfs shows the attributes of the topmost directory, which
+//! unpacking had to invent. Images share layers, so the attributes are corrected in each container's own files.
 
 use std::{collections::BTreeSet, ffi::CStr, io, os::fd::OwnedFd};
 
@@ -11,11 +11,11 @@ use rustix::{
     io::Errno,
 };
 
-/// Each level keeps a file open for each layer.
+/// The maximum directory depth. Each level keeps a file open for each layer.
 const MAX_DEPTH: usize = 64;
-/// Entries that are read and folders that are opened, for one container. They take a few seconds.
+/// The maximum number of entries read and directories opened for one container. This many take a few seconds.
 const MAX_STEPS: usize = 1_000_000;
-/// The steps that a changed folder counts for. It takes 8 kB of the disk, so all of them take 40 MB at most.
+/// The steps charged for a changed directory. Each takes 8 kB of disk, so all of them take 40 MB at most.
 const CHANGE_STEPS: usize = 200;
 
 /// `root` is the mounted overlay of `layers`, of which the highest is the first.
@@ -25,16 +25,16 @@ pub(crate) fn inherit(root: &OwnedFd, layers: &[OwnedFd]) -> io::Result<()> {
     visit(root, &layers.iter().map(layer).collect::<io::Result<Vec<_>>>()?, 0, &mut 0)
 }
 
-/// A layer's part of a merged folder.
+/// A layer's contribution to a merged directory.
 struct Layer {
     folder: OwnedFd,
-    /// Whether any folder of the whole layer is implicit.
+    /// Whether any directory of the whole layer is implicit.
     has_implicit: bool,
 }
 
 fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) -> io::Result<()> {
     let mut names = BTreeSet::new();
-    // The lowest has nothing to inherit.
+    // The lowest layer has nothing to inherit.
     for layer in layers.iter().rev().skip(1).filter(|layer| layer.has_implicit) {
         for entry in Dir::read_from(&layer.folder)? {
             spend(steps, 1)?;
@@ -62,14 +62,14 @@ fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) ->
     Ok(())
 }
 
-/// The folders that overlayfs merges under `name`.
+/// The directories that overlayfs merges under `name`.
 fn visible(layers: &[Layer], name: &CStr) -> io::Result<Vec<Layer>> {
     let mut found = Vec::new();
     for layer in layers {
         let folder = match open(&layer.folder, name) {
             Ok(folder) => folder,
             Err(Errno::NOENT) => continue,
-            Err(Errno::NOTDIR | Errno::LOOP) => break, // It hides what is below.
+            Err(Errno::NOTDIR | Errno::LOOP) => break, // A non-directory hides the layers below.
             Err(error) => return Err(error.into()),
         };
         let is_opaque = has(&folder, "trusted.overlay.opaque");
@@ -83,7 +83,7 @@ fn visible(layers: &[Layer], name: &CStr) -> io::Result<Vec<Layer>> {
 
 fn copy_owner_and_mode(from: &OwnedFd, to: &OwnedFd, steps: &mut usize) -> io::Result<()> {
     let (wanted, now) = (rustix::fs::fstat(from)?, rustix::fs::fstat(to)?);
-    // Any change makes a copy of the folder.
+    // Any change causes a copy-up of the directory.
     if (wanted.st_uid, wanted.st_gid, wanted.st_mode) != (now.st_uid, now.st_gid, now.st_mode) {
         spend(steps, CHANGE_STEPS)?;
         rustix::fs::fchown(to, Some(Uid::from_raw(wanted.st_uid)), Some(Gid::from_raw(wanted.st_gid)))?;

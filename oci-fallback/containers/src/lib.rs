@@ -1,12 +1,12 @@
 //! Linux containers through an OCI runtime (`runc`, `crun` and others). Knows containers, not Kubernetes.
 //!
-//! [`Containers`] is a state folder and an OCI runtime. Each [`Container`] has a monitor: a small process of its own that
-//! holds the container's streams, writes its log and notes its exit code. Containers therefore survive the process that
-//! created them; its successor finds them with [`Containers::adopt`].
+//! [`Containers`] is a state directory and an OCI runtime. Each [`Container`] has a monitor: a small process of its own
+//! that holds the container's streams, writes its log and records its exit code. Containers therefore survive the
+//! process that created them; its successor finds them with [`Containers::adopt`].
 //!
 //! # What the program must do
-//! The monitor is this same program, started as `PROGRAM container-monitor DIR` (see [`Settings::monitor`]). It must call
-//! [`monitor::run`] with that folder before it starts any thread.
+//! The monitor is this same program, started as `PROGRAM container-monitor DIR` (see [`Settings::monitor`]). It must
+//! call [`monitor::run`] with that directory before it starts any thread.
 //!
 //! # From an image to a running container
 //! ```no_run
@@ -26,23 +26,23 @@
 //!
 //! Not here: images (`naru-oci-fallback`), the network of a sandbox, restarts, probes.
 
-mod bundle; // What a spec means in an OCI runtime's words.
+mod bundle; // Translates a spec into the OCI runtime's configuration.
 mod cgroup; // Limits and usage.
-mod checkpoint; // A running container in an archive.
+mod checkpoint; // Saves a running container to an archive.
 mod container; // One container, as its user sees it.
-mod containers; // All containers of a state folder.
+mod containers; // All containers of a state directory.
 mod error;
-mod exec; // Further processes in a container.
+mod exec; // Additional processes in a container.
 mod folder; // The files that a container has on disk.
 mod image_volumes; // The `VOLUME`s of an image.
-mod implicit_folders; // Owners of folders that a layer does not list.
+mod implicit_folders; // Owners of directories that a layer does not list.
 pub mod monitor; // The process beside each container.
-mod namespaces; // What the containers of a sandbox share.
+mod namespaces; // Namespaces that the containers of a sandbox share.
 mod oci_runtime; // The command line of OCI runtimes.
-mod protocol; // What is said between a container's users and its monitor.
+mod protocol; // Messages between a container's clients and its monitor.
 mod rootfs; // Root file systems, and files in them that are not to be trusted.
 mod seccomp; // The default system call filter.
-mod spec; // What a container should be.
+mod spec; // The description of a container.
 mod streams; // Pipes and terminals for async code.
 mod system; // System calls that no safe crate in our tree has.
 mod user; // User names of an image.

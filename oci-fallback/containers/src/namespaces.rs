@@ -1,6 +1,6 @@
-//! Namespaces that several containers share. Files keep them, so no process needs to.
+//! Namespaces that several containers share. They are pinned by files, so no process has to keep them alive.
 //!
-//! Only a PID namespace needs its first process: a sleeping one that the kernel gives all orphans.
+//! Only a PID namespace needs an init process: a sleeping one to which the kernel reparents all orphans.
 
 use std::{
     collections::BTreeMap,
@@ -36,9 +36,9 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct NamespacesSpec {
     /// Letters, digits, `-`, `_` and `.`.
     pub name: String,
-    /// It has nothing but a loopback device, which is down.
+    /// A network namespace. It has only a loopback device, which is down.
     pub network: bool,
-    /// Comes with a `/dev/shm`.
+    /// An IPC namespace, with its own `/dev/shm`.
     pub ipc: bool,
     /// `None` for no UTS namespace.
     pub hostname: Option<String>,
@@ -49,8 +49,8 @@ pub struct NamespacesSpec {
     pub shm_size: Option<u64>,
 }
 
-/// Namespaces that last until they are removed, also without the process that made them. Put them into
-/// [`ContainerSpec`](crate::ContainerSpec); those that were not asked for are private.
+/// Namespaces that last until they are removed, even without the process that created them. Put them into
+/// [`ContainerSpec`](crate::ContainerSpec); those that were not requested are private.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespaces {
     pub name: String,
@@ -74,14 +74,15 @@ pub(crate) struct Order {
 }
 
 impl Namespaces {
-    /// Whether containers can join. A PID namespace takes no processes after its first one has ended (`pid_namespaces(7)`).
+    /// Whether containers can join. A PID namespace accepts no processes after its init process has exited
+    /// (`pid_namespaces(7)`).
     pub fn are_usable(&self) -> bool {
-        // A process that ends leaves its mount namespace first, before the kernel kills the others.
+        // An exiting init process leaves its mount namespace first, before the kernel kills the other processes.
         let is_running = |pid: Pid| Path::new(&format!("/proc/{pid}/ns/mnt")).exists();
         self.pid == Namespace::Private || init(&self.folder).is_some_and(is_running)
     }
 
-    /// Ends all processes of a PID namespace. Other processes keep their namespaces until they end.
+    /// Kills all processes of a PID namespace. Other processes keep their namespaces until they exit.
     pub async fn remove(self) -> Result<(), Error> {
         blocking(move || clean(&self.folder)).await
     }
@@ -115,7 +116,7 @@ pub(crate) fn create(shared: &Shared, spec: &NamespacesSpec) -> Result<Namespace
         let _ = clean(&folder);
         return Err(error);
     }
-    // Its existence says that the others are complete.
+    // This marker file shows that the other files are complete.
     File::create(folder.join("complete")).tried(|| format!("write to {}", folder.display()))?;
     Ok(describe(folder))
 }
@@ -128,7 +129,7 @@ fn mount_shm(folder: &Path, size: Option<u64>) -> Result<(), Error> {
         .tried(|| format!("mount {}", folder.display()))
 }
 
-/// Runs in the helper process, in the folder of the namespaces.
+/// Runs in the helper process, in the directory of the namespaces.
 pub(crate) fn make(order: &Order) -> Result<(), Error> {
     let wanted = [
         (order.network, libc::CLONE_NEWNET),
@@ -152,7 +153,7 @@ pub(crate) fn make(order: &Order) -> Result<(), Error> {
         let what = || "start the first process of a PID namespace".into();
         let mut output = start_init().tried(what)?;
         keep("/proc/thread-self/ns/pid_for_children", "pid")?;
-        // No container may join before it has left this machine's file systems.
+        // No container may join before the init process has left the host's file systems.
         let mut failure = String::new();
         output.read_to_string(&mut failure).tried(what)?;
         if !failure.is_empty() {
@@ -162,15 +163,15 @@ pub(crate) fn make(order: &Order) -> Result<(), Error> {
     Ok(())
 }
 
-/// Mounts a namespace on a file, which keeps it.
+/// Pins a namespace by mounting it on a file.
 fn keep(namespace: &str, file: &str) -> Result<(), Error> {
     File::create(file)
         .and_then(|_| mount(namespace.as_ref(), file.as_ref(), "", libc::MS_BIND, ""))
         .tried(|| format!("keep the namespace {file}"))
 }
 
-/// Starts this program once more, as the first process of a new PID namespace. Its output ends when it is ready, and is
-/// empty unless it failed.
+/// Starts this program again, as the init process of a new PID namespace. It closes its stdout when it is ready, and
+/// writes to it only on failure.
 fn start_init() -> io::Result<ChildStdout> {
     fs::create_dir("init")?;
     folder::write_json(Path::new("init"), folder::ROLE, &Role::Init)?;
@@ -179,7 +180,7 @@ fn start_init() -> io::Result<ChildStdout> {
     let words: Vec<_> = std::env::args_os().skip(1).collect();
     let words = &words[..words.len().saturating_sub(1)];
     let mut command = Command::new("/proc/self/exe");
-    // Containers can read its arguments and variables, so these do not tell about this machine.
+    // Containers can read the process's arguments and environment, so these must reveal nothing about the host.
     command.arg0("pause").args(words).arg(".").current_dir("init").env_clear();
     // A thread of the allocator would keep the root that the process leaves.
     command.env("_RJEM_MALLOC_CONF", "background_thread:false");
@@ -188,7 +189,7 @@ fn start_init() -> io::Result<ChildStdout> {
     Ok(init.stdout.take().expect("it is a pipe"))
 }
 
-/// Refuses settings of the whole machine.
+/// The file of a sysctl. Rejects sysctls that affect the whole host.
 fn sysctl_file(name: &str, order: &Order) -> Result<PathBuf, Error> {
     let path = if name.contains('/') { name.to_owned() } else { name.replace('.', "/") };
     let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
@@ -220,7 +221,7 @@ fn describe(folder: PathBuf) -> Namespaces {
     }
 }
 
-/// Removes namespaces that are incomplete, for example because the machine was restarted.
+/// Removes namespaces that are incomplete, for example because the host was rebooted.
 pub(crate) fn sweep(shared: &Shared) -> Result<(), Error> {
     for name in folder::names(&shared.namespaces()) {
         let Some(_claim) = shared.claim(&claim(&name)) else { continue };
@@ -232,7 +233,7 @@ pub(crate) fn sweep(shared: &Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// No container can have this name.
+/// The name under which a sandbox is claimed. No container can have it.
 fn claim(name: &str) -> String {
     format!("sandbox/{name}")
 }
@@ -241,14 +242,14 @@ fn is_alive(folder: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let own = device(folder);
     let files = ["net", "ipc", "uts", "pid", "shm"].map(|name| folder.join(name));
-    // What is not mounted any more is a plain file of the folder.
+    // An entry that is no longer mounted is on the same device as the directory.
     let are_mounted = files.iter().filter(|file| file.exists()).all(|file| device(file) != own);
     folder.join("complete").exists()
         && are_mounted
         && (!folder.join("pid").exists() || init(folder).is_some())
 }
 
-/// The first process of the PID namespace, if it is still the one that was started.
+/// The init process of the PID namespace, if it is still the one that was started.
 fn init(folder: &Path) -> Option<Pid> {
     let pid = fs::read_to_string(folder.join("init.pid")).ok()?;
     let identify = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
@@ -259,10 +260,10 @@ fn init(folder: &Path) -> Option<Pid> {
 }
 
 fn clean(folder: &Path) -> Result<(), Error> {
-    // A helper may still be at work for a process that is gone.
+    // A helper may still be running for a process that has exited.
     folder::is_released_within(folder, HELPER_TIMEOUT, || false);
     if let Some(init) = init(folder) {
-        let _ = kill_process(init, Signal::KILL); // It may have ended just now.
+        let _ = kill_process(init, Signal::KILL); // It may have just exited.
     }
     for name in ["net", "ipc", "uts", "pid", "shm"] {
         let path = folder.join(name);

@@ -1,4 +1,4 @@
-//! The command line that `runc` defined and others took over.
+//! The command line that `runc` defined and other OCI runtimes adopted.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use crate::{Error, error::Tried};
 
 /// How much of an OCI runtime's log is read for its last error.
 const LOG_TAIL: u64 = 16 << 10;
-/// How much of the answer to `state` is read, in bytes. It repeats the container's annotations.
+/// How much of the output of `state` is read, in bytes. It repeats the container's annotations.
 const MAX_STATE: u64 = 4 << 20;
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// With a network stack of its own, the first container would take the pod's addresses from all others, and from its own next
@@ -30,7 +30,7 @@ const GVISOR_FLAGS: [&str; 2] = ["--network=host", "--oci-seccomp"];
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct OciRuntime {
     pub program: PathBuf,
-    /// Where it keeps its own notes about containers.
+    /// The directory in which the OCI runtime keeps its container state.
     pub root: PathBuf,
     /// The time limit of each call.
     pub timeout: Duration,
@@ -58,7 +58,7 @@ impl OciRuntime {
         command
     }
 
-    /// Makes a call and waits for its end. `log` is a file of this call alone; it is removed.
+    /// Runs the OCI runtime and waits for it to exit. `log` is used by this call only, and is removed afterwards.
     pub fn call(&self, id: &str, log: &Path, call: &'static str, arguments: &[&str]) -> Result<(), Error> {
         let mut command = self.command(log, call);
         command.args(arguments);
@@ -67,9 +67,9 @@ impl OciRuntime {
         result
     }
 
-    /// Asks with `state` whether the container's first process has ended. `log` is as for [`Self::call`].
+    /// Calls `state` to check whether the container's init process has exited. `log` is as for [`Self::call`].
     ///
-    /// The answer's form is in the OCI runtime specification, "State". An unknown container is an error.
+    /// The output format is in the OCI runtime specification, "State". An unknown container is an error.
     pub fn has_stopped(&self, id: &str, log: &Path) -> Result<bool, Error> {
         #[derive(Deserialize)]
         struct State {
@@ -117,15 +117,15 @@ impl OciRuntime {
     }
 }
 
-/// Whether the program is gVisor's `runsc`. That runs each container on a kernel of its own, so this machine sees its cgroup, but
-/// not its processes.
+/// Whether the program is gVisor's `runsc`. gVisor runs each container on a kernel of its own, so the host sees the
+/// container's cgroup, but not its processes.
 pub(crate) fn is_gvisor(program: &Path) -> bool {
     program.file_name().is_some_and(|name| name == "runsc")
 }
 
-/// Waits for the end of a process without reaping it, and empties `pipe` meanwhile.
+/// Waits for a process to exit without reaping it, and drains `pipe` meanwhile.
 fn ends_within(pid: Pid, pipe: Option<&File>, timeout: Duration) -> bool {
-    // A process that cannot be found has ended.
+    // A process that cannot be found has exited.
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
     let deadline = Instant::now() + timeout;
     let rest = || deadline.saturating_duration_since(Instant::now());
@@ -165,7 +165,7 @@ pub(crate) fn last_error(log: &Path) -> Option<String> {
     #[derive(Deserialize)]
     struct Line {
         level: String,
-        #[serde(alias = "message")] // As youki says.
+        #[serde(alias = "message")] // youki's name for the field.
         msg: String,
     }
     let mut file = File::open(log).ok()?;

@@ -1,4 +1,4 @@
-//! The protocol between the users of a container and its monitor: one JSON line each way, with open files beside it.
+//! The protocol between a container's clients and its monitor: one JSON line each way, with file descriptors attached.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -18,28 +18,29 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{ExitStatus, TerminalSize};
 
-/// Requests are short; what is long goes through files.
+/// The maximum message size in bytes. Larger data is passed in files.
 const MAX_MESSAGE: usize = 4096;
 const MAX_FILES: usize = 3;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Runs the created container. Answered by [`Reply::Done`].
+    /// Starts the created container. The response is [`Reply::Done`].
     Start,
-    /// Answered by [`Reply::Exited`] when the container has ended.
+    /// The response is [`Reply::Exited`], once the container has exited.
     Wait,
-    /// With an open file for each stream that is true. Answered by [`Reply::Done`]; then the files alone count.
+    /// Carries a file descriptor for each stream that is true. The response is [`Reply::Done`]; after that, only the
+    /// descriptors are used.
     Attach {
         stdin: bool,
         stdout: bool,
         stderr: bool,
     },
     Resize(TerminalSize),
-    /// After the log file was renamed.
+    /// Reopens the log file after it was renamed.
     ReopenLog,
-    /// Runs a process that is described in the file `name`.json of the container's folder. With open files, or with a
-    /// terminal that goes to the socket `name`.sock. Answered by [`Reply::Done`] when it runs, then by
-    /// [`Reply::Exited`]. The process is killed when the connection ends.
+    /// Runs a process that is described in the file `name`.json of the container's directory. It uses the attached file
+    /// descriptors, or a terminal that is sent to the socket `name`.sock. The responses are [`Reply::Done`] once it
+    /// runs, then [`Reply::Exited`]. The process is killed when the connection closes.
     Exec {
         name: String,
         stdin: bool,
@@ -51,7 +52,7 @@ pub(crate) enum Request {
 pub(crate) enum Reply {
     Done,
     Exited(ExitStatus),
-    /// The OCI runtime's own words, or the monitor's.
+    /// The error message of the OCI runtime or the monitor.
     Failed(String),
 }
 

@@ -1,4 +1,4 @@
-//! Root file systems. Their files come from strangers, so links in them must not lead out.
+//! Root file systems. Their files are untrusted, so symlinks in them must not escape the root.
 
 use std::{
     fs::{self, File},
@@ -22,12 +22,12 @@ use crate::{
     system::{mount, unmount},
 };
 
-/// More than any image's `/etc/passwd` has.
+/// The maximum size of a text file in bytes: larger than any image's `/etc/passwd`.
 const MAX_TEXT: u64 = 4 << 20;
 /// The number of layers that fits into a page with the options of `mount`; images have 127 at most.
 const MAX_LAYERS: usize = 150;
 
-/// Mounts the layers, the lowest first, and a writable folder above them on `target`.
+/// Mounts the layers, the lowest first, and a writable directory above them on `target`.
 pub(crate) fn mount_layers(
     layers: &[impl AsRef<Path>],
     upper: &Path,
@@ -47,11 +47,12 @@ pub(crate) fn mount_layers(
             .create(folder)
             .tried(|| format!("create {}", folder.display()))?;
     }
-    // The container sees the upper folder's mode at `/`.
+    // The container sees the upper directory's mode at `/`.
     fs::set_permissions(upper, fs::Permissions::from_mode(0o755))
         .tried(|| format!("prepare {}", upper.display()))?;
 
-    // By descriptors: options of `mount` are limited to a page, and `:` and `,` in paths would need escapes.
+    // Layers are passed as file descriptors: options of `mount` are limited to a page, and `:` and `,` in paths would
+    // need escapes.
     let open = |path: &Path| {
         rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
             .tried(|| format!("open {}", path.display()))
@@ -61,7 +62,7 @@ pub(crate) fn mount_layers(
     let name = |folder: &OwnedFd| format!("/proc/self/fd/{}", folder.as_raw_fd());
     let lower = layers.iter().map(name).collect::<Vec<_>>().join(":");
     let options = format!("lowerdir={lower},upperdir={},workdir={}", name(&upper), name(&work));
-    // A container's own files are gone after a crash of the machine anyway, so nothing needs to be synced.
+    // A container's own files are gone after a host crash anyway, so nothing needs to be synced.
     mount("overlay".as_ref(), target, "overlay", 0, &format!("{options},volatile"))
         .or_else(|_| mount("overlay".as_ref(), target, "overlay", 0, &options)) // Before Linux 5.10.
         .tried(|| format!("mount an overlay file system on {}", target.display()))?;
@@ -69,7 +70,7 @@ pub(crate) fn mount_layers(
         .tried(|| "give the image's folders their owners".into())
 }
 
-/// Tells why layers cannot be mounted in this folder, if so.
+/// Checks that layers can be mounted in this directory. The error says why not.
 pub(crate) fn try_layers(folder: &Path) -> Result<(), Error> {
     let probe = folder.join("probe");
     let (lower, target) = (probe.join("lower"), probe.join("target"));
@@ -89,7 +90,7 @@ pub(crate) fn try_layers(folder: &Path) -> Result<(), Error> {
     result
 }
 
-/// A folder of a root file system. Links are followed as in the container.
+/// Opens a directory of a root file system. Symlinks are resolved as in the container.
 pub(crate) fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(root, flags, Mode::empty())?;
@@ -102,7 +103,7 @@ pub(crate) fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
     )
 }
 
-/// Makes a folder of a root file system and those above it, unless they exist.
+/// Creates a directory of a root file system and its parents, unless they exist.
 pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
     let mut above = PathBuf::from("/");
     for part in path {
@@ -120,7 +121,7 @@ pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
                     AtFlags::empty(),
                 )?;
             }
-            // This also ends paths that are longer than Linux allows.
+            // This also rejects paths that are longer than Linux allows.
             opened => drop(opened?),
         }
         above = next;

@@ -1,8 +1,7 @@
 //! The system call filter of ordinary containers.
 //!
-//! It lists what is allowed: all system calls of Linux except those that act on the whole machine, that no namespace
-//! confines, or that were removed long ago. Some come with a capability. An OCI runtime ignores names that its machine
-//! does not know.
+//! It is an allowlist: all system calls of Linux except those that act on the whole host, that no namespace confines,
+//! or that were removed long ago. Some require a capability. An OCI runtime ignores names that its host does not know.
 
 use std::{collections::BTreeSet, env::consts::ARCH, fs, path::Path};
 
@@ -13,12 +12,13 @@ use oci_spec::runtime::{
 
 use crate::{Error, Seccomp, error::Tried};
 
-/// More than any profile has.
+/// The maximum size of a profile in bytes: larger than any real one.
 const MAX_PROFILE: u64 = 4 << 20;
 
 /// `CLONE_NEW*`: new namespaces would open more of the kernel than the container needs.
 const NEW_NAMESPACES: u64 = 0x7E02_0000;
-/// Harmless ones: Linux with and without 32-bit emulation, without randomized addresses, and the question which it is.
+/// Harmless personalities: Linux with and without 32-bit emulation, without randomized addresses, and the query for the
+/// current one.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xFFFF_FFFF];
 /// Sockets to the hypervisor, which no network namespace confines.
 const AF_VSOCK: u64 = 40;
@@ -100,7 +100,8 @@ fn usual(capabilities: &BTreeSet<String>) -> LinuxSeccomp {
     calls.push(allow("socket", Some(argument(Is::ScmpCmpNe, AF_VSOCK, None))));
     if !capabilities.contains("SYS_ADMIN") {
         calls.push(allow("clone", Some(argument(Is::ScmpCmpMaskedEq, NEW_NAMESPACES, Some(0)))));
-        // Its flags are in memory, where no filter sees them. C libraries that are told so use `clone`.
+        // The flags of clone3 are in memory, which no filter can inspect. C libraries fall back to `clone` if it is
+        // reported as missing.
         let mut clone3 = LinuxSyscall::default();
         clone3
             .set_names(vec!["clone3".into()])
@@ -111,7 +112,7 @@ fn usual(capabilities: &BTreeSet<String>) -> LinuxSeccomp {
     let architectures = match ARCH {
         "x86_64" => vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32],
         "aarch64" => vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm],
-        _ => Vec::new(), // The machine's own.
+        _ => Vec::new(), // The host's native architecture.
     };
     let mut profile = LinuxSeccomp::default();
     profile

@@ -8,14 +8,15 @@ use serde::{Deserialize, Serialize};
 /// A container that is yet to be created. [`ContainerSpec::new`] has the defaults that an ordinary container gets.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ContainerSpec {
-    /// Unique among the containers of a state folder; letters, digits, `-`, `_` and `.`.
+    /// Unique among the containers of a state directory; letters, digits, `-`, `_` and `.`.
     pub id: String,
     pub rootfs: RootFs,
     /// Nothing outside of mounts can be written.
     pub is_read_only: bool,
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// Complete, but for `PATH` and `HOME`, which get their usual values if they are missing, and `TERM` for terminals.
+    /// The complete environment, except that `PATH` and `HOME` get defaults if they are missing, as does `TERM` for
+    /// terminals.
     pub env: Vec<(String, String)>,
     /// The working directory, made if it is missing.
     pub cwd: PathBuf,
@@ -24,7 +25,8 @@ pub struct ContainerSpec {
     pub hostname: Option<String>,
     /// `/proc`, `/dev`, `/sys` and `/dev/shm` are there already; a mount with the same destination replaces them.
     pub mounts: Vec<Mount>,
-    /// Folders that begin as the image has them, and can be written even if the root cannot. They go with the container.
+    /// Directories that start with the image's content, and are writable even if the root is not. They are deleted with
+    /// the container.
     #[serde(default)]
     pub image_volumes: Vec<PathBuf>,
     pub capabilities: Capabilities,
@@ -37,7 +39,7 @@ pub struct ContainerSpec {
     /// `/sys` and the cgroups can be written.
     pub is_system_writable: bool,
     pub devices: Vec<Device>,
-    /// Every device of this machine, also those not named in `devices`.
+    /// Grants every device of the host, even those not named in `devices`.
     pub has_all_devices: bool,
     pub rlimits: Vec<Rlimit>,
     pub sysctls: BTreeMap<String, String>,
@@ -54,15 +56,16 @@ pub struct ContainerSpec {
     /// The container gets a terminal, with its standard error on it.
     pub terminal: bool,
     pub stdin: Stdin,
-    /// The log file in CRI's format. It is created with its folders.
+    /// The log file in CRI's format. It is created with its parent directories.
     pub log: Option<PathBuf>,
-    /// A folder above the log in which other containers may put links: below it, none is followed. `None` for the log's own folder.
+    /// A directory above the log in which other containers may create symlinks: below it, none is followed. `None` for
+    /// the log's own directory.
     pub log_root: Option<PathBuf>,
-    /// The signal that asks the container to end, as `SIGQUIT`, `QUIT` or `3`. `None` for SIGTERM.
+    /// The signal that stops the container gracefully, as `SIGQUIT`, `QUIT` or `3`. `None` for SIGTERM.
     pub stop_signal: Option<String>,
     /// The OCI runtime's program, if it is not the one of the [`Settings`](crate::Settings).
     pub oci_runtime: Option<PathBuf>,
-    /// Kept with the container, and told to the OCI runtime.
+    /// Stored with the container, and passed to the OCI runtime.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -107,7 +110,7 @@ impl ContainerSpec {
         }
     }
 
-    /// Removes the walls between the container and this machine, except for its namespaces.
+    /// Removes the isolation between the container and the host, except for its namespaces.
     pub fn privileged(mut self) -> Self {
         self.capabilities = Capabilities { add: vec!["ALL".into()], drop: Vec::new() };
         self.seccomp = Seccomp::Unconfined;
@@ -123,9 +126,9 @@ impl ContainerSpec {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum RootFs {
-    /// Folders with the unpacked layers of an image, the lowest first. They are never written to.
+    /// Directories with the unpacked layers of an image, the lowest first. They are never written to.
     Layers(Vec<PathBuf>),
-    /// One folder that the container reads and writes.
+    /// One directory that the container reads and writes.
     Folder(PathBuf),
 }
 
@@ -151,7 +154,7 @@ pub struct Mount {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum MountSource {
-    /// A file or folder of this machine.
+    /// A file or directory on the host.
     Path(PathBuf),
     /// Files in memory, which count towards the container's memory.
     Tmpfs { size: Option<u64> },
@@ -182,7 +185,7 @@ impl Mount {
     }
 }
 
-/// Which later mounts below a mount the other side sees.
+/// Mount propagation: whether later mounts below a mount are shared between host and container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Propagation {
     #[default]
@@ -210,7 +213,7 @@ pub enum Seccomp {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Device {
-    /// The device on this machine.
+    /// The device on the host.
     pub source: PathBuf,
     /// Its path in the container.
     pub destination: PathBuf,
@@ -220,7 +223,7 @@ pub struct Device {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Rlimit {
-    /// As `RLIMIT_NOFILE`.
+    /// The limit's name, such as `RLIMIT_NOFILE`.
     pub name: String,
     pub soft: u64,
     pub hard: u64,
@@ -235,16 +238,16 @@ pub enum Namespace {
     Path(PathBuf),
 }
 
-/// Limits. What is `None` is not limited, or not changed by an update.
+/// Resource limits. A field that is `None` is unlimited, or left unchanged by an update.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
-    /// The weight against others: 1024 for a whole CPU.
+    /// The relative CPU weight: 1024 for a whole CPU.
     pub cpu_shares: Option<u64>,
     /// Microseconds of CPU time in each period; -1 for no limit.
     pub cpu_quota: Option<i64>,
     /// Microseconds.
     pub cpu_period: Option<u64>,
-    /// As `0-2,7`.
+    /// The allowed CPUs, such as `0-2,7`.
     pub cpuset_cpus: Option<String>,
     pub cpuset_mems: Option<String>,
     /// Bytes; -1 for no limit.
@@ -260,7 +263,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Takes over what `update` has.
+    /// Copies the fields that are set in `update`.
     pub(crate) fn merge(&mut self, update: &Self) {
         fn set<T: Clone>(old: &mut Option<T>, new: Option<&T>) {
             if let Some(new) = new {
@@ -283,12 +286,12 @@ impl Resources {
 /// Whether something can be written to the container's standard input.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stdin {
-    /// It reads from `/dev/null`.
+    /// The container reads from `/dev/null`.
     #[default]
     Closed,
-    /// Each user who attaches can write; the container never sees its end.
+    /// Each attached client can write; the container never sees EOF.
     Open,
-    /// It ends when the first user who attached to it closes it. A terminal stays open.
+    /// The container sees EOF when the first attached client closes its stdin. A terminal stays open.
     Once,
 }
 

@@ -19,15 +19,15 @@ use crate::{TerminalSize, system};
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// The streams of a running container. Dropping them ends nothing but themselves.
+/// The streams of a running container. Dropping them does not stop it.
 ///
-/// Output that came before is in the log. If output is not read, the container waits for ten seconds; then it goes on
-/// without this reader.
+/// Earlier output is in the log. If output is not read, the container blocks for ten seconds; then it continues without
+/// this reader.
 #[derive(Default)]
 pub struct Attached {
     /// `None` also if the container takes no input.
     pub stdin: Option<Writer>,
-    /// Everything, if the container has a terminal.
+    /// With a terminal, this carries stderr, too.
     pub stdout: Option<Reader>,
     pub stderr: Option<Reader>,
 }
@@ -43,7 +43,7 @@ pub(crate) fn output() -> io::Result<(Reader, OwnedFd)> {
     Ok((Box::new(pipe::Receiver::from_owned_fd(reader.into())?), writer.into()))
 }
 
-/// The side of a terminal that a user has. It is gone for the processes in it when the last clone is dropped.
+/// The master side of a terminal. Its processes lose the terminal when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Terminal(Arc<AsyncFd<OwnedFd>>);
 
@@ -74,7 +74,7 @@ impl AsyncRead for Terminal {
                     buffer.advance(length);
                     return Poll::Ready(Ok(()));
                 }
-                // All processes in the terminal have ended.
+                // All processes in the terminal have exited.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) if error.kind() == ErrorKind::Interrupted => (),
                 Ok(Err(error)) => return Poll::Ready(Err(error)),

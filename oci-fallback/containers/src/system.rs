@@ -61,19 +61,19 @@ pub(crate) fn discard_children() {
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
 }
 
-/// Makes this process one of the user and group `id`, without any capability or a way to get one back. It has a single
-/// thread.
+/// Switches this process to the user and group `id`, without any capability or a way to regain one. The process must be
+/// single-threaded.
 pub(crate) fn drop_privileges(id: libc::uid_t) -> io::Result<()> {
     const NONE: libc::c_ulong = 0;
     const YES: libc::c_ulong = 1;
-    /// The version of the arguments, and this process.
+    /// The capset header: the ABI version, and 0 for this process.
     const HEADER: [u32; 2] = [0x2008_0522, 0];
-    /// Three sets, of two words each.
+    /// Three empty capability sets, of two words each.
     const NO_CAPABILITIES: [u32; 6] = [0; 6];
     for capability in 0_u64.. {
         // SAFETY: takes no pointers.
         match check(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong) }) {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break, // The kernel knows no more of them.
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break, // Past the kernel's last capability.
             dropped => dropped?,
         }
     }
@@ -87,14 +87,15 @@ pub(crate) fn drop_privileges(id: libc::uid_t) -> io::Result<()> {
     }
 }
 
-/// Closes `files` and sleeps until this process is killed. Even code that a debugger puts into it can do nothing else.
-/// Returns only if it cannot begin.
+/// Closes `files` and sleeps until this process is killed. Even code that a debugger injects can do nothing else.
+/// Returns only if the set-up fails.
 pub(crate) fn sleep_for_good(files: &[RawFd]) -> io::Error {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const IS: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const ANSWER: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
     let step = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
-    // Calls of 32-bit programs have numbers of their own. Behind these two are none that do harm without files.
+    // 32-bit programs number their system calls differently. There, these two numbers mean calls that are harmless
+    // without open files.
     let mut filter = [
         step(LOAD, 0, 0, 0), // The call's number.
         step(IS, libc::SYS_close as u32, 1, 0),
@@ -118,7 +119,7 @@ pub(crate) fn sleep_for_good(files: &[RawFd]) -> io::Error {
     }
 }
 
-/// Makes a file that does not block known to the async runtime.
+/// Registers a non-blocking file with the async runtime.
 pub(crate) fn register(file: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: the descriptor is open, and stays the same one until the result is dropped.
     Ok(unsafe { AsyncFd::register(file) }?)

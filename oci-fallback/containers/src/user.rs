@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, User, rootfs};
 
-/// Numbers that a user's name stands for.
+/// The numeric IDs that a user name resolves to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub uid: u32,
@@ -47,7 +47,7 @@ fn identify(user: &User, users: &str, groups: &str) -> Result<Identity, Error> {
             |group: &Vec<&str>| group.get(3).is_some_and(|members| members.split(',').any(|m| m == entry[0]));
         supplemental_groups.extend(entries(groups).filter(is_member).filter_map(|group| number(&group, 2)));
     }
-    // Rights that are taken from this group must not be left through its absence from the list.
+    // The primary group is listed, too, so that a process cannot escape permissions that deny this group access.
     supplemental_groups.push(gid);
     supplemental_groups.sort_unstable();
     supplemental_groups.dedup();
@@ -55,8 +55,8 @@ fn identify(user: &User, users: &str, groups: &str) -> Result<Identity, Error> {
     Ok(Identity { uid, gid, supplemental_groups, home: home.map(|home| (*home).to_owned()) })
 }
 
-/// The ID that `text` is; `None` for a name. A number is never looked up as a name: `runAsNonRoot` has checked the number,
-/// and an image could give that name to root.
+/// Parses `text` as a numeric ID; `None` for a name. A number is never looked up as a name: `runAsNonRoot` has checked
+/// the number, and an image could give that name to root.
 fn id(text: &str) -> Result<Option<u32>, Error> {
     let Ok(number) = text.parse::<i64>() else { return Ok(None) };
     let id = i32::try_from(number).ok().and_then(|number| u32::try_from(number).ok());

@@ -32,7 +32,7 @@ use crate::{
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
 const OCI_NAME: &str = "org.opencontainers.image.ref.name";
 
-/// Whether this is a folder or a tar archive, compressed or not.
+/// Whether this is a directory or a tar archive, compressed or not.
 pub fn is_archive(path: &Path) -> io::Result<bool> {
     if path.is_dir() {
         return Ok(true);
@@ -75,9 +75,9 @@ pub(crate) fn import(store: &ImageStore, path: &Path, name: Option<&str>) -> Res
 struct Import<'a> {
     store: &'a ImageStore,
     path: &'a Path,
-    /// For messages.
+    /// The archive's name in error messages.
     shown: String,
-    /// The files of an archive, by path. `None` for a folder, whose files are read when they are needed.
+    /// The files of an archive, by path. `None` for a directory, whose files are read on demand.
     files: Option<HashMap<String, Blob>>,
     leases: Vec<Lease>,
 }
@@ -265,7 +265,7 @@ impl Import<'_> {
         Ok(draft)
     }
 
-    /// Makes sure that config and layers are here. Those of `docker save` are, under other names.
+    /// Makes sure that config and layers are in the store. With `docker save` they already are, under other names.
     fn take_blobs(&mut self, manifest: &Manifest) -> Result<(), PullError> {
         for wanted in manifest.layers.iter().chain([&manifest.config]) {
             let size = match self.store.folders().open(&wanted.digest) {
@@ -321,7 +321,7 @@ fn name_of(entry: &Descriptor) -> Option<String> {
     annotations.get(CONTAINERD_NAME).or_else(|| annotations.get(OCI_NAME).filter(is_full)).cloned()
 }
 
-/// Where a link in an archive leads: `a/b` and `../c/d` give `c/d`.
+/// Resolves a link's target in an archive: `a/b` and `../c/d` give `c/d`.
 fn beside(link: &str, target: &str) -> String {
     let mut parts: Vec<_> = link.split('/').collect();
     parts.pop();

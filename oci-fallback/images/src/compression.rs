@@ -1,5 +1,4 @@
-//! Reads layers whatever they are compressed with. Registries and archives aren't asked: the first bytes
-//! tell.
+//! Decompresses layers. The format is detected from the first bytes, not from what registries and archives declare.
 
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -10,7 +9,7 @@ use ruzstd::decoding::{
 };
 
 const GZIP: &[u8] = &[0x1f, 0x8b];
-/// A frame with data. A file may also begin with one that is skipped.
+/// The magic number of a zstd data frame. A file may also begin with a skippable frame.
 const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
 pub(crate) fn decompressed(source: impl Read + 'static) -> io::Result<Box<dyn Read>> {
@@ -26,7 +25,7 @@ pub(crate) fn decompressed(source: impl Read + 'static) -> io::Result<Box<dyn Re
     })
 }
 
-/// Reads all frames of a file, as the `zstd` program does. The decoder knows one.
+/// Reads all frames of a file, as the `zstd` program does. The decoder handles only one frame.
 struct Zstd<R> {
     source: R,
     decoder: FrameDecoder,

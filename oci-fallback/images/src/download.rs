@@ -1,5 +1,4 @@
-//! Downloads a blob into `partial/`, and goes on where an earlier attempt ended, also one of an earlier
-//! process.
+//! Downloads a blob into `partial/`, resuming an earlier attempt, even one of an earlier process.
 //!
 //! Each registry has a file and a lock of its own for a blob. Images share layers, so a slow or lying registry could
 //! otherwise hold up or spoil the pulls from all others.
@@ -28,12 +27,12 @@ use crate::{
     unpack::check_space,
 };
 
-/// How often a download may fail one after the other without bringing anything.
+/// The number of consecutive download attempts that may fail without progress.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(300);
-/// The least number of bytes from a connection in [`Limits::stall`].
+/// The minimum number of bytes that a connection must deliver within [`Limits::stall`].
 const LEAST: u64 = 64 << 10;
-/// How often the disk's free space is looked at.
+/// Bytes written between checks of the disk's free space.
 const SPACE_CHECK: u64 = 16 << 20;
 
 /// Makes sure that the blob is in the store or in `partial/`, complete and verified.
@@ -96,7 +95,7 @@ async fn is_complete(path: PathBuf, blob: Descriptor) -> Result<bool, PullError>
     .await
 }
 
-/// The hash and the number of the bytes that a file has.
+/// The hash and the size in bytes of a file.
 fn hash_of(file: &mut File) -> io::Result<(Sha256, u64)> {
     let (mut hash, mut size) = (Sha256::new(), 0);
     copy(file, |bytes| {
@@ -111,7 +110,7 @@ fn digest_of(hash: Sha256) -> String {
     format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
-/// Takes what one connection brings. `None` means that the blob is complete.
+/// Downloads as much as one connection delivers. `None` means that the blob is complete.
 async fn transfer(
     partial: Partial,
     registry: &Registry,
@@ -126,7 +125,7 @@ async fn transfer(
     // Disks and hashes block, so they have a thread of their own.
     let (sender, chunks) = mpsc::channel(16);
     let writer = tokio::task::spawn_blocking(move || partial.receive(chunks));
-    // What the registry sends again, because it can't begin in the middle.
+    // Bytes that the registry sends again, because it does not support range requests.
     let mut known = from - begins;
     let mut at = from;
     let (mut deadline, mut arrived) = (Instant::now() + stall, 0);
@@ -168,14 +167,14 @@ async fn transfer(
     Ok((partial, failure))
 }
 
-/// The beginning of a blob on disk.
+/// A partly downloaded blob on disk.
 struct Partial {
     path: PathBuf,
     file: File,
     hash: Sha256,
     size: u64,
     limits: Limits,
-    /// Nobody else writes the file as long as this exists, even if the pull is given up.
+    /// Excludes other writers of the file while this value exists, even if the pull is cancelled.
     _turn: OwnedMutexGuard<()>,
 }
 
@@ -203,7 +202,7 @@ impl Partial {
         Ok(self)
     }
 
-    /// Flushes the blob to disk and moves it to `complete`, or removes it if it isn't what was asked for.
+    /// Flushes the blob to disk and moves it to `complete`, or removes it if it isn't the requested content.
     fn finish(self, image: &str, blob: &Descriptor, complete: &Path) -> Result<(), PullError> {
         let digest = digest_of(self.hash);
         if digest == blob.digest {

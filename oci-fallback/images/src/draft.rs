@@ -1,4 +1,4 @@
-//! An image that is being made: its manifest and config are here, and its layers may still be on their way.
+//! An incomplete image: its manifest and config are stored, and its layers may still be downloading.
 
 use std::io::{self, Read};
 
@@ -16,7 +16,7 @@ use crate::{
 /// The maximum size in bytes of a Wasm file, and of an archive that has one.
 const MAX_WASM: u64 = 512 << 20;
 
-/// The name of an image, here and in registries.
+/// The names of an image, locally and in registries.
 pub(crate) struct Names {
     pub names: Vec<String>,
     pub repo_digests: Vec<String>,
@@ -24,7 +24,7 @@ pub(crate) struct Names {
 
 pub(crate) struct Draft {
     store: ImageStore,
-    /// For messages.
+    /// The name used in error messages.
     name: String,
     manifest: Manifest,
     content: Content,
@@ -32,8 +32,8 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// `bytes` is the manifest as it came. The config must be here, and the list of components of a Spin
-    /// application.
+    /// `bytes` is the manifest as received. The config must already be stored, as must a Spin application's list of
+    /// components.
     pub(crate) fn new(
         store: ImageStore,
         name: String,
@@ -83,7 +83,7 @@ impl Draft {
         self.linux_layers().iter().map(|layer| layer.diff_id.clone()).collect()
     }
 
-    /// Lists the image. All layers must be here.
+    /// Adds the image to the index. All layers must already be stored.
     pub(crate) fn finish(mut self) -> Result<Image, PullError> {
         let mut extracted = None;
         match &self.content {
@@ -156,7 +156,7 @@ impl Draft {
     }
 }
 
-/// Keeps a manifest or config beside what was downloaded, and returns its digest.
+/// Stores a manifest or config beside the downloaded blobs, and returns its digest.
 pub(crate) fn store_document(store: &ImageStore, bytes: &[u8]) -> io::Result<String> {
     use sha2::Digest;
     let digest = format!("sha256:{}", hex::encode(sha2::Sha256::digest(bytes)));

@@ -1,5 +1,4 @@
-//! Reads the entries of archives that strangers made, with bounds for memory and time, and hashes the content
-//! on the way.
+//! Reads the entries of untrusted archives, with bounds for memory and time, and hashes the content while reading.
 
 use std::{
     cell::{Cell, RefCell},
@@ -12,7 +11,7 @@ use tar::{Archive, Entry, EntryType, Header};
 
 use crate::{compression::decompressed, settings::Limits};
 
-/// Names and attributes of one entry, which the reader keeps in memory.
+/// The maximum size in bytes of one entry's names and attributes, which the reader keeps in memory.
 const MAX_HEADER: u64 = 1 << 20;
 const BLOCK: usize = 512;
 
@@ -56,7 +55,8 @@ impl<'a> PaxRecords<'a> {
         Some(Self(records))
     }
 
-    /// Whether `tar` has taken the same size, and no part of a value for a record. Otherwise, scanners would see other files.
+    /// Whether `tar` has parsed the same size, and has not mistaken part of a value for a record. Otherwise, scanners
+    /// would see other files.
     fn agree_with(&self, entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
         if self.0.is_empty() {
             return Ok(true);
@@ -110,7 +110,7 @@ pub(crate) fn read_entries(
             return Err(invalid("an entry's PAX header can be read in two ways"));
         }
         each(&mut entry, &records)?;
-        // What nobody read of the entry must not count as the next one's header.
+        // The unread rest of the entry must not count as the next one's header.
         io::copy(&mut entry, &mut io::sink())?;
     }
     io::copy(&mut &source, &mut io::sink())?;
@@ -121,17 +121,17 @@ pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// Hashes and counts what is read of an archive, and ends it at a limit. Shared, because the archive's reader
-/// has it while the limit changes.
+/// Hashes and counts the bytes read from an archive, and stops at a limit. Shared, because the archive's reader holds
+/// it while the limit changes.
 pub(crate) struct Metered {
     source: RefCell<Box<dyn Read>>,
     hash: RefCell<Sha256>,
     /// A copy of the header bytes of the next entry. `None` while an entry's content is read.
     copy: RefCell<Option<Vec<u8>>>,
     read: Cell<u64>,
-    /// Where reading ends for now.
+    /// The current read limit, as a byte offset.
     end: Cell<u64>,
-    /// Where it ends in any case.
+    /// The overall read limit, as a byte offset.
     last_end: u64,
 }
 

@@ -15,8 +15,8 @@
 //! header = { authorization = "Basic …" }       # Each one value or a list.
 //! ```
 //!
-//! Without the file, `*.crt` in the folder are certificates to trust, and `NAME.cert` with `NAME.key` is the
-//! client's own, as for Docker. What isn't listed here is refused, so that nothing is left out silently.
+//! Without the file, `*.crt` in the directory are certificates to trust, and `NAME.cert` with `NAME.key` is the
+//! client's own, as for Docker. Settings not listed here are rejected, so that none is silently ignored.
 
 use std::{
     collections::BTreeMap,
@@ -41,10 +41,10 @@ pub(crate) struct Host {
     /// The address has the whole path of the API; nothing is added.
     has_api_path: bool,
     pub tls: ClientConfig,
-    /// For each request to this host.
+    /// Headers sent with each request to this host.
     pub headers: HeaderMap,
     pub is_mirror: bool,
-    /// Whether it may say which image a tag means.
+    /// Whether this host may resolve tags to images.
     pub resolves: bool,
 }
 
@@ -52,14 +52,14 @@ pub(crate) struct Host {
 #[serde(default)]
 struct File {
     server: Option<String>,
-    /// In the file's order.
+    /// The mirrors, in the file's order.
     host: toml::Table,
     /// The [`Entry`] of the server.
     #[serde(flatten)]
     rest: toml::Table,
 }
 
-/// Paths are relative to the registry's folder.
+/// The settings of one host. Paths are relative to the registry's directory.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Entry {
@@ -143,7 +143,7 @@ impl Host {
         Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, folder)
     }
 
-    /// `None` if nothing may be pulled from there.
+    /// `None` if the host may not be used for pulls.
     fn new(url: String, entry: &Entry, folder: &Path) -> Result<Option<Self>, String> {
         let may =
             |what: &str| entry.capabilities.as_ref().is_none_or(|may| may.iter().any(|may| may == what));
@@ -160,7 +160,7 @@ impl Host {
         }))
     }
 
-    /// The address below which repositories are.
+    /// The base URL of the repositories.
     pub(crate) fn api(&self) -> String {
         let url = self.url.trim_end_matches('/');
         if self.has_api_path || url.ends_with("/v2") { format!("{url}/") } else { format!("{url}/v2/") }
@@ -168,7 +168,7 @@ impl Host {
 }
 
 impl Entry {
-    /// The settings of a folder without `hosts.toml`, from the names of its files.
+    /// The settings of a directory without `hosts.toml`, from the names of its files.
     fn of_files(folder: &Path) -> io::Result<Self> {
         let mut files = fs::read_dir(folder)?
             .map(|file| Ok(file?.file_name().into()))
@@ -229,7 +229,7 @@ impl Entry {
     }
 }
 
-/// The lines of these files, one after the other.
+/// The concatenated lines of these files.
 fn read_all(folder: &Path, files: &[PathBuf]) -> Result<Vec<u8>, String> {
     let mut lines = Vec::new();
     for file in files.iter().filter(|file| !file.as_os_str().is_empty()).map(|file| folder.join(file)) {

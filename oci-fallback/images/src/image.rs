@@ -1,4 +1,4 @@
-//! An image as the store gives it, and the reasons why it cannot.
+//! The images and errors that the store returns.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -15,10 +15,10 @@ pub enum ImageKind {
 /// The fields that only Linux images have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinuxImage {
-    /// Folders for overlayfs' `lowerdir`, the lowest first (overlayfs wants the highest first), each only
-    /// once. They exist after [`ImageStore::unpack`](crate::ImageStore::unpack).
+    /// Directories for overlayfs' `lowerdir`, the lowest first (overlayfs wants the highest first), each only once.
+    /// They exist after [`ImageStore::unpack`](crate::ImageStore::unpack).
     pub layers: Vec<PathBuf>,
-    /// In Go's words: `amd64`, `arm64`.
+    /// As Go names it: `amd64`, `arm64`.
     pub architecture: String,
     /// `SIGQUIT`, or a number.
     pub stop_signal: Option<String>,
@@ -31,7 +31,7 @@ pub struct LinuxImage {
 
 impl LinuxImage {
     pub(crate) fn new(config: &LinuxConfig, folders: &Folders) -> Self {
-        // overlayfs refuses a folder that comes twice. What the upper one has hides what the lower one has.
+        // overlayfs rejects a directory that is listed twice. The upper occurrence hides the lower one anyway.
         let is_last = |at: usize| {
             let layer = &config.layers[at];
             !config.layers[at + 1..].iter().any(|above| above.diff_id == layer.diff_id)
@@ -62,7 +62,7 @@ pub struct Image {
     pub repo_digests: Vec<String>,
     pub size: u64,
     pub kind: ImageKind,
-    /// The entrypoint, as the image's config sets it. So are the arguments, environment and folder below.
+    /// The entrypoint, from the image's config. So are the arguments, environment and working directory below.
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
     pub env: Vec<String>,
@@ -100,13 +100,13 @@ pub enum PullError {
     Registry { image: String, reason: String },
     #[error("failed to push {image}: {reason}")]
     Push { image: String, reason: String },
-    /// The registry did not answer.
+    /// The registry did not respond.
     #[error("failed to pull {image}: {reason}")]
     Unreachable { image: String, reason: String },
     /// The content is damaged, hostile, or not WebAssembly.
     #[error("image {image}: {reason}")]
     Invalid { image: String, reason: String },
-    /// Sound, but nothing that this node can run.
+    /// The image is valid, but this node cannot run it.
     #[error("image {image} can't run here: {reason}")]
     Unsupported { image: String, reason: String },
     #[error("image store: {0}")]

@@ -28,7 +28,7 @@ use crate::{
 };
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 
-/// A folder of images. Clones share it, also between threads.
+/// A directory of images. Clones share it, also between threads.
 #[derive(Clone)]
 pub struct ImageStore {
     shared: Arc<Shared>,
@@ -63,22 +63,21 @@ struct Index {
 }
 
 struct Use {
-    /// On the scale of [`Index::sequence`].
+    /// The order of this use, on the same scale as [`Index::sequence`].
     order: u64,
     at: Instant,
 }
 
-/// Keeps an image's content on disk, even if the image loses its names or is removed. Containers hold one
-/// while they run, and pulls while they do. Leases end with the process: take new ones for containers that
-/// outlived it.
+/// Keeps an image's content on disk, even if the image loses its names or is removed. Running containers and pulls each
+/// hold one. Leases are lost when the process exits: take new ones for containers that outlived it.
 pub struct Lease {
     shared: Arc<Shared>,
     digests: Vec<String>,
 }
 
 impl ImageStore {
-    /// Opens the store in the folder `dir` and removes what a crash left half done. Registries are set up in
-    /// `certs.d` in that folder or in `/etc/naru`.
+    /// Opens the store in the directory `dir` and removes what a crash left half done. Registries are configured in
+    /// `certs.d` in that directory or in `/etc/naru`.
     pub fn open(dir: &Path) -> Result<Self, PullError> {
         let registries = vec![dir.join("certs.d"), PathBuf::from("/etc/naru/certs.d")];
         Self::open_with(dir, Settings { registries, ..Settings::default() })
@@ -116,8 +115,8 @@ impl ImageStore {
         self.index().records.values().map(|record| record.image(&self.shared.folders)).collect()
     }
 
-    /// Pulls an image and verifies its digests. Content that is already stored is not downloaded again. Of an
-    /// index, the image for wasm is taken, or else the one for this machine.
+    /// Pulls an image and verifies its digests. Content that is already stored is not downloaded again. From an index,
+    /// the image for wasm is chosen, or else the one for this host.
     pub async fn pull(&self, reference: &str, auth: PullAuth) -> Result<Image, PullError> {
         self.pull_with_progress(reference, auth, &Progress::default()).await
     }
@@ -151,8 +150,8 @@ impl ImageStore {
         pending.finish(name, digest)
     }
 
-    /// Adds the images of an OCI layout (a folder or an archive) or of an archive that `docker save` wrote.
-    /// They get the names that the archive gives them; `name` replaces that of a single image.
+    /// Adds the images of an OCI layout (a directory or an archive) or of an archive that `docker save` wrote. They get
+    /// the names that the archive gives them; `name` replaces that of a single image.
     pub fn import_archive(&self, path: &Path, name: Option<&str>) -> Result<Vec<Image>, PullError> {
         let name = name.map(|name| Ok::<_, PullError>(parse(name)?.whole())).transpose()?;
         archive::import(self, path, name.as_deref())
@@ -164,7 +163,7 @@ impl ImageStore {
         archive::save(self, reference, to)
     }
 
-    /// Begins to receive a Wasm file, or an archive with one image, in pieces.
+    /// Begins to receive a Wasm file, or an archive with one image, in chunks.
     pub fn receive(&self) -> Result<PendingFile, PullError> {
         Ok(PendingFile::new(self.clone(), Arc::clone(&self.shared.folders))?)
     }
@@ -212,8 +211,8 @@ impl ImageStore {
         self.shared.unpack_obstacle.get_or_init(probe).as_deref()
     }
 
-    /// Makes sure that all layer folders of a Linux image exist, and go on to exist while the lease does.
-    /// Blocks; quick after a pull, which unpacks layers while it downloads others.
+    /// Makes sure that all layer directories of a Linux image exist, and remain while the lease is held. Blocks; quick
+    /// after a pull, which unpacks layers while it downloads others.
     pub fn unpack(&self, image: &Image) -> Result<Lease, PullError> {
         let lease = self.lease(image);
         let record = self.index().records.get(&image.digest).cloned();
@@ -287,7 +286,7 @@ impl ImageStore {
         &self.shared.folders
     }
 
-    /// The bytes of a file that some image has.
+    /// The size in bytes of a file that belongs to some image.
     pub(crate) fn content_size(&self, digest: &str) -> Option<u64> {
         let index = self.index();
         let mut content = index.records.values().flat_map(Record::content);
@@ -352,7 +351,7 @@ impl ImageStore {
             for (digest, _) in record.content() {
                 let blob = folders.blob(digest);
                 if blob.exists() {
-                    _ = fs::remove_file(folders.partial(digest)); // Two registries may have sent it.
+                    _ = fs::remove_file(folders.partial(digest)); // Two registries may have sent the blob.
                 } else {
                     fs::rename(folders.partial(digest), blob)?;
                 }
@@ -415,7 +414,7 @@ impl Drop for Lease {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => _ = index.leased.remove(digest),
             }
-            // An image that lost its names meanwhile goes now.
+            // An image that lost its names meanwhile is removed now.
             if index.records.get(digest).is_some_and(|record| record.names.is_empty())
                 && let Err(error) = save_or_remove(&self.shared.folders, &mut index, digest)
             {
@@ -432,7 +431,7 @@ impl Drop for Lease {
 
 impl Index {
     fn find(&self, reference: &str) -> Option<&Record> {
-        // A reference with a digest is never looked up among the names, which whoever imports can choose.
+        // A reference with a digest is never looked up among the names, which an importer can choose freely.
         let Some(digest) = digest_of(reference) else {
             let digest = candidates(reference).into_iter().find_map(|name| self.names.get(&name))?;
             return self.records.get(digest);

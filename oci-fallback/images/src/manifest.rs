@@ -48,7 +48,7 @@ pub(crate) struct Descriptor {
     pub annotations: Option<BTreeMap<String, String>>,
 }
 
-/// The platform of an image, in Go's words: `linux/arm/v7`.
+/// The platform of an image, in Go's notation: `linux/arm/v7`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Platform {
     #[serde(default)]
@@ -67,7 +67,7 @@ impl std::fmt::Display for Platform {
 }
 
 impl Platform {
-    /// Where Linux programs run on this machine.
+    /// The platform of Linux programs on this host.
     pub(crate) fn host() -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
@@ -147,7 +147,7 @@ impl Document {
                 check_digests(&manifests)?;
                 Ok(Self::Index(manifests))
             }
-            // Of a document that is both, two readers could take two images.
+            // Two readers could resolve a document that is both a manifest and an index to different images.
             _ => Err("its manifest is neither an image nor an index".to_owned()),
         }
     }
@@ -206,7 +206,7 @@ pub(crate) struct LinuxConfig {
     pub exposed_ports: Vec<String>,
     pub volumes: Vec<String>,
     pub labels: BTreeMap<String, String>,
-    /// The lowest first.
+    /// The layers, the lowest first.
     pub layers: Vec<Layer>,
 }
 
@@ -254,12 +254,12 @@ struct ContainerConfig {
     stop_signal: Option<String>,
 }
 
-/// Go writes `null` for what is empty.
+/// Go writes `null` for empty values.
 fn or_default<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
-/// A Spin application: which components it has, and which of them needs what.
+/// A Spin application: its components and their requirements.
 #[derive(Deserialize)]
 struct SpinApplication {
     components: Vec<SpinComponent>,

@@ -59,7 +59,7 @@ impl Package {
 fn wasm_artifact(store: &ImageStore, record: &Record) -> Result<(Vec<u8>, String), PullError> {
     let mut head = [0; 8];
     store.folders().open(&record.content_digest)?.read_exact(&mut head)?;
-    // Modules have the version 1. Components have their own, and a mark in the last half.
+    // Modules have version 1. Components have their own version, and a marker in the field's last two bytes.
     let os = if head[6] == 0 { "wasip1" } else { "wasip2" };
     let config =
         json!({"architecture": "wasm", "os": os, "layerDigests": [record.content_digest]}).to_string();

@@ -115,8 +115,8 @@ pub(crate) struct VerifiedFile {
 }
 
 impl VerifiedFile {
-    /// Moves the content to its final place. Call it with the index locked, so that a removal cannot
-    /// interfere, and flush the folder afterwards.
+    /// Moves the content to its final place. Call it with the index locked, so that a removal cannot interfere, and
+    /// flush the directory afterwards.
     pub(crate) fn move_into_store(self) -> io::Result<()> {
         fs::rename(&self.pending.path, self.pending.folders.blob(&self.digest))
     }

@@ -1,4 +1,4 @@
-//! Pulls an image: finds out what it is, downloads what is missing, and lists it once all of it is here.
+//! Pulls an image: determines its kind, downloads missing blobs, and adds it to the index once it is complete.
 
 use std::io::ErrorKind;
 
@@ -31,7 +31,7 @@ pub(crate) async fn pull(
     let mut result = Err(refused("the settings of its registry have no host to pull from".to_owned()));
     let mut of_mirrors = String::new();
     for host in hosts {
-        // Credentials are for the registry, and not for whoever stands in for it.
+        // Credentials are for the registry, not for its mirrors.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
         let pull = Registry::new(&host, &reference, auth, Access::Pull).map(|registry| Pull {
             store,
@@ -45,7 +45,7 @@ pub(crate) async fn pull(
             Err(failure) => Err(failure.pulling(name)),
         };
         match &result {
-            Err(PullError::Io(_)) => break, // This machine's disk is the same for the next host.
+            Err(PullError::Io(_)) => break, // A local disk error would recur with the next registry host.
             Err(error) if host.is_mirror => {
                 tracing::warn!(image = name, mirror = host.url, %error, "a mirror failed");
                 if let PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. } = error {
@@ -55,12 +55,12 @@ pub(crate) async fn pull(
             _ => break,
         }
     }
-    // On a full disk, the parts of this image would keep smaller ones out.
+    // On a full disk, this image's partial downloads would block smaller images.
     if matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull) {
         let store = store.clone();
         blocking(move || store.remove_unfinished()).await?;
     }
-    // Where only mirrors are within reach, their reasons are the ones that help.
+    // If only mirrors are reachable, their errors are the helpful ones.
     if let Err(PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. }) = &mut result {
         reason.insert_str(0, &of_mirrors);
     }
@@ -88,7 +88,7 @@ impl Pull<'_> {
         let _blobs = self.store.lease_all(blobs.chain([digest.clone()]).collect());
         self.progress.begin(size);
 
-        // These say what the image is. If it can't run here, nothing else is downloaded.
+        // These documents determine the image's kind. If it can't run here, nothing else is downloaded.
         self.fetch_document(&manifest.config).await?;
         if let Some(application) = manifest.spin_application() {
             self.fetch_document(application).await?;

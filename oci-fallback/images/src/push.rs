@@ -17,7 +17,7 @@ use crate::{
 
 /// Blobs that are uploaded at once.
 const PARALLEL: usize = 4;
-/// The time that every upload has, and the speed in bytes per second below which a long one takes too long.
+/// The base timeout of every upload, and the minimum speed in bytes per second for long ones.
 const PATIENCE: Duration = Duration::from_mins(1);
 const LEAST_SPEED: u64 = 64 << 10;
 
@@ -73,7 +73,7 @@ async fn upload(
     tokio::time::timeout(limit, upload).await.map_err(late)?
 }
 
-/// The time limit of a short request, which may have to sign in first.
+/// Applies the timeout of a short request, which may have to authenticate first.
 async fn in_time<T>(
     store: &ImageStore,
     request: impl Future<Output = Result<T, Failure>>,

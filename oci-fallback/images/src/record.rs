@@ -1,4 +1,4 @@
-//! Index entries on disk, one file per image, and the folders of the store.
+//! Index entries on disk, one file per image, and the directories of the store.
 //!
 //! Files are replaced atomically, and content is in place before the entry that refers to it. So a damaged
 //! file costs one image, and a crash costs none.
@@ -20,7 +20,7 @@ use crate::{
     manifest::{LinuxConfig, RunConfig},
 };
 
-/// How long an interrupted download is kept, to go on where it ended.
+/// How long an interrupted download is kept for resuming.
 const PARTIAL_LIFETIME: Duration = Duration::from_hours(24);
 
 /// An image's entry. If two entries claim one name after a crash, the higher `sequence` has it.
@@ -129,21 +129,21 @@ impl Record {
     }
 }
 
-/// The folders of an image store.
+/// The directories of an image store.
 #[derive(Debug)]
 pub(crate) struct Folders {
     pub records: PathBuf,
     pub blobs: PathBuf,
     /// Downloads that aren't complete, or complete ones whose image isn't.
     pub partials: PathBuf,
-    /// A folder for each unpacked layer, named after its diff ID.
+    /// A directory for each unpacked layer, named after its diff ID.
     pub layers: PathBuf,
     temporaries: PathBuf,
     next: AtomicU64,
 }
 
 impl Folders {
-    /// Creates missing folders, and removes temporary files of an earlier process and old downloads.
+    /// Creates missing directories, and removes temporary files of an earlier process and old downloads.
     pub(crate) fn prepare(root: &Path) -> io::Result<Self> {
         let folders = Self {
             records: root.join("images"),
@@ -161,7 +161,7 @@ impl Folders {
         {
             fs::create_dir_all(folder)?;
         }
-        // Layers have set-uid programs, which users of this machine must not reach.
+        // Layers have set-uid programs, which users of this host must not reach.
         for folder in [&folders.layers, &folders.temporaries] {
             fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
         }
@@ -205,7 +205,7 @@ impl Folders {
     pub(crate) fn open(&self, digest: &str) -> io::Result<File> {
         let missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         match File::open(self.blob(digest)) {
-            // Another pull may move the file from one folder to the other between the two attempts.
+            // Another pull may move the file from one directory to the other between the two attempts.
             Err(error) if missing(&error) => match File::open(self.partial(digest)) {
                 Err(error) if missing(&error) => File::open(self.blob(digest)),
                 result => result,

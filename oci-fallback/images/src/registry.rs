@@ -1,8 +1,8 @@
-//! The registry protocol: manifests, blobs in pieces, uploads, and signing in when the registry asks for it.
+//! The registry protocol: manifests, streamed blobs, uploads, and authentication when the registry requires it.
 //!
-//! Every answer has a limit in size and time, because images name their registries, and anyone who may create
-//! a pod names images. That is why this isn't a client library: those read manifests, tokens and errors of
-//! any length into memory.
+//! Every response has a limit in size and time, because images name their registries, and anyone who may create a pod
+//! names images. That is why this isn't a client library: those read manifests, tokens and errors of any length into
+//! memory.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -25,14 +25,14 @@ use sha2::{Digest, Sha256};
 
 use crate::{PullAuth, PullError, hosts::Host, manifest::MANIFESTS};
 
-/// Manifests, configs, tokens and errors.
+/// The maximum size in bytes of manifests, configs, tokens and errors.
 pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request fails if nothing arrives for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Why a registry didn't do what it was asked.
+/// Why a request to a registry failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     NotFound,
@@ -65,7 +65,7 @@ impl Failure {
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
         let mut reason = chain(&error);
-        // The error of TLS is hidden in those of I/O, which show nothing but its text.
+        // The TLS error is wrapped in I/O errors, which expose only its text.
         if reason.contains("InvalidContentType") {
             reason += "; the registry seems to speak plain HTTP: write `server = \"http://…\"` into \
                        /etc/naru/certs.d/REGISTRY/hosts.toml";
@@ -85,7 +85,7 @@ pub(crate) enum Access {
 /// A repository in a registry or in its mirror.
 pub(crate) struct Registry {
     http: Client,
-    /// Follows no redirects, which would pass the body of a request on. Only for a refresh token.
+    /// The client for refresh tokens only. It follows no redirects, which would forward the request's body.
     oauth: Option<Client>,
     /// `https://registry/v2/repository/`
     base: Url,
@@ -210,7 +210,7 @@ impl Registry {
         }
     }
 
-    /// Uploads a blob in one piece.
+    /// Uploads a blob monolithically.
     pub(crate) async fn upload(&self, digest: &str, size: u64, body: reqwest::Body) -> Result<(), Failure> {
         let url = self.url("blobs/uploads/");
         let begin = || self.http.post(url.clone()).header(CONTENT_LENGTH, 0);
@@ -246,7 +246,7 @@ impl Registry {
         url
     }
 
-    /// Sends a request, and once more with credentials if the registry asks for them.
+    /// Sends a request, and retries with credentials if the registry requires them.
     async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, Failure> {
         let response = self.authorize(request()).send().await?;
         // A server to which the registry redirects must not choose who gets the password.
@@ -279,7 +279,7 @@ impl Registry {
         }
     }
 
-    /// Gets the credentials that a registry's refusal asks for. `None` if there are none to give.
+    /// Gets the credentials that a registry's authentication challenge requires. `None` if none are available.
     async fn sign_in(&self, challenges: &[String]) -> Result<Option<Credentials>, Failure> {
         let challenges: Vec<_> =
             challenges.iter().filter_map(|value| http_auth::parse_challenges(value).ok()).flatten().collect();
@@ -326,7 +326,8 @@ impl Registry {
         Ok(Some(Credentials::Bearer(token)))
     }
 
-    /// As the pages "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF Distribution say.
+    /// Requests a token, following "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF
+    /// Distribution.
     async fn ask_for_token(
         &self,
         mut realm: Url,
@@ -378,7 +379,7 @@ fn header(response: &Response, name: &str) -> Option<String> {
     response.headers().get(name)?.to_str().ok().map(str::to_owned)
 }
 
-/// Reads a short answer.
+/// Reads a short response body.
 async fn document(response: Response) -> Result<Vec<u8>, Failure> {
     let read = async {
         let mut stream = response.bytes_stream();
@@ -398,7 +399,7 @@ async fn document(response: Response) -> Result<Vec<u8>, Failure> {
     tokio::time::timeout(DOCUMENT_TIMEOUT, read).await.map_err(late)?
 }
 
-/// Gives the registry's own words for what went wrong.
+/// Turns an error response into a failure with the registry's own message.
 async fn succeeded(response: Response) -> Result<Response, Failure> {
     #[derive(Deserialize)]
     struct Errors {

@@ -11,29 +11,29 @@ use std::{
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// Folders that say how registries are reached: `docker.io/hosts.toml` in the first that has it. The
-    /// files are those of containerd, and are read anew for each pull.
+    /// Directories with registry settings: `docker.io/hosts.toml` is taken from the first that has it. The files are
+    /// those of containerd, and are read again for each pull.
     pub registries: Vec<PathBuf>,
     pub limits: Limits,
     /// For stores from which no container runs: layers are not unpacked.
     pub keeps_layers_packed: bool,
 }
 
-/// Bounds for what registries and archives can do to this machine.
+/// Bounds for what registries and archives can do to this host.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// The size of an image as it is transferred.
     pub image_bytes: u64,
     /// The size of a layer's files.
     pub unpacked_bytes: u64,
-    /// Files, folders and links in a layer.
+    /// The maximum number of files, directories and links in a layer.
     pub entries: usize,
-    /// Folders and links that the paths of a layer may lead through, all together. They cost time: for an entry in 2000
-    /// nested folders a quarter of a millisecond.
+    /// The total number of directories and links that the paths of a layer may traverse. They cost time: a quarter of a
+    /// millisecond for an entry in 2000 nested directories.
     pub path_steps: u64,
-    /// Pulls stop when the disk has less free.
+    /// Pulls stop when the disk has fewer free bytes than this.
     pub reserve_bytes: u64,
-    /// A connection is given up when it brings less than 64 KiB in this time.
+    /// A connection is aborted if it delivers less than 64 KiB in this time.
     pub stall: Duration,
 }
 
@@ -63,7 +63,7 @@ struct Counts {
 }
 
 impl Progress {
-    /// Bytes that are here, also those that were here before.
+    /// Bytes completed, including those that were already present.
     pub fn done(&self) -> u64 {
         self.counts.done.load(Ordering::Relaxed)
     }

@@ -1,9 +1,9 @@
-//! Unpacks a layer's archive into a folder that overlayfs takes as a `lowerdir`.
+//! Unpacks a layer's archive into a directory that overlayfs takes as a `lowerdir`.
 //!
-//! Nothing in an archive gets out of its folder. Parent folders are opened by the kernel with the layer as
-//! their root (`RESOLVE_IN_ROOT`), so that links lead back into it; the last part of a path is created anew
-//! and never followed. What is removed in lower layers becomes overlayfs' own marks: a character device 0/0,
-//! or an opaque folder. Not here: other layers. An archive can't change them, or link to their files.
+//! Nothing in an archive escapes its directory. Parent directories are opened by the kernel with the layer as their
+//! root (`RESOLVE_IN_ROOT`), so that links resolve inside it; the last component of a path is newly created and never
+//! followed. Removals of files in lower layers become overlayfs' own whiteouts: a character device 0/0, or an opaque
+//! directory. Not here: other layers. An archive can't change them, or link to their files.
 
 use std::{
     borrow::Cow,
@@ -30,12 +30,12 @@ use crate::{
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Other marks of aufs, which mean nothing here.
+/// The prefix of other aufs markers, which mean nothing here.
 const AUFS: &[u8] = b".wh..wh.";
 const OVERLAY_OPAQUE: &str = "trusted.overlay.opaque";
-/// How often the disk's free space is looked at.
+/// Bytes written between checks of the disk's free space.
 const SPACE_CHECK: u64 = 16 << 20;
-/// The space that a folder takes on most disks.
+/// The space that a directory takes on most disks.
 const FOLDER_BYTES: u64 = 4096;
 /// The links that the kernel follows in one path at most.
 const MAX_LINKS: u64 = 40;
@@ -43,7 +43,7 @@ const MAX_LINKS: u64 = 40;
 /// runtime.
 const HARMLESS_DEVICES: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
-/// Unpacks `archive` into the new folder `folder`, and flushes it to disk.
+/// Unpacks `archive` into the new directory `folder`, and flushes it to disk.
 pub(crate) fn unpack(
     archive: impl Read + 'static,
     folder: &Path,
@@ -85,10 +85,10 @@ fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Tries in the new folder `folder` all that unpacking needs.
+/// Tests every operation that unpacking needs, in the new directory `folder`.
 ///
 /// # Errors
-/// Why it is not possible, for the user.
+/// Why unpacking is not possible, for the user.
 pub(crate) fn probe(folder: &Path) -> Result<(), String> {
     let attempt = || {
         std::fs::create_dir(folder)?;
@@ -105,7 +105,7 @@ pub(crate) fn probe(folder: &Path) -> Result<(), String> {
     result
 }
 
-/// The error for a layer that cannot be unpacked. It tells whether the archive or this machine is at fault.
+/// The error for a layer that cannot be unpacked. It tells whether the archive or this host is at fault.
 pub(crate) fn describe(image: &str, layer: &str, error: io::Error) -> PullError {
     use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
@@ -122,15 +122,15 @@ struct Layer<'a> {
     root: OwnedFd,
     path: &'a Path,
     limits: &'a Limits,
-    /// Entries of one folder mostly come one after the other.
+    /// The last opened directory, cached because its entries are mostly consecutive.
     last_folder: Option<(Vec<u8>, Rc<OwnedFd>)>,
-    /// Set in the end, because each new file changes its folder's time.
+    /// Directory timestamps. They are set last, because each new file changes those of its directory.
     folder_times: Vec<(Vec<u8>, Timestamps)>,
-    /// Folders that were made.
+    /// The number of directories created.
     folders: usize,
     /// See [`Limits::path_steps`].
     steps: u64,
-    /// The most folders that a link of this layer leads through.
+    /// The most directories that a link of this layer traverses.
     longest_link: u64,
     written: u64,
     next_space_check: u64,
@@ -146,7 +146,8 @@ impl Layer<'_> {
         let path = records.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         let is_folder = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
         let parts = parts(&path)?;
-        // As in containerd. An archive of a temporary folder would close `/` to all users but root.
+        // The root entry is skipped, as in containerd. An archive of a temporary directory would close `/` to all users
+        // but root.
         let Some((&name, above)) = parts.split_last() else { return Ok(()) };
         let parent = self.folder(above)?;
         if name.starts_with(WHITEOUT) {
@@ -191,7 +192,7 @@ impl Layer<'_> {
             }
             _ => return Ok(()),
         }
-        // These have no file to open; nothing else could have replaced them meanwhile.
+        // These entries cannot be opened, so they are changed by path; nothing could have replaced them meanwhile.
         let Attributes { owner, group, mode, times, .. } = attributes;
         rustix::fs::chownat(&parent, name, Some(owner), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         if kind != EntryType::Symlink {
@@ -219,7 +220,7 @@ impl Layer<'_> {
             make_opaque(&folder)?;
         }
         if matches!(existing, Some(Existing::Folder)) {
-            let _ = rustix::fs::fremovexattr(&folder, IMPLICIT_FOLDER); // It may have none.
+            let _ = rustix::fs::fremovexattr(&folder, IMPLICIT_FOLDER); // The attribute may be absent.
         }
         attributes.set(&folder)?;
         self.folder_times.push((parts.join(&b'/'), attributes.times.clone()));
@@ -252,7 +253,7 @@ impl Layer<'_> {
         Ok(rustix::fs::futimens(&file, &attributes.times)?)
     }
 
-    /// Copies a file. Zeros become holes, so that a file of nothing else needs no space.
+    /// Copies a file. Zeros become holes, so that an all-zero file needs no space.
     fn write(&mut self, from: &mut impl Read, file: &mut File) -> io::Result<()> {
         loop {
             let length = from.read(&mut self.buffer)?;
@@ -279,9 +280,9 @@ impl Layer<'_> {
         Ok(())
     }
 
-    /// Creates a folder that only its owner can read yet.
+    /// Creates a directory that only its owner can read for now.
     fn make_folder(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
-        // An entry may have thousands of folders in its path.
+        // An entry may have thousands of directories in its path.
         self.folders += 1;
         if self.folders > self.limits.entries {
             return Err(invalid(format!("the layer has more than {} folders", self.limits.entries)));
@@ -301,7 +302,7 @@ impl Layer<'_> {
         rustix::fs::linkat(&folder, *file, parent, name, AtFlags::empty()).map_err(missing)
     }
 
-    /// Opens a folder of the layer, and creates it if the archive doesn't have it.
+    /// Opens a directory of the layer, and creates it if the archive doesn't have it.
     fn folder(&mut self, parts: &[&[u8]]) -> io::Result<Rc<OwnedFd>> {
         let path = path(parts);
         if let Some((known, folder)) = &self.last_folder
@@ -318,8 +319,8 @@ impl Layer<'_> {
         Ok(folder)
     }
 
-    /// Creates the folders of a path that are missing, from the top: each from the one above, not from the layer's root,
-    /// or else deep paths would take the square of their length.
+    /// Creates the missing directories of a path, from the top. Each is opened from its parent, not from the layer's
+    /// root, or else deep paths would take quadratic time.
     fn make_folders(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
         let mut folder = self.root.try_clone()?;
         self.spend(parts.len() as u64)?;
@@ -335,7 +336,7 @@ impl Layer<'_> {
                     }
                     new
                 }
-                // It may be a link, which leads on from the root.
+                // The component may be a symlink, which must be resolved from the layer's root.
                 Err(Errno::NOTDIR | Errno::LOOP) => self.open(&parts[..=index])??,
                 result => result?,
             };
@@ -343,7 +344,7 @@ impl Layer<'_> {
         Ok(folder)
     }
 
-    /// Opens a folder of the layer. The outer error is that the layer's paths take too long.
+    /// Opens a directory of the layer. The outer error means that resolving the layer's paths takes too long.
     fn open(&mut self, parts: &[&[u8]]) -> io::Result<rustix::io::Result<OwnedFd>> {
         self.spend(parts.len() as u64)?;
         let path = path(parts);
@@ -364,9 +365,9 @@ impl Layer<'_> {
         Ok(())
     }
 
-    /// Removes what isn't a folder, because a later entry replaces it.
+    /// Removes a non-directory, because a later entry replaces it.
     fn remove(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
-        // It may be a link in the path of the last folder.
+        // The removed entry may be a symlink in the path of the cached directory.
         self.last_folder = None;
         Ok(rustix::fs::unlinkat(parent, name, AtFlags::empty())?)
     }
@@ -375,7 +376,7 @@ impl Layer<'_> {
         for (path, times) in std::mem::take(&mut self.folder_times).iter().rev() {
             match self.open(&parts(path)?)? {
                 Ok(folder) => rustix::fs::futimens(&folder, times)?,
-                // A later entry replaced it.
+                // A later entry replaced the directory.
                 Err(Errno::NOENT | Errno::NOTDIR) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -384,7 +385,7 @@ impl Layer<'_> {
     }
 }
 
-/// The entry that a name has already.
+/// The kind of entry that already exists under a name.
 #[derive(Clone, Copy)]
 enum Existing {
     Folder,
@@ -404,7 +405,7 @@ fn kind_of(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Existing>> {
     }
 }
 
-/// Hides what lower layers have, as `mark` says. Files of this layer stay visible.
+/// Applies the whiteout `mark`, which hides files of lower layers. Files of this layer stay visible.
 fn hide(parent: &OwnedFd, mark: &[u8]) -> io::Result<()> {
     if mark == OPAQUE {
         return make_opaque(parent);
@@ -437,19 +438,19 @@ fn make_opaque(folder: &OwnedFd) -> io::Result<()> {
     Ok(rustix::fs::fsetxattr(folder, OVERLAY_OPAQUE, b"y", XattrFlags::empty())?)
 }
 
-/// Opens a folder with the layer as root: neither links nor `..` lead out of it.
+/// Opens a directory with the layer as root: neither links nor `..` escape it.
 fn open_in(root: &OwnedFd, path: &[u8], more: ResolveFlags) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV | more;
     loop {
         match rustix::fs::openat2(root, path, FOLDER, Mode::empty(), resolve) {
-            // Something was renamed on this machine, and the kernel can't rule out that it was on the path.
+            // Something was renamed on this host, and the kernel can't rule out that it was on the path.
             Err(Errno::AGAIN | Errno::INTR) => {}
             result => return result,
         }
     }
 }
 
-/// The parts of a path below the layer.
+/// The components of a path below the layer's root.
 fn parts(path: &[u8]) -> io::Result<Vec<&[u8]>> {
     let parts: Vec<_> =
         path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
@@ -508,8 +509,8 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// Capabilities, access lists and what programs keep for themselves. Not `trusted.overlay.*`, with which a
-/// layer could show files of another.
+/// Allows capabilities, ACLs and user attributes. Not `trusted.overlay.*`, with which a layer could show files of
+/// another.
 fn is_harmless_attribute(name: &str) -> bool {
     (name.starts_with("user.") && !name.starts_with("user.overlay."))
         || name.starts_with("system.posix_acl_")
@@ -523,7 +524,7 @@ fn parse_time(text: &str) -> Option<Timespec> {
     Some(Timespec { tv_sec: seconds.parse().ok()?, tv_nsec: nanoseconds })
 }
 
-/// Fails when the disk is nearly full, while the rest of the machine can still work.
+/// Fails when the disk is nearly full, while the rest of the host can still work.
 pub(crate) fn check_space(folder: &Path, limits: &Limits) -> io::Result<()> {
     let free = free_bytes(folder)?;
     if free >= limits.reserve_bytes {
@@ -534,7 +535,7 @@ pub(crate) fn check_space(folder: &Path, limits: &Limits) -> io::Result<()> {
 }
 
 fn about(name: &str, error: io::Error) -> io::Error {
-    // An archive can't make a file of the machine go missing, or refuse itself access to it.
+    // Errors such as a missing file or denied access are the archive's fault, not the host's.
     let kind = match error.kind() {
         kind @ (io::ErrorKind::StorageFull
         | io::ErrorKind::QuotaExceeded

@@ -17,7 +17,7 @@ impl wasip3::exports::http::handler::Guest for Hello {
         drop(trailers);
         wit_bindgen::spawn_local(async move {
             let left_over = body.write_all(b"Hello from WASI 0.3\n".to_vec()).await;
-            // Most often a client that went away.
+            // Usually the client has disconnected.
             if !left_over.is_empty() {
                 eprintln!("the answer was cut short: {} bytes were not taken", left_over.len());
             }

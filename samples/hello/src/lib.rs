@@ -16,7 +16,7 @@ impl wasip2::exports::http::incoming_handler::Guest for Hello {
             "/" => (200, greeting()),
             other => (404, format!("nothing at {other}\n")),
         };
-        // Most often a client that went away.
+        // Usually the client has disconnected.
         if let Err(error) = respond(response_out, status, text.as_bytes()) {
             eprintln!("the answer to {path} was cut short: {error}");
         }
@@ -40,11 +40,11 @@ fn respond(response_out: ResponseOutparam, status: u16, text: &[u8]) -> Result<(
     let body = response.body().expect("the body is taken once");
     ResponseOutparam::set(response_out, Ok(response));
     let stream = body.write().expect("the stream is taken once");
-    // One call takes no more than that.
+    // One write accepts at most 4096 bytes.
     for part in text.chunks(4096) {
         stream.blocking_write_and_flush(part)?;
     }
-    // A body ends when its stream is gone.
+    // The stream must be dropped to finish the body.
     drop(stream);
     Ok(OutgoingBody::finish(body, None)?)
 }

@@ -1,7 +1,7 @@
-//! A command module: counts primes, says so, and exits; or keeps ticking, or a file.
+//! A command module: counts primes, prints the result and exits; or keeps ticking; or appends to a file.
 //!
-//! Arguments: `primes N` (default 100000), `tick SECONDS` (says a line each second, for so long), `exit CODE`, `journal FILE`
-//! (adds a line to the file, says how many there are, and waits).
+//! Arguments: `primes N` (default 100000), `tick SECONDS` (prints a line each second, for that long), `exit CODE`,
+//! `journal FILE` (adds a line to the file, prints the number of lines, and waits).
 
 use std::{
     fs::{File, read_to_string},

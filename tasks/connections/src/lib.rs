@@ -1,4 +1,4 @@
-//! Limits the number of a server's open connections, and closes idle ones to make room for new ones.
+//! Limits the number of a server's open connections, and evicts idle ones in favour of new ones.
 //!
 //! Every connection takes memory and a file descriptor, and a client may open thousands. At the limit, a new
 //! connection replaces the oldest idle one, so that unused connections cannot keep anybody out.
@@ -32,7 +32,7 @@ const FEWEST: u64 = 64;
 /// Connections that are checked in the search for an idle one.
 const MOST_TRIED: usize = 1024;
 
-/// The time without data after which the kernel asks whether the client is still there.
+/// The idle time after which the kernel sends keep-alive probes.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
 /// The time after which sent but unacknowledged data means that the client is gone.
 const PEER_TIMEOUT: Duration = Duration::from_mins(1);
@@ -54,7 +54,7 @@ pub struct Connection {
     requests: AtomicU32,
     /// The time at which the last request ended, in milliseconds since `began`.
     last: AtomicU64,
-    /// Notified when the connection must be closed to make room.
+    /// Notified when the connection is evicted in favour of a new one.
     evicted: Notify,
     count: Arc<AtomicU32>,
 }
@@ -137,8 +137,8 @@ impl Connection {
         self.requests.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits until the connection was idle for too long or must make room. The limit is `unused` before the
-    /// first request, and `used` after it.
+    /// Waits until the connection was idle for too long or is evicted. The limit is `unused` before the first request,
+    /// and `used` after it.
     pub async fn idle(&self, unused: Duration, used: Duration) {
         let wait = async {
             loop {
@@ -168,7 +168,7 @@ impl Drop for Connection {
 /// Makes the kernel close a connection whose client disappeared without closing it, or does not read what it gets.
 ///
 /// # Errors
-/// Those of `setsockopt`.
+/// `setsockopt` failed.
 pub fn end_if_silent(stream: impl AsFd) -> rustix::io::Result<()> {
     sockopt::set_socket_keepalive(&stream, true)?;
     sockopt::set_tcp_keepidle(&stream, PROBE_AFTER)?;

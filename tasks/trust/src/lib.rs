@@ -1,7 +1,7 @@
 //! Verifies the certificates of other servers.
 //!
-//! As in Go, a server is also trusted if its own certificate is among the given authorities. Webhooks and
-//! registries often have such a certificate: self-signed in one step and marked as an authority.
+//! As in Go, a server is also trusted if its own certificate is among the given CAs. Webhooks and registries often have
+//! such a certificate: self-signed in one step and marked as a CA.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,8 +19,7 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// A TLS client configuration that trusts the authorities in `pem`, or those of this machine if `pem` is
-/// empty.
+/// A TLS client configuration that trusts the CAs in `pem`, or the host's CAs if `pem` is empty.
 ///
 /// # Errors
 /// The problem with the first certificate that cannot be used.
@@ -28,7 +27,7 @@ pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientC
     trusting(authorities(pem)?, pem)
 }
 
-/// The same, but the authorities of this machine are always trusted, too.
+/// A TLS client configuration that trusts both the given CAs and the host's.
 ///
 /// # Errors
 /// The problem with the first certificate that cannot be used.
@@ -69,7 +68,7 @@ fn trusting(
         .with_custom_certificate_verifier(Arc::new(GivenOrIssuedVerifier { issued, given })))
 }
 
-/// Accepts certificates that lead to an authority, and those that were given themselves.
+/// Accepts certificates that chain to a CA, and the given certificates themselves.
 #[derive(Debug)]
 struct GivenOrIssuedVerifier {
     issued: Arc<WebPkiServerVerifier>,
@@ -86,8 +85,8 @@ impl ServerCertVerifier for GivenOrIssuedVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.issued.verify_server_cert(certificate, intermediates, name, ocsp, now);
-        // rustls answers `Other` for an authority's certificate that a server uses as its own. Expired
-        // certificates and wrong names have errors of their own, and stay refused.
+        // rustls returns `Other` for a CA certificate that a server uses as its own. Expired certificates and wrong
+        // names have errors of their own, and are still rejected.
         match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.given.contains(certificate) =>
@@ -182,7 +181,7 @@ fn verify_given(
     Ok(ServerCertVerified::assertion())
 }
 
-/// The authorities in `pem`, or this machine's where that is empty.
+/// The CAs in `pem`, or the host's if it is empty.
 ///
 /// # Errors
 /// The problem with the first certificate that cannot be used.
@@ -202,7 +201,7 @@ fn authorities(pem: &[u8]) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-/// This machine's authorities. They are hundreds of files, so they are read only once, as in Go.
+/// The host's CA certificates. They are hundreds of files, so they are read only once, as in Go.
 fn native() -> &'static [CertificateDer<'static>] {
     static NATIVE: OnceLock<Vec<CertificateDer<'static>>> = OnceLock::new();
     NATIVE.get_or_init(|| rustls_native_certs::load_native_certs().certs)
@@ -225,7 +224,7 @@ mod tests {
         assert_eq!(authorities(&[]).map(|roots| roots.len()).ok(), Some(native_len()));
     }
 
-    /// A self-signed certificate for `localhost` that is marked as an authority, valid in 2026.
+    /// A self-signed certificate for `localhost` that is marked as a CA, valid in 2026.
     fn self_signed_authority() -> rcgen::Certificate {
         let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).expect("a name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

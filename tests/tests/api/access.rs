@@ -53,7 +53,7 @@ async fn roles_grant_rights_and_users_cannot_grant_more_than_their_own() {
     let who = kubectl.run(&["auth", "whoami"]).ok();
     assert!(who.contains("kubernetes-admin") && who.contains("X509SHA256="), "{who}");
 
-    // Jane may look at pods, in one namespace.
+    // Jane may read pods, in one namespace.
     let can = |args: &[&str]| {
         kubectl.run(&[&["auth", "can-i", "-n", "shop", "--as", "jane"], args].concat()).stdout
     };
@@ -80,7 +80,7 @@ async fn roles_grant_rights_and_users_cannot_grant_more_than_their_own() {
     let table = kubectl.run(&["-n", "shop", "get", "rolebindings", "-o", "wide"]).ok();
     assert!(table.contains("Role/look") && table.contains("jane"), "{table}");
 
-    // The roles of Kubernetes gather their rules, and what is added to them.
+    // Kubernetes' default roles aggregate their rules, including those added later.
     let joe =
         |args: &[&str]| kubectl.run(&[&["auth", "can-i", "-n", "shop", "--as", "joe"], args].concat()).stdout;
     kubectl.run(&["-n", "shop", "create", "rolebinding", "joe", "--clusterrole=admin", "--user=joe"]).ok();
@@ -163,7 +163,7 @@ async fn service_account_tokens_are_valid_until_they_expire_or_their_object_is_d
         .run(&["-n", "shop", "create", "rolebinding", "ci", "--clusterrole=view", "--serviceaccount=shop:ci"])
         .ok();
 
-    // One on request.
+    // A token from a TokenRequest.
     let token = kubectl.run(&["-n", "shop", "create", "token", "ci", "--duration=20m"]).ok();
     let ci = kubectl_as(&cluster, "ci", &format!("token: {}", token.trim()));
     assert!(ci.run(&["auth", "whoami"]).ok().contains("system:serviceaccount:shop:ci"));
@@ -174,7 +174,7 @@ async fn service_account_tokens_are_valid_until_they_expire_or_their_object_is_d
     let other = kubectl_as(&cluster, "vault", &format!("token: {}", other.trim()));
     assert!(other.run(&["get", "pods"]).refused().contains("Unauthorized"));
 
-    // One in a Secret.
+    // A token in a Secret.
     kubectl.apply(
         "apiVersion: v1\nkind: Secret\ntype: kubernetes.io/service-account-token\nmetadata:\n  name: old\n  namespace: \
          shop\n  annotations: {kubernetes.io/service-account.name: ci}\n",
@@ -230,7 +230,7 @@ async fn a_pod_has_a_mounted_service_account_token() {
     let who = pod.run(&["auth", "whoami"]).ok();
     assert!(who.contains("system:serviceaccount:shop:default") && who.contains(&uid), "{who}");
 
-    // Without the pod, its token is nothing.
+    // A token is invalid once its pod is deleted.
     kubectl.run(&["-n", "shop", "delete", "pod", "web", "--now"]).ok();
     eventually("the token ends", || pod.run(&["auth", "whoami"]).code != 0).await;
 
@@ -252,7 +252,7 @@ async fn a_pod_has_a_mounted_service_account_token() {
     );
 }
 
-/// The folder below one of `roots` whose path ends in `end`.
+/// The directory below one of `roots` whose path ends in `end`.
 fn find(roots: &[&std::path::Path], end: &str) -> PathBuf {
     let mut open: Vec<PathBuf> = roots.iter().map(|root| root.to_path_buf()).collect();
     while let Some(folder) = open.pop() {

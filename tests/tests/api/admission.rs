@@ -13,7 +13,7 @@ fn make_namespace(kubectl: &Kubectl, name: &str, labels: &[&str]) {
     }
 }
 
-/// A pod that no node takes: only its admission is of interest.
+/// An unschedulable pod: only its admission is of interest.
 fn pod(name: &str, container: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  nodeSelector: {{kubernetes.io/hostname: \
@@ -166,7 +166,7 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
         let look = async || if used() == expected { Ok(()) } else { Err(used()) };
         eventually(&format!("{expected} is used"), look).await;
     };
-    // The authority's certificate is there for every namespace.
+    // Every namespace has a ConfigMap with the CA certificate.
     eventually_used(r#"{"count/configmaps":"1","pods":"0","requests.cpu":"0"}"#).await;
 
     let pods: Api<Pod> = Api::namespaced(cluster.client().await, "shop");
@@ -210,7 +210,7 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
     eventually_used(r#"{"count/configmaps":"1","pods":"15","requests.cpu":"750m"}"#).await;
     kubectl.run(&["-n", "shop", "delete", "pods", "--all"]).ok();
     eventually_used(r#"{"count/configmaps":"1","pods":"0","requests.cpu":"0"}"#).await;
-    // The quota is still its maker's, whoever counts in it.
+    // The quota's creator remains a field manager, whoever updates its usage.
     let managers = ["-n", "shop", "get", "quota", "all", "--show-managed-fields", "-o"];
     let managers = kubectl.run(&[&managers[..], &["jsonpath={.metadata.managedFields[*].manager}"]].concat());
     assert!(managers.ok().contains("kubectl-create"));

@@ -8,7 +8,7 @@ use naru_tests::{
 };
 use serde_json::{Value, json};
 
-/// A pod that no node takes.
+/// An unschedulable pod.
 fn pod(kubectl: &Kubectl, name: &str) {
     kubectl.run(&["wait", "--for=create", "serviceaccount/default", "--timeout=30s"]).ok();
     kubectl.apply(&format!(
@@ -167,6 +167,6 @@ spec: {policyName: note}
     hook("bind", "pods/binding", "CREATE");
     assert_eq!(send("binding", binding).await.0, 201);
     assert_eq!(kubectl.pod_field("web", ".spec.nodeName"), "elsewhere");
-    // The policy came first, and was asked again after the webhook had changed the node.
+    // The policy ran first, and was invoked again after the webhook had changed the node.
     assert_eq!(kubectl.pod_field("web", ".metadata.annotations.to"), "elsewhere");
 }

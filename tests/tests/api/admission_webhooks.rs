@@ -16,7 +16,7 @@ fn in_shop() -> Value {
     json!({ "matchLabels": { "kubernetes.io/metadata.name": "shop" } })
 }
 
-/// A pod that no node takes.
+/// An unschedulable pod.
 const POD: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  nodeSelector: {kubernetes.io/hostname: \
                    nowhere}\n  containers:\n  - {name: web, image: 'hello:v1'}\n";
 
@@ -96,7 +96,7 @@ async fn fields_added_by_a_webhook_are_defaulted_and_earlier_webhooks_run_again(
     let owned: Value = serde_json::from_str(&owned).expect("a pod");
     assert!(!owned["metadata"]["managedFields"].to_string().contains("sidecar"));
 
-    // A pod of a name to be made has none yet.
+    // A pod with a generated name has no name yet at this point.
     let unnamed = POD.replace("name: web}", "generateName: web-}");
     kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &unnamed).ok();
     let asked = server.take("/label");
@@ -161,7 +161,7 @@ async fn a_refusal_by_a_webhook_has_its_message() {
     merge(r#"{"data":{"color":"blue"}}"#).ok();
     kubectl.run(&["-n", "shop", "delete", "cm", "gold"]).ok();
 
-    // Subresources have forms of their own.
+    // Subresources are sent as their own kinds.
     kubectl.run(&["-n", "shop", "create", "deployment", "web", "--image=hello:v1", "--replicas=0"]).ok();
     let scale = rule(&["apps"], &["v1"], &["deployments/scale"], &["UPDATE"]);
     kubectl.apply(&configuration("Validating", "scale", &server.client("/scale"), scale, json!({})));
@@ -185,7 +185,7 @@ async fn a_refusal_by_a_webhook_has_its_message() {
     let refused = kubectl.run(&["-n", "shop", "exec", "web", "--", "ls"]).refused();
     assert!(refused.contains("does not have a host assigned"), "{refused}");
 
-    // A rule for one version is about the others, too, in the form that it knows.
+    // A rule for one version matches the others, too, with the object converted to the rule's version.
     let newest = rule(&["autoscaling"], &["v2"], &["horizontalpodautoscalers"], &["CREATE"]);
     kubectl.apply(&configuration(
         "Mutating",
@@ -232,7 +232,7 @@ async fn a_failing_webhook_refuses_requests_only_with_failure_policy_fail() {
         refused.contains("Internal error occurred: failed calling webhook \"dead.example.com\": failed to call webhook: Post \"https://localhost:"),
         "{refused}"
     );
-    // A certificate of another authority than the configured one.
+    // A certificate from another CA than the configured one.
     let stranger = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
     let mut client = server.client("/fine");
     client["caBundle"] = BASE64.encode(stranger.cert.pem()).into();

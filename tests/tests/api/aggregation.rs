@@ -10,13 +10,13 @@ use naru_tests::{Cluster, DEADLINE, Kubectl, api::Api, eventually, https::HttpsS
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// An API server for `shop.example.com/v1`. It only trusts user headers from clients with a certificate of
-/// the authority in ConfigMap extension-apiserver-authentication.
+/// An API server for `shop.example.com/v1`. It only trusts user headers from clients with a certificate from the CA in
+/// ConfigMap extension-apiserver-authentication.
 struct Extension {
     https: HttpsServer,
     works: watch::Sender<bool>,
     document: watch::Sender<Document>,
-    /// The status of each answer to a request for the OpenAPI v2 document, and the user that it was for.
+    /// The status of each response to a request for the OpenAPI v2 document, and the requesting user.
     asked: watch::Receiver<Vec<(u16, String)>>,
 }
 
@@ -64,7 +64,7 @@ impl Extension {
         extension
     }
 
-    /// Waits until `times` requests were answered with this status.
+    /// Waits until `times` requests got a response with this status.
     async fn until_asked(&self, status: u16, times: usize) {
         eventually(&format!("it was asked {times} times for what is {status}"), async || {
             let asked = self.asked.borrow().clone();
@@ -75,7 +75,7 @@ impl Extension {
     }
 }
 
-/// The authority of the certificate that the cluster shows to other servers.
+/// The CA of the certificate that the cluster presents to other servers.
 fn authority(kubectl: &Kubectl) -> String {
     let path = "jsonpath={.data.requestheader-client-ca-file}";
     kubectl
@@ -83,7 +83,7 @@ fn authority(kubectl: &Kubectl) -> String {
         .ok()
 }
 
-/// Makes the server that of `shop.example.com/v1`, behind Service `shop`.
+/// Registers the server for `shop.example.com/v1`, behind Service `shop`.
 fn register(kubectl: &Kubectl, https: &HttpsServer) {
     let (bundle, port) = (https.bundle(), https.port);
     kubectl.apply(&format!(
@@ -157,7 +157,7 @@ fn carts(description: &str) -> String {
     .to_string()
 }
 
-/// Its OpenAPI v3: the index, or the document of its group version.
+/// The server's OpenAPI v3: the index, or the document of its group version.
 fn v3(path: &str) -> Value {
     if path == "/openapi/v3" {
         let url = "/openapi/v3/apis/shop.example.com/v1?hash=C0FFEE";
@@ -238,7 +238,7 @@ async fn an_aggregated_api_group_works_like_a_built_in_one() {
         "{apiVersion: v1, kind: Service, metadata: {name: shop}, spec: {type: ExternalName, externalName: localhost}}",
     );
     condition("True Passed").await;
-    // The same behind an address of the cluster: the APIService follows its Service.
+    // Now the server is behind a cluster IP: the APIService follows its Service.
     kubectl.run(&["delete", "service", "shop"]).ok();
     condition("False ServiceNotFound").await;
     extension.https.behind_service(&kubectl, "default", "shop", extension.https.port);
@@ -262,10 +262,10 @@ async fn an_aggregated_api_group_works_like_a_built_in_one() {
         |name: &str| groups["groups"].as_array().is_some_and(|all| all.iter().any(|of| of["name"] == name));
     assert!(named("shop.example.com") && named("apps"), "{groups}");
 
-    // It describes nothing, so there is nothing to read.
+    // The server has no OpenAPI document, so none is listed.
     assert_eq!(raw("/openapi/v3")["paths"].get("apis/shop.example.com/v1"), None);
 
-    // Requests are authorized here before they are passed on.
+    // Requests are authorized here before they are forwarded.
     let refused = kubectl.run(&["get", "carts", "first", "--as=jane"]).refused();
     assert!(refused.contains("cannot get resource \"carts\" in API group \"shop.example.com\""), "{refused}");
 
@@ -337,7 +337,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     let users: Vec<String> = extension.asked.borrow().iter().map(|(_, user)| user.clone()).collect();
     assert!(users.iter().all(|user| user == "system:aggregator"), "{users:?}");
 
-    // Clients know by the tag what they have, in both forms.
+    // The ETag lets clients validate their cached document, in both formats.
     let tag = merged.header("etag").to_owned();
     let known = api.send("GET", V2, &[("if-none-match", &tag)], "").await;
     assert_eq!((known.status, known.bytes.len()), (304, 0));
@@ -348,7 +348,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
         assert!(told.contains("replicas"), "{told}");
     }
 
-    // Its OpenAPI v3 document is converted from v2 while it has none of its own.
+    // The server's OpenAPI v3 document is converted from v2 while it has none of its own.
     let v3_url = async || {
         let index = api.get("/openapi/v3").await.expect(200);
         let url = index["paths"]["apis/shop.example.com/v1"]["serverRelativeURL"].as_str();
@@ -375,7 +375,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
         assert!(told.contains("A cart, newly told."), "{told}");
     }
 
-    // Requests have the ETag of its last document. A changed document is merged automatically.
+    // Requests have the ETag of the server's last document. A changed document is merged automatically.
     asked_again();
     extension.until_asked(304, 1).await;
     say("\"two\"", "A bigger cart.");

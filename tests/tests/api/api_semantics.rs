@@ -164,7 +164,7 @@ async fn refused_requests_have_the_status_code_and_message_of_kubernetes() {
         refused.refused(400, "BadRequest"),
         "the namespace of the provided object does not match the namespace sent on the request"
     );
-    // `null` is an object of which nothing is said.
+    // `null` is not in this list: it counts as an empty object.
     for body in ["", "{", "[]", "\"x\""] {
         send("POST", MAPS, JSON, JSON, body).await.refused(400, "BadRequest");
     }
@@ -375,7 +375,7 @@ async fn field_validation_refuses_warns_of_or_drops_unknown_fields() {
     let warned = send("").await;
     assert_eq!(warned.warnings(), ["299 - \"duplicate field \\\"data.k\\\"\""]);
     assert_eq!(warned.expect(201)["data"]["k"], "2", "the last one counts");
-    // An applied configuration is always read strictly: a field without a place has no owner.
+    // An applied configuration is always read strictly: an unknown field cannot have an owner.
     let reply = api.patch(&format!("{web}?fieldManager=m&force=true"), APPLY, &odd).await;
     assert!(
         reply.json()["message"].as_str().is_some_and(|text| text.contains("field not declared in schema"))

@@ -123,7 +123,7 @@ async fn the_audit_log_has_the_events_that_the_policy_selects() {
         if found { Ok(()) } else { Err("nothing of /version") }
     })
     .await;
-    // Clients can refer to the record, and name it themselves.
+    // Clients can refer to the record by its ID, and can choose the ID themselves.
     let headers = kubectl.run(&["get", "configmap", "prices", "-v=8"]).stderr;
     assert!(headers.to_lowercase().contains("audit-id"), "{headers}");
 
@@ -258,7 +258,7 @@ async fn the_audit_log_has_annotations_of_webhooks() {
         assert_eq!(map[key], value, "{key} of {map:#}");
     }
 
-    // Pods, by the labels of their namespace: let in with a note, and refused.
+    // Pod Security, by namespace labels: one pod is admitted with an audit annotation, and one is rejected.
     let pod = |name: &str, more: &str| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  {more}nodeSelector: {{a: b}}\n  containers: [{{name: web, image: 'hello:v1'}}]\n"

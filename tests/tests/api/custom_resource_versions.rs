@@ -129,7 +129,8 @@ async fn each_crd_version_has_its_own_fields_and_defaults() {
     let again = apply().await.expect(200);
     assert_eq!(again["spec"], first["spec"]);
 
-    // The objects stay as they were stored when another version is stored; watchers see all in their own.
+    // Objects stay as they were stored when the storage version changes; watchers see all of them in the version that
+    // they watch.
     let version = again["metadata"]["resourceVersion"].as_str().expect("a version");
     let mut watch = api.watch(&format!("{IN_V2}?watch=true&resourceVersion={version}"), JSON).await;
     kubectl.apply(&boxes("v2", true));

@@ -178,7 +178,7 @@ fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
     assert!(warned.stderr.contains(r#"Warning: unknown field "spec.sercet""#), "{}", warned.stderr);
     assert_eq!(kubectl.run(&["get", "cert", "web", "-o", "jsonpath={.spec.sercet}"]).ok(), "");
 
-    // Invalid objects, in Kubernetes' words.
+    // Invalid objects are rejected with Kubernetes' messages.
     let invalid = CERTIFICATE
         .replace("name: web}", "name: bad}")
         .replace(
@@ -226,7 +226,7 @@ fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
     let unknown = kubectl.run(&["get", "cert", "--field-selector", "spec.duration=1h"]).refused();
     assert!(unknown.contains("field label not supported: spec.duration"), "{unknown}");
 
-    // Documents.
+    // OpenAPI documents.
     for kubectl in cluster.kubectls() {
         let explained = kubectl.run(&["explain", "cert.spec"]).ok();
         assert!(
@@ -237,7 +237,7 @@ fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
         assert_eq!(words(&resources)[1], "certificates cert,certs certs.example.com/v1 true Certificate");
     }
 
-    // A watch sees every change, and the objects go with their definition.
+    // A watch sees every change, and the objects are deleted with their definition.
     let mut watch = kubectl
         .command(&["get", "cert", "-w", "--output-watch-events", "-o", "name"])
         .stdout(Stdio::piped())
@@ -375,7 +375,8 @@ spec:
     ];
     assert_eq!(kubectl.run(&condition).ok(), r#""prom" is already in use"#);
 
-    // After a restart everything is served as before, from the first request on; a changed schema meets old objects.
+    // After a restart everything is served as before, from the first request on; a changed schema applies to old
+    // objects.
     cluster.stop();
     cluster.up();
     assert_eq!(kubectl.run(&spec).ok(), "3 b 2");
@@ -391,7 +392,7 @@ spec:
             other => Err(format!("{other:?}")),
         }
     }));
-    // A namespace takes its custom objects with it.
+    // Deleting a namespace deletes its custom objects.
     kubectl.run(&["create", "namespace", "shop"]).ok();
     kubectl.run_with(&["-n", "shop", "apply", "-f", "-"], object).ok();
     kubectl.run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
@@ -622,7 +623,7 @@ async fn a_webhook_converts_versions_and_validation_rules_apply() {
     let as_v2 = ["get", "gauges.v2.toys.example.com", "g", "-o", "jsonpath={.apiVersion} {.spec}"];
     assert_eq!(kubectl.run(&as_v2).ok(), r#"toys.example.com/v2 {"high":5,"low":1}"#);
 
-    // With one, both versions say the same in their own words, wherever objects are stored.
+    // With a webhook, both versions have the same data in their own schema, whichever is stored.
     let server = conversion_webhook("gauges.default.svc").await;
     server.behind_service(&kubectl, "default", "gauges", 8443);
     let webhook = format!(

@@ -40,7 +40,7 @@ fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
             if path.is_dir() {
                 visit(&path, text, found);
             } else if path.ends_with("sealed") {
-                // Names the keys that everything else was written with.
+                // This file names the keys that everything else was encrypted with.
             } else if std::fs::read(&path)
                 .is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text))
             {
@@ -183,7 +183,7 @@ async fn a_member_that_joins_with_a_token_encrypts_as_the_others_do() {
         let literal = format!("--from-literal=password={PLAIN}");
         amber.kubectl().run(&["create", "secret", "generic", name, &literal]).ok();
     };
-    // One comes with the whole state, the other one as a write.
+    // One Secret reaches the new member in a snapshot, the other as a replicated write.
     make_secret("early");
     birch.join_as_member(&amber.url(), &amber.token("member")).await;
     make_secret("late");

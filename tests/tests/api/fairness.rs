@@ -152,7 +152,7 @@ async fn a_flood_of_requests_does_not_block_another_user() {
     for task in flood {
         task.await.expect("no panic");
     }
-    // Behind the flood, each of them would have waited for about a hundred others.
+    // Queued behind the flood, each request would have waited for about a hundred others.
     assert!(
         meanwhile < 20 * 50,
         "{meanwhile} requests of the flood came before 20 others ({took:?}, {slowest:?})"
@@ -167,7 +167,7 @@ async fn requests_beyond_the_queue_limit_are_refused_with_429() {
     tight_level(&cluster, "{type: Queue, queuing: {queues: 1, handSize: 1, queueLengthLimit: 2}}");
     let client = account(&cluster, "flooder").await;
     wait_until_in_force(&client, &cluster).await;
-    // kube's clients try again after a 429, and open their connections one after the other: this crowd does neither.
+    // kube's clients retry after a 429, and open their connections one after the other: these clients do neither.
     let target =
         Target::from_kubeconfig(&cluster.kubeconfig()).acting_as("system:serviceaccount:shop:flooder");
     let mut connections = Vec::new();
@@ -192,7 +192,7 @@ async fn requests_beyond_the_queue_limit_are_refused_with_429() {
         }
     }
     assert!(created >= 3 && refused > 0, "{created} created, {refused} refused");
-    // The level is empty again, and administrators never stood in line.
+    // The level is empty again, and administrators were never queued.
     assert_eq!(create(&client, "after").await.0, StatusCode::CREATED);
     assert_eq!(create(&cluster.client().await, "admin").await.0, StatusCode::CREATED);
 }

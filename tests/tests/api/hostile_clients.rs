@@ -9,8 +9,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The longest time that an answer may take during an attack. It is generous, because other tests use the
-/// machine, too.
+/// The longest time that a response may take during an attack. It is generous, because other tests use the host, too.
 const PROMPT: Duration = Duration::from_secs(20);
 
 fn resident_bytes(pid: u32) -> u64 {
@@ -34,7 +33,7 @@ fn assert_serves(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_are_limited_and_closed() {
-    // Before the cluster starts: it takes the limit over.
+    // Raised before the cluster starts, which inherits the limit.
     let files = raise_file_limit();
     let crowd = 10_000.min(files.saturating_sub(1_000)) as usize;
     let cluster = Cluster::start();
@@ -54,7 +53,7 @@ async fn idle_connections_are_limited_and_closed() {
     assert!(grown < 256 << 20, "{} MiB for {crowd} connections", grown >> 20);
     assert_serves(&cluster);
 
-    // The server ends all of them, whether they began a handshake or finished it.
+    // The server closes all connections, whether they began a handshake or finished it.
     let ended = async {
         for mut stream in silent {
             let _ = stream.read(&mut [0; 64]).await;
@@ -84,9 +83,9 @@ async fn slow_heads_and_bodies_are_cut_off_while_others_are_served() {
         ("head", "GET /version HTTP/1.1\r\nX-Slow: ".to_owned(), b"a".to_vec(), ""),
         // The body is announced and never comes.
         ("silence", format!("{post}Content-Length: 100000\r\n\r\n{{"), Vec::new(), "400"),
-        // It comes a byte at a time: until the time is over that a write may take.
+        // The body comes a byte at a time, until the write request times out.
         ("drip", format!("{post}Content-Length: 100000\r\n\r\n{{"), b" ".to_vec(), "504"),
-        // It never ends.
+        // The body never ends.
         ("endless", format!("{post}Transfer-Encoding: chunked\r\n\r\n"), endless_chunk(), "413"),
     ];
     let attacks = cases.map(|(name, start, more, expected)| {
@@ -107,7 +106,7 @@ async fn slow_heads_and_bodies_are_cut_off_while_others_are_served() {
             };
             let mut answer = Vec::new();
             let read = async {
-                // The connection may be reset after the answer.
+                // The connection may be reset after the response.
                 while reader.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {}
             };
             tokio::select! {
@@ -157,7 +156,7 @@ async fn an_http2_rapid_reset_attack_ends_the_connection() {
     let before = resident_bytes(cluster.pid());
     let stream = target.tls(&[b"h2"]).await;
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let mut head = vec![0x82, 0x87, 0x84, 0x01]; // GET, https, /, and the authority as it is.
+    let mut head = vec![0x82, 0x87, 0x84, 0x01]; // GET, https, /, and the authority as a literal.
     head.push(target.authority().len() as u8);
     head.extend_from_slice(target.authority().as_bytes());
     let attack = tokio::spawn(async move {

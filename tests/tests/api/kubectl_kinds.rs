@@ -262,7 +262,7 @@ async fn a_budget_keeps_pods_from_being_evicted() {
         let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
         kubectl.run_with(&["create", "--raw", &path, "-f", "-"], &eviction)
     };
-    // Healthy, allowed, and why.
+    // Waits for the budget's healthy count, allowed disruptions and condition reason.
     let counted = async |expected: &str| {
         let path =
             "jsonpath={.status.currentHealthy} {.status.disruptionsAllowed} {.status.conditions[0].reason}";

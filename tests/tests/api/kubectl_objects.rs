@@ -279,7 +279,7 @@ fn kubectl_explain_and_api_resources_work() {
         assert!(kubectl.run(&["api-versions"]).ok().contains("apps/v1\n"));
         assert!(kubectl.run(&["cluster-info"]).ok().contains("Kubernetes control plane"));
         assert!(kubectl.run(&["version"]).ok().contains("Server Version: v1.37."));
-        // Before anybody asks for the cluster's health.
+        // The health metrics exist before the first health check request.
         let indicators = kubectl.run(&["get", "--raw", "/metrics/slis"]).ok();
         assert!(
             indicators.contains(r#"kubernetes_healthcheck{name="etcd",type="readyz"} 1"#),

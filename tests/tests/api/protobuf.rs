@@ -311,13 +311,13 @@ fn open<T: Message + Default>(bytes: &[u8], api_version: &str, kind: &str) -> T 
     T::decode(&*unknown.raw).expect("a message")
 }
 
-/// An answer in protobuf with this status and object.
+/// Decodes a protobuf response, which must have this status and kind of object.
 fn answer<T: Message + Default>(reply: &Reply, status: u16, api_version: &str, kind: &str) -> T {
     assert_eq!((reply.status, reply.header("content-type")), (status, PROTOBUF), "{:?}", reply.json());
     open(&reply.bytes, api_version, kind)
 }
 
-/// As client-go sends it.
+/// Sends a request as client-go does.
 async fn send(api: &Api, method: &str, path: &str, body: Vec<u8>) -> Reply {
     let accept = format!("{PROTOBUF},application/json");
     api.send(method, path, &[("content-type", PROTOBUF), ("accept", &accept)], body).await
@@ -403,7 +403,7 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
         wanted.template.and_then(|of| of.spec).expect("a pod").containers[0].resources
     );
 
-    // The watcher has got the very same.
+    // The watcher has received the same object.
     let message = watch.message().await.expect("an event");
     let event = WatchEvent::decode(message).expect("an event");
     assert_eq!(event.kind.as_deref(), Some("ADDED"));
@@ -411,7 +411,7 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
         open(&event.object.and_then(|object| object.raw).expect("an object"), "apps/v1", "Deployment");
     assert_eq!(seen, made);
 
-    // Its scale, its status, itself.
+    // The Deployment's scale, its status, and the object itself.
     let web = format!("{DEPLOYMENTS}/web");
     let mut scale: Scale =
         answer(&send(&api, "GET", &format!("{web}/scale"), vec![]).await, 200, "autoscaling/v1", "Scale");
@@ -516,7 +516,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
         let refused: Status = answer(&reply, code, "v1", "Status");
         assert!(refused.message.is_some_and(|text| !text.is_empty()));
     }
-    // Custom resources have no messages.
+    // Custom resources have no protobuf encoding.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let definition = serde_json::json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": { "name": "cups.example.com" },

@@ -29,7 +29,7 @@ spec:
         ports: [{containerPort: 8080}]
 ";
 
-/// The entries of `metadata.managedFields`, as kubectl shows them when asked to.
+/// The entries of `metadata.managedFields`, as kubectl shows them on request.
 fn managers(kubectl: &Kubectl, object: &str) -> Vec<Value> {
     let json = kubectl.run(&["get", object, "-o", "json", "--show-managed-fields"]).ok();
     let mut object: Value = serde_json::from_str(&json).expect("json");
@@ -195,7 +195,7 @@ fn client_side_apply_migrates(kubectl: &Kubectl) {
     // Fields that are no longer applied are removed, even if client-side apply had set them.
     apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: prices}\ndata: {tea: '2'}\n");
     assert_eq!(kubectl.run(&["get", "cm", "prices", "-o", "jsonpath={.data}"]).ok(), r#"{"tea":"2"}"#);
-    // And back again.
+    // Switch back to client-side apply.
     assert_eq!(kubectl.apply(&map("3")), "configmap/prices configured\n");
     assert_eq!(kubectl.run(&["get", "cm", "prices", "-o", "jsonpath={.data.tea}{.data.cake}"]).ok(), "35");
 }

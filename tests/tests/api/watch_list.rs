@@ -312,7 +312,7 @@ async fn tables_and_metadata_are_listed_and_watched() {
 #[tokio::test]
 async fn a_thousand_watchers_see_all_events_beside_one_that_does_not_read() {
     let (cluster, api) = start().await;
-    // A stream whose client takes nothing: what waits for it is bounded.
+    // The buffer for a client that reads nothing is bounded.
     let stalled = api.begin("GET", &format!("{MAPS}?watch=1&resourceVersion=0"), &[], "").await;
     create(&api, "a").await;
     let path = format!("{MAPS}?watch=1&labelSelector=app");

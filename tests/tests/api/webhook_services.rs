@@ -77,7 +77,7 @@ async fn a_webhook_behind_a_service_is_asked_under_the_service_s_name() {
     kubectl.run(&["delete", "service", "hooks"]).ok();
     let refused = map("late", "blue").refused();
     assert!(refused.ends_with("service \"hooks\" not found\n"), "{refused}");
-    // Another Service leads to the same server, whose certificate does not have that name.
+    // Another Service routes to the same server, whose certificate does not have that name.
     server.https.behind_service(&kubectl, "default", "others", 8443);
     hook(&client("others", json!(8443)));
     eventually("the certificate is refused", async || {
@@ -138,7 +138,7 @@ async fn an_older_webhook_is_asked_in_its_own_version() {
     let asked = server.reviews();
     assert!(asked.iter().all(|review| review["apiVersion"] == "admission.k8s.io/v1beta1"), "{asked:?}");
     assert_eq!(asked.len(), 1);
-    // With `v1`, the same answer is invalid.
+    // With `v1`, the same response is invalid.
     hook("Mutating", &["v1", "v1beta1"]).ok();
     let refused = kubectl.run(&["create", "configmap", "strict"]).refused();
     assert!(refused.contains("webhook returned response.patch but not response.patchType"), "{refused}");

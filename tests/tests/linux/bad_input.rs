@@ -1,5 +1,5 @@
-//! Broken and hostile images, registries and programs in Linux pods: they end or recover with Kubernetes' reasons, and a
-//! neighbour on the same node goes on.
+//! Broken and hostile images, registries and programs in Linux pods: they fail or recover with Kubernetes' reasons, and
+//! a neighbour on the same node keeps running.
 //!
 //! More kinds of hostile archives and registries are tested beside the code, in `oci-fallback`.
 
@@ -23,7 +23,7 @@ use naru_tests::{
 
 /// Restarts and image pulls back off for ten seconds and more.
 const BACK_OFF: Duration = Duration::from_mins(2);
-/// A registry that breaks connections off.
+/// A registry that drops connections.
 const BROKEN_REGISTRY: &str = "127.0.0.1:5001";
 const NOT_PULLED: [&str; 2] = ["ErrImagePull", "ImagePullBackOff"];
 
@@ -110,7 +110,7 @@ fn damage(linux: &LinuxCluster, name: &str) {
     fs::write(path, bytes).expect("it is ours");
 }
 
-/// Gives the image `name` an index that has it for another kind of machine only.
+/// Gives the image `name` an index that lists it for another platform only.
 fn make_foreign(name: &str) {
     let (host, repository) =
         image(name).split_once('/').map(|(host, _)| (host.to_owned(), name)).expect("a host");
@@ -140,7 +140,7 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
     let images = Images::new(&linux);
-    // The slow pull goes on during all that follows, and has begun with the layer that all other images need.
+    // The slow pull continues during all that follows, and has begun with the layer that all other images need.
     let slow = begin_slow_pull(&linux, &images).await;
     let neighbour = Neighbour::start(&kubectl);
     let sh = r#"{"Cmd":["sh"]}"#;
@@ -172,8 +172,8 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     volumes_and_groups_of_an_image_give_nothing_more(&linux, &images).await;
     links_of_an_image_lead_nowhere_on_the_machine(&kubectl, &images).await;
 
-    // First nobody is there, then the connection breaks in the middle of layers, again and again. Made only now, because the time
-    // between two attempts doubles.
+    // First nothing listens, then the connection repeatedly breaks in the middle of layers. The pod is created only
+    // now, because the back-off doubles.
     kubectl.apply(&pod("broken-off", &format!("{BROKEN_REGISTRY}/nginx:v1"), ""));
     waits(&kubectl, "broken-off", &NOT_PULLED, "Connection refused").await;
     let cuts = serve_badly(3);
@@ -236,7 +236,8 @@ async fn links_of_an_image_lead_nowhere_on_the_machine(kubectl: &Kubectl, images
         images.push(name, script, r#"{"Cmd":["sh"]}"#);
         kubectl.apply(&pod(name, &image(name), ""));
     }
-    // These links are where a container's start writes: its working folder, a mount point, and the files of its network.
+    // These links are where a container's start writes: its working directory, a mount point, and the files of its
+    // network.
     let script = format!(
         "cd root; mkdir etc; ln -s {target} work; ln -s {target}/volume data
         for name in hosts hostname resolv.conf; do ln -s {target}/$name etc/$name; done
@@ -308,14 +309,14 @@ async fn volumes_and_groups_of_an_image_give_nothing_more(linux: &LinuxCluster, 
     }
 }
 
-/// Passes on connections to the test's registry. The first `cuts` that bring more than a manifest end early.
+/// Forwards connections to the test's registry. The first `cuts` that carry more than a manifest are closed early.
 fn serve_badly(cuts: usize) -> Arc<AtomicUsize> {
     const MOST: usize = 200_000;
     let left = Arc::new(AtomicUsize::new(cuts));
     let listener = TcpListener::bind(BROKEN_REGISTRY).expect("a port of this test's own");
     let registry = image("").split_once('/').expect("a host").0.to_owned();
     let counted = left.clone();
-    // Threads, since the test's own is blocked while kubectl runs. They end with the process.
+    // Separate threads, since the test's own is blocked while kubectl runs. They exit with the process.
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let (left, registry) = (counted.clone(), registry.clone());
@@ -428,7 +429,8 @@ async fn a_full_disk_stops_only_what_needs_room_until_there_is_some() {
     .await;
     neighbour.is_fine(&kubectl);
 
-    // A new pod has no room now. The API may not even take it or its events, since its own disk is full, too.
+    // There is no disk space for a new pod now. The API may not even accept the pod or its events, since its own disk
+    // is full, too.
     eventually("somebody says that there is no room", async || {
         let started = kubectl.run_with(&["apply", "-f", "-"], &pod("late", &image("nginx"), ""));
         let events = kubectl.events("late");
@@ -461,7 +463,7 @@ async fn an_almost_full_disk_costs_the_pod_that_fills_it_and_no_other() {
     .await;
     let kubectl = linux.cluster.kubectl();
     let neighbour = Neighbour::start(&kubectl);
-    // Not in a volume, which goes with its pod: these files stay until somebody removes the container.
+    // Not in a volume, which is deleted with its pod: these files stay until the container is removed.
     kubectl.apply(&shell("fills", "dd if=/dev/zero of=/file bs=1M count=500; sleep 1000", ""));
     let node = |path: &str| kubectl.run(&["get", "node", "naru", "-o", &format!("jsonpath={path}")]).stdout;
     eventually("the node says so", async || {

@@ -122,7 +122,7 @@ impl Runtime {
         assert!(fs::exists(disk.fs_id.expect("a disk").mountpoint).expect("a path"));
     }
 
-    /// The Linux container repeats its input; the wasm one serves HTTP.
+    /// The Linux container echoes its input; the wasm one serves HTTP.
     async fn runs_a_pod(&self) -> Pod {
         let (name, uid, namespace) = ("mixed".into(), "uid".into(), "default".into());
         let sandbox = cri::PodSandboxConfig {
@@ -276,7 +276,7 @@ impl Runtime {
         }
     }
 
-    /// CRI wants stopping and removing to succeed a second time.
+    /// CRI requires stopping and removing to be idempotent.
     async fn removes(&self, pod: &Pod) {
         for _ in 0..2 {
             call!(self.pods, stop_container, StopContainerRequest { container_id: &pod.linux, timeout: 0 });
@@ -327,7 +327,7 @@ impl Runtime {
         )
     }
 
-    /// Attaches to the Linux container, which repeats the line.
+    /// Attaches to the Linux container, which echoes the line.
     async fn types(&self, pod: &Pod, line: &str) {
         let attach =
             call!(self.pods, attach, AttachRequest { container_id: &pod.linux, stdin: true, stdout: true });

@@ -22,7 +22,7 @@ fn manifest(name: &str) -> String {
     run("skopeo", &["inspect", "--raw", "--tls-verify=false", &format!("docker://{}", image(name))])
 }
 
-/// The log of a container that runs the image's own command to its end. `main` has further fields of the container.
+/// The log of a container that runs the image's own command to completion. `main` has further fields of the container.
 async fn output_of(kubectl: &Kubectl, name: &str, mut main: Value) -> String {
     let fields = main.as_object_mut().expect("fields");
     fields.entry("image").or_insert(image(name).into());
@@ -54,7 +54,7 @@ async fn a_container_sees_the_files_that_its_layers_describe() {
         .expect("it is ours");
     let grep = files.join("grep").display().to_string();
     run("cp", &["/bin/busybox", &grep]);
-    run("setcap", &["cap_dac_override,cap_fowner+ep", &grep]); // The bits of these two are a line feed.
+    run("setcap", &["cap_dac_override,cap_fowner+ep", &grep]); // Their bitmask is a line feed byte.
 
     let formats = [
         ("zstd", "--compression-format=zstd", "application/vnd.oci.image.layer.v1.tar+zstd"),
@@ -85,7 +85,8 @@ async fn a_container_sees_the_files_that_its_layers_describe() {
         assert_eq!(attribute(&linux, name, "files/marked", "user.colour"), b"red");
     }
 
-    // Other tools list no folders above their files, and `tar` also lists the temporary folder that it was given.
+    // Other tools list no parent directories of their files, and `tar` also lists the temporary directory that it was
+    // given.
     let script = "mkdir -m 700 root; cd root; mkdir home tmp new; touch home/added tmp/added new/added
         tar --no-recursion -cf ../layer.tar . home/added tmp/added new/added";
     run("sh", &["-ec", &format!("cd {}; {script}", files.display())]);
@@ -104,7 +105,7 @@ async fn push_with_layer(name: &str, base: &str, archive: &Path) {
         .pull(&base, &RegistryAuth::Anonymous, vec![&format!("{kind}+gzip")])
         .await
         .expect("an image");
-    // They come in any order.
+    // The pulled layers arrive in any order.
     let order = &base.manifest.as_ref().expect("a manifest").layers;
     base.layers
         .sort_by_cached_key(|layer| order.iter().position(|listed| listed.digest == layer.sha256_digest()));
@@ -256,7 +257,7 @@ async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_st
     })
     .await;
     let kubectl = linux.cluster.kubectl();
-    // Packed and unpacked, each takes 4 % of the disk. The oldest stays in use.
+    // Packed and unpacked, each image takes 4 % of the disk. The oldest stays in use.
     for name in ["running", "older", "old", "recent"] {
         let steps = format!("FROM {}\nRUN head -c 40m /dev/urandom > /{name}", image("busybox"));
         linux.build(name, &steps, &[]);
@@ -301,7 +302,7 @@ fn percent_used(folder: &Path) -> u64 {
     100 - disk.f_bavail * 100 / disk.f_blocks
 }
 
-/// Adds a file to the folder that fills its disk to `percent`.
+/// Adds a file to the directory that fills its disk to `percent`.
 fn fill(folder: &Path, percent: u64) {
     let disk = rustix::fs::statvfs(folder).expect("a disk");
     let bytes = (disk.f_bavail - disk.f_blocks * (100 - percent) / 100) * disk.f_frsize;

@@ -15,7 +15,7 @@ use crate::{create_pod, field, in_pod, ready};
 #[tokio::test]
 async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     own_mounts(MsFlags::MS_SHARED);
-    // The cluster chooses its addresses by chance, and must not take those of the kubelet's machine.
+    // The cluster chooses its addresses at random, and must not take those of the kubelet's host.
     let route = |verb| drop(run("ip", &["route", verb, "10.4.0.0/14", "dev", "lo"]));
     let linux = LinuxCluster::start_with(&[], |_| route("add")).await;
     route("delete");
@@ -40,7 +40,7 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     assert!(!routes.contains("10.4.0.0/"), "the runtime has claimed the machine's network: {routes}");
     kubectl.eventually_field("greedy", ".status.reason", "Evicted").await;
 
-    // As if it was killed during a checkpoint.
+    // As if the runtime was killed during a checkpoint.
     let id = kubectl.pod_field("saved", ".status.containerStatuses[0].containerID").replace("naru://", "");
     let work = kubelet.folder.join(format!("runtime/linux/containers/containers/{id}/checkpoint-work-1-1"));
     fs::create_dir(&work).expect("a folder");

@@ -44,23 +44,24 @@ fn ready(kubectl: &Kubectl, pod: &str) {
     kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{pod}"), "--timeout=60s"]).ok();
 }
 
-/// Gives the test mounts of its own, without the second half of hybrid cgroups: `crun` refuses to run with it.
+/// Gives the test mounts of its own, without the v2 hierarchy of hybrid cgroups: `crun` refuses to run with it.
 fn own_mounts_for_crun() {
     own_mounts(MsFlags::MS_PRIVATE);
-    // It makes plain folders there instead, which go with this file system.
+    // crun creates plain directories there instead, which are removed with this tmpfs.
     if umount("/sys/fs/cgroup/unified").is_ok() {
         run("mount", &["-t", "tmpfs", "tmpfs", "/sys/fs/cgroup/unified"]);
     }
 }
 
-/// An object with the fields of both. Those of `own` count.
+/// Merges two objects. The fields of `own` take precedence.
 fn with(mut usual: Value, own: Value) -> Value {
     let Value::Object(own) = own else { panic!("{own} has no fields") };
     usual.as_object_mut().expect("fields").extend(own);
     usual
 }
 
-/// Creates a pod whose container `main` sleeps in busybox. `spec` and `main` replace fields of these two.
+/// Creates a pod whose container `main` sleeps in busybox. `spec` and `main` override fields of the pod's spec and of
+/// the container.
 fn create_pod(kubectl: &Kubectl, name: &str, spec: &Value, main: &Value) {
     let main =
         with(json!({"name": "main", "image": image("busybox"), "command": ["sleep", "1000"]}), main.clone());
@@ -70,7 +71,7 @@ fn create_pod(kubectl: &Kubectl, name: &str, spec: &Value, main: &Value) {
     );
 }
 
-/// The same, and waits until the pod is ready.
+/// Creates a pod and waits until it is ready.
 fn start_pod(kubectl: &Kubectl, name: &str, spec: &Value, main: &Value) {
     create_pod(kubectl, name, spec, main);
     ready(kubectl, name);
@@ -186,7 +187,7 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     })
     .await;
 
-    // Redis listens on localhost only, where port-forward leads.
+    // Redis listens on localhost only, which is where port-forward connects.
     let pods: kube::Api<Pod> = kube::Api::default_namespaced(linux.cluster.client().await);
     let mut forwarder = pods.portforward("mixed", &[6379]).await.expect("a connection");
     let mut stream = forwarder.take_stream(6379).expect("a stream");
@@ -216,7 +217,8 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
     let address = field(&kubectl, "pod/mixed", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("made by Linux"));
 
-    // A guest alone stays out of it, also if the kind of its image was not known when its pod began.
+    // A wasm-only pod does not listen on the host's localhost, even if its image's kind was unknown when the pod
+    // started.
     let alone = json!({"image": "late:v1", "imagePullPolicy": "Never", "command": null, "ports": [{"containerPort": 8081}]});
     create_pod(&kubectl, "alone", &json!({"hostNetwork": true}), &alone);
     kubectl.eventually_event("alone", "ErrImageNeverPull").await;
@@ -505,7 +507,7 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     .await;
     assert!(log().contains(&format!("{} - - ", address("client"))), "{}", log());
 
-    // Of the node's own programs and of a pod that reaches itself, the server sees the node's address.
+    // For connections from the node's own programs, and from a pod to itself, the server sees the node's address.
     let port = field(&kubectl, "service/web", ".spec.ports[0].nodePort");
     for url in [format!("http://{node}:{port}/"), format!("http://127.0.0.1:{port}/")] {
         assert!(get(&url).contains("Welcome to nginx!"));
@@ -514,7 +516,7 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     assert!(log().lines().any(|line| line.starts_with(&node) && line.contains("/itself")), "{}", log());
     assert!(shell("client", &format!("wget -qO- http://{node}:{port}/")).ok().contains("Welcome"));
 
-    // A Service must not open what this machine serves to itself alone.
+    // A Service must not expose what this host serves only locally.
     for refused in ["mistyped", "empty", "registry-of-the-machine"] {
         let answer = shell("client", &format!("wget -qO- http://{refused}/"));
         assert!(answer.stderr.contains("Connection refused"), "{refused}: {}", answer.stderr);
@@ -535,7 +537,7 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
         assert!(answer.stdout.contains(expected), "{answer:?}");
     }
 
-    // A connection through the Service goes on without the runtime.
+    // A connection through the Service survives without the runtime.
     let script = format!(
         "(sleep 3; printf 'GET /later HTTP/1.0\\r\\n\\r\\n') | nc {web} 80 > /tmp/answer & sleep 0.3; echo open"
     );
@@ -626,7 +628,7 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     let names = shell("nslookup linux.default.svc.cluster.local").stdout;
     assert!(names.contains(&redis), "{names}");
 
-    // A Service of IPv6 alone, from everywhere.
+    // An IPv6-only Service is reachable from everywhere.
     assert_eq!(field(&kubectl, "service/six", ".spec.ipFamilyPolicy"), "SingleStack");
     let six = field(&kubectl, "service/six", ".spec.clusterIPs[*]");
     assert!(get(&format!("http://[{six}]/")).contains("Hello from WebAssembly"));
@@ -700,7 +702,8 @@ metadata: {name: sctp}
 spec: {selector: {app: sctp}, ports: [{port: 5001, targetPort: 5000, protocol: SCTP}]}
 ";
 
-/// A socket for whole SCTP packets in the network of the only process with these arguments. A kernel without SCTP has these, too.
+/// A raw SCTP socket in the network of the only process with these arguments. Raw sockets work on a kernel without
+/// SCTP, too.
 fn sctp_socket(arguments: &str) -> Socket {
     let pid = run("pgrep", &["-fx", arguments]);
     let network = File::open(format!("/proc/{}/ns/net", pid.trim())).expect("the pod's network");
@@ -713,7 +716,7 @@ fn sctp_socket(arguments: &str) -> Socket {
     socket
 }
 
-/// The packet with which an SCTP client begins (RFC 9260).
+/// An SCTP INIT packet (RFC 9260).
 fn sctp_init(from: u16, to: u16) -> Vec<u8> {
     let init = [1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1];
     let mut packet = [&from.to_be_bytes()[..], &to.to_be_bytes(), &[0; 8], &init].concat();
@@ -743,7 +746,7 @@ async fn services_and_host_ports_carry_sctp_between_linux_pods() {
             client.send_to(&sctp_init(from, port), &to).map_err(|error| error.to_string())?;
             let mut packet = [0; 100];
             let length = (&server).read(&mut packet).map_err(|error| error.to_string())?;
-            // Behind the IP header of 20 bytes.
+            // The ports follow the IP header of 20 bytes.
             let expected = [from.to_be_bytes(), 5000_u16.to_be_bytes()].concat();
             let sender = Ipv4Addr::from([packet[12], packet[13], packet[14], packet[15]]).to_string();
             let is_right = length == 52 && packet[20..24] == expected && sender == client_address;

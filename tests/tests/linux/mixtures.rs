@@ -215,7 +215,7 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
         }
         create(&kubectl, &format!("pod-{round}"));
         let moment = Duration::from_millis(rand::rng().random_range(0..600));
-        // This waits for no state: it makes the kill meet a random step of the pods' lives.
+        // This waits for no state: it makes the kill hit a random step of the pods' lifecycle.
         tokio::time::sleep(moment).await;
         linux.cluster.kill();
         linux.cluster.up();

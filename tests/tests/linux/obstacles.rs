@@ -1,4 +1,4 @@
-//! Machines on which Linux containers cannot run.
+//! Hosts on which Linux containers cannot run.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::{create_pod, own_mounts_for_crun, ready};
 
-/// The runtime's folder for Linux containers.
+/// The runtime's directory for Linux containers.
 const FOLDER: &str = "nodes/naru/runtime/linux";
 
 #[tokio::test]
@@ -31,7 +31,7 @@ async fn the_reason_is_told_and_wasm_runs_until_linux_containers_can_run_too() {
     is_told(cluster, "cannot mount an overlay file system").await;
     ready(&cluster.kubectl(), "wasm");
 
-    cluster.stop(); // That unmounts the overlay, too.
+    cluster.stop(); // Stopping unmounts the overlay, too.
     remount_cgroups("ro");
     cluster.up();
     is_told(cluster, "Read-only file system").await;
@@ -52,7 +52,7 @@ async fn without_root_the_reason_is_told_and_wasm_runs() {
     own_mounts(MsFlags::MS_PRIVATE);
     let cluster = Cluster::prepare(Options::default());
     let folder = cluster.temp_dir().display().to_string();
-    // The binary may be in a folder that only root can enter.
+    // The binary may be in a directory that only root can enter.
     let program = format!("{folder}/naru");
     run("touch", &[&program]);
     run("chown", &["-R", &NOBODY.to_string(), &folder]);
@@ -80,7 +80,7 @@ async fn without_root_the_reason_is_told_and_wasm_runs() {
     run("umount", &["--lazy", &program]);
 }
 
-/// A `naru up` that ends with this value.
+/// A `naru up` that is stopped when dropped.
 struct Up(Child);
 
 impl Drop for Up {
@@ -90,7 +90,8 @@ impl Drop for Up {
     }
 }
 
-/// Like the data of a Naru in a container. An overlay file system cannot keep its changes on another one.
+/// Puts the data on overlayfs, as when Naru runs in a container. An overlay file system cannot keep its changes on
+/// another one.
 fn put_on_overlay(cluster: &Cluster) {
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| cluster.temp_dir().join(name));
     let target = cluster.data_dir().join(FOLDER);

@@ -49,7 +49,7 @@ async fn youki_runs_pods_where_the_node_is_set_up_for_it() {
 struct Runtime {
     linux: LinuxCluster,
     name: &'static str,
-    /// The RuntimeClass that they need for that.
+    /// The RuntimeClass that pods need to get this OCI runtime.
     class: Option<&'static str>,
 }
 
@@ -170,7 +170,7 @@ impl Runtime {
             command.envs(plain.get_envs().filter_map(|(name, value)| Some((name, value?))));
             let mut child =
                 command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it is installed");
-            // The size comes by a stream of its own.
+            // The terminal size is sent on a separate stream.
             let typed =
                 b"until [ \"$(stty size)\" = '33 77' ]; do sleep 0.1; done; echo size $(stty size); exit\n";
             child.stdin.as_mut().expect("it is piped").write_all(typed).expect("it reads");
@@ -206,7 +206,7 @@ impl Runtime {
                 if log == expected { Ok(()) } else { Err(log) }
             })
             .await;
-            // The other two apply no seccomp profile to further processes.
+            // The other two OCI runtimes apply no seccomp profile to exec processes.
             let is_filtered = matches!(self.name, "runc" | "crun");
             let expected = if is_filtered { expected } else { expected.replace(links, "") };
             assert_eq!(in_pod(&kubectl, pod, script), expected);
@@ -215,7 +215,7 @@ impl Runtime {
         let own = json!({"type": "Localhost", "localhostProfile": "no-links.json"});
         check("filtered", own, "ln: /data/link: Operation not permitted\n").await;
 
-        // Redis starts threads, by a system call that the usual profile refuses.
+        // Redis starts threads with a system call that the default profile rejects.
         let usual = json!({"securityContext": {"seccompProfile": {"type": "RuntimeDefault"}}});
         let probe =
             json!({"exec": {"command": ["redis-cli", "ping"]}, "periodSeconds": 1, "timeoutSeconds": 30});
@@ -275,7 +275,7 @@ impl Runtime {
         assert!(message.contains("no-such-program"), "{message}");
     }
 
-    /// Only the OCI runtime's `state` tells these two apart.
+    /// Only the OCI runtime's `state` tells whether a container that lost its monitor still runs or has exited.
     async fn containers_end_with_their_monitor(&self) {
         let kubectl = self.kubectl();
         let start = |pod: &str| {

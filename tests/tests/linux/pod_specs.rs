@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{create_pod, field, in_pod, own_mounts_for_crun, start_pod};
 
-/// That of a machine with systemd-resolved.
+/// The resolv.conf of a host with systemd-resolved.
 const RESOLV_CONF: &str = "nameserver 127.0.0.53\nsearch corp.example\noptions edns0\n";
 const CLUSTER_SEARCHES: &str = "default.svc.cluster.local svc.cluster.local cluster.local corp.example";
 
@@ -35,7 +35,7 @@ async fn names_and_namespaces_are_those_that_the_pod_asks_for() {
     leaves_nothing(&kubectl, &linux.cluster.data_dir()).await;
 }
 
-/// Gives the test's machine a name server on 127.0.0.53, which knows `printer.corp.example` alone.
+/// Gives the test's host a name server on 127.0.0.53, which knows only `printer.corp.example`.
 fn use_local_resolver(cluster: &Cluster) {
     const QUESTION: &[u8] = b"\x07printer\x04corp\x07example\0\0\x01\0\x01";
     const ANSWER: &[u8] = &[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 192, 0, 2, 7];
@@ -43,7 +43,7 @@ fn use_local_resolver(cluster: &Cluster) {
     fs::write(&file, RESOLV_CONF).expect("a file");
     run("mount", &["--bind", &file.to_string_lossy(), "/etc/resolv.conf"]);
     let socket = UdpSocket::bind("127.0.0.53:53").expect("a port of this test's own");
-    // It ends with the process.
+    // The thread exits with the process.
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut query) {
@@ -100,12 +100,12 @@ fn dns_policies_act(kubectl: &Kubectl) {
     }
 }
 
-/// Answers `printer.own.example` with `address` on port 53 of `server`: by TCP alone, as if the answer were long.
+/// Resolves `printer.own.example` to `address` on port 53 of `server`: over TCP only, as if the response were long.
 fn serve_own_names(server: &str, address: Ipv4Addr) {
     const QUESTION: &[u8] = b"\x07printer\x03own\x07example\0\0\x01\0\x01";
     let datagrams = UdpSocket::bind((server, 53)).expect("a port of this test's own");
     let listener = TcpListener::bind((server, 53)).expect("a port of this test's own");
-    // They end with the process.
+    // The threads exit with the process.
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((length, client)) = datagrams.recv_from(&mut query) {
@@ -406,11 +406,11 @@ async fn a_container_has_the_privileges_and_devices_that_it_asks_for_and_no_othe
     assert_eq!(in_pod(&kubectl, "owner", "head -1 /dev/own"), "on the disk\n");
 }
 
-/// The path of a block device, which goes with this value.
+/// The path of a block device, which is removed when this is dropped.
 struct LoopDevice(String);
 
 impl LoopDevice {
-    /// Its content begins with `text`, and is kept in `file`.
+    /// Creates a device whose content begins with `text`, backed by `file`.
     fn with(file: &std::path::Path, text: &str) -> Self {
         fs::write(file, text.to_owned() + &"\n".repeat(4096 - text.len())).expect("a file");
         Self(run("losetup", &["--find", "--show", &file.to_string_lossy()]).trim().to_owned())

@@ -28,7 +28,7 @@ impl Terminal {
         Self { screen: BufReader::new(process.stdout.take().expect("it is piped")), process }
     }
 
-    /// Waits for a line `WHAT: 1.5 MB of 30.0 MB` with more than `least` MB done. Answers both numbers.
+    /// Waits for a line `WHAT: 1.5 MB of 30.0 MB` with more than `least` MB done. Returns both numbers.
     fn progress(&mut self, what: &str, least: f64) -> (f64, f64) {
         let numbers = |line: &str| {
             let sizes = line.strip_prefix(&format!("\x1b[K{what}: "))?.strip_suffix(" MB")?;

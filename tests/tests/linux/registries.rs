@@ -1,4 +1,4 @@
-//! How nodes and `naru image` reach registries: tokens, private authorities, mirrors, and downloads that break off.
+//! How nodes and `naru image` reach registries: tokens, private CAs, mirrors, and interrupted downloads.
 
 use std::{
     fs,
@@ -27,10 +27,10 @@ use serde_json::json;
 
 use crate::{create_pod, in_pod, ready, start_pod};
 
-/// It has a certificate of a private authority, and wants tokens.
+/// A registry that has a certificate from a private CA, and requires tokens.
 const SECURE_REGISTRY: &str = "registry.test:5443";
 
-/// Gives the test an `/etc` of its own, in which these names lead to loopback.
+/// Gives the test an `/etc` of its own, in which the registries' names resolve to loopback.
 fn own_etc(cluster: &Cluster) {
     own_mounts(MsFlags::MS_PRIVATE);
     let [upper, work] = ["etc", "etc-work"].map(|name| cluster.temp_dir().join(name).display().to_string());
@@ -61,7 +61,7 @@ async fn is_refused(kubectl: &Kubectl, pod: &str, image: &str, reason: &str) {
     kubectl.eventually_event(pod, reason).await;
 }
 
-/// Starts [`SECURE_REGISTRY`] and the server that gives its tokens. Answers the certificate of their authority, as PEM.
+/// Starts [`SECURE_REGISTRY`] and its token server. Returns the certificate of their CA, as PEM.
 async fn start_secure_registry(linux: &mut LinuxCluster) -> String {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -128,7 +128,7 @@ async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair
     Response::new(json!({"token": token}).to_string().into())
 }
 
-// The server of tokens needs a thread of its own while kubectl runs.
+// The token server needs a thread of its own while kubectl runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_it_and_may() {
     let mut linux = LinuxCluster::start_with(&[], own_etc).await;
@@ -173,7 +173,7 @@ async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_i
         &json!({"image": secure("redis")}),
     );
 
-    // The registry is also the mirror of another, whose settings name the authority.
+    // The registry is also the mirror of another, whose settings name the CA.
     configure("elsewhere.test", "mirror.pem", &authority);
     configure(
         "elsewhere.test",
@@ -187,7 +187,7 @@ async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_i
 async fn a_registry_may_sign_its_own_certificate_and_ask_for_one_or_for_a_header() {
     let mut linux = LinuxCluster::start_with(&[], own_etc).await;
     let kubectl = linux.cluster.kubectl();
-    // The usual recipe, which marks each certificate as an authority's.
+    // The usual recipe, which marks each certificate as a CA.
     let folder = linux.cluster.temp_dir().display().to_string();
     for name in ["server", "client"] {
         let request = format!(
@@ -228,7 +228,7 @@ async fn a_registry_may_sign_its_own_certificate_and_ask_for_one_or_for_a_header
 async fn mirrors_are_tried_in_their_order_and_plain_http_needs_loopback_or_a_setting() {
     let linux = LinuxCluster::start_with(&[], own_etc).await;
     let kubectl = linux.cluster.kubectl();
-    // As in every tutorial. Nobody listens at the first mirror, and the test's network has no way to Docker Hub.
+    // As in every tutorial. Nobody listens at the first mirror, and the test's network has no route to Docker Hub.
     copy("nginx:v1", "library/nginx:latest");
     configure("docker.io", "hosts.toml", "[host.'http://mirror.test:1']\n[host.'http://mirror.test:5000']");
     start_pod(&kubectl, "web", &json!({}), &json!({"image": "nginx"}));
@@ -248,18 +248,18 @@ async fn mirrors_are_tried_in_their_order_and_plain_http_needs_loopback_or_a_set
     in_pod(&kubectl, "from-registry", "test -e /usr/bin/redis-server");
 }
 
-/// Passes requests on to the test's registry, but only [`Self::PIECE`] bytes of each answer.
+/// Forwards requests to the test's registry, but only [`Self::PIECE`] bytes of each response.
 struct UnreliableProxy {
     state: Mutex<Downloads>,
     changed: Condvar,
 }
 
-/// Of answers that are longer than a piece, and those that go on with one.
+/// Tracks downloads that are longer than a chunk, and the requests that resume them.
 #[derive(Default)]
 struct Downloads {
-    /// The path and the first byte that each has asked for.
+    /// The path and start offset of each request.
     requests: Vec<(String, u64)>,
-    /// Whether they stay open without another byte. Otherwise they break off.
+    /// Whether connections stall after a chunk. Otherwise they are closed.
     hang: bool,
 }
 
@@ -272,7 +272,7 @@ impl UnreliableProxy {
         let (proxy, listener) =
             (Arc::new(Self { state, changed: Condvar::new() }), TcpListener::bind(Self::ADDRESS));
         let (shared, listener) = (proxy.clone(), listener.expect("a port of this test's own"));
-        // Threads, since the test's own is blocked while kubectl runs. They end with the process.
+        // Separate threads, since the test's own is blocked while kubectl runs. They exit with the process.
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let proxy = shared.clone();
@@ -330,7 +330,7 @@ async fn layers_come_in_parallel_and_go_on_where_they_broke_off_also_after_a_res
     let kubectl = linux.cluster.kubectl();
     ready(&kubectl, "large");
     in_pod(&kubectl, "large", "md5sum -c /sums");
-    // Four pieces make a layer, if none comes twice.
+    // A layer takes four chunks, if none is sent twice.
     let requests = proxy.requests();
     let beginnings = requests.iter().filter(|(_, from)| *from == 0).count();
     assert_eq!((beginnings, requests.len()), (3, 12), "{requests:#?}");

@@ -1,4 +1,4 @@
-//! The cgroups of pods and of their classes of quality of service, and what changes them.
+//! The cgroups of pods and of their QoS classes, and what changes them.
 
 use std::{fs, path::Path};
 
@@ -78,7 +78,7 @@ async fn resizes_reach_the_pod(kubectl: &Kubectl) {
     // The new quota of the pod is below the old one of each container.
     resize(sized(250, 20), sized(250, 30));
     has(500, 50).await;
-    // The sidecar gets its memory by a restart.
+    // The sidecar is restarted to resize its memory.
     resize(sized(1000, 100), sized(250, 30));
     has(1250, 130).await;
     kubectl.eventually_field("resized", ".status.initContainerStatuses[0].restartCount", "1").await;
@@ -103,7 +103,7 @@ async fn classes_have_weights_and_oom_scores(kubectl: &Kubectl) {
         |pod| in_pod(kubectl, pod, "cat /proc/1/oom_score_adj").trim().parse::<i32>().expect("a number");
     assert_eq!(score("modest"), 1000);
     assert!((900..1000).contains(&score("resized")), "{}", score("resized"));
-    // Without the right to lower it, it is that of this process.
+    // Without the privilege to lower the OOM score, the container gets this process's score.
     let own =
         fs::read_to_string("/proc/self/oom_score_adj").expect("a score").trim().parse().expect("a number");
     assert!([-997, own].contains(&score("guaranteed")), "{}", score("guaranteed"));
@@ -137,7 +137,7 @@ fn folder(controller: &str, cgroup: &str) -> String {
     format!("/sys/fs/cgroup/{}/{cgroup}", if is_v2() { "." } else { controller })
 }
 
-/// The number in a file of a cgroup, which has a name in version 1 and in version 2.
+/// The number in a cgroup file, whose name differs between versions 1 and 2.
 fn number(controller: &str, cgroup: &str, names: [&str; 2]) -> Option<u64> {
     let text = fs::read_to_string(format!("{}/{}", folder(controller, cgroup), names[usize::from(is_v2())]));
     text.ok()?.split_whitespace().next()?.parse().ok()
@@ -147,7 +147,7 @@ fn weight_of(cgroup: &str) -> Option<u64> {
     number("cpu", cgroup, ["cpu.shares", "cpu.weight"])
 }
 
-/// CPU shares as this machine's cgroups show them.
+/// CPU shares as this host's cgroups show them.
 fn weight(shares: u64) -> u64 {
     if is_v2() { 1 + (shares - 2) * 9999 / 262_142 } else { shares }
 }

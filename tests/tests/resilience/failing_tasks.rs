@@ -1,4 +1,4 @@
-//! One part of a process panics, and the cluster goes on: the part is named in the log, counted, and started again.
+//! One task of a process panics, and the cluster keeps running: the task is named in the log, counted, and restarted.
 
 use naru_tests::{Cluster, Options, eventually, web};
 
@@ -17,14 +17,14 @@ async fn the_cluster_survives_panics_in_its_parts() {
     let pods =
         || kubectl.run(&["get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].metadata.uid}"]).ok();
 
-    // Parts of the control plane. Each of them must still do its work for a new pod.
+    // Tasks of the control plane. Each of them must still do its work for a new pod.
     let parts = ["scheduler", "replicaset-controller", "watch hub"];
     for (part, replicas) in parts.into_iter().zip(["2", "3", "4"]) {
         cluster.fail(part).await;
         kubectl.run(&["scale", "deploy/web", "--replicas", replicas]).ok();
         kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     }
-    // Parts of the node: its pods keep running, the service answers, and a deleted pod is removed.
+    // Tasks of the node: its pods keep running, the service responds, and a deleted pod is removed.
     let before = pods();
     for part in ["pod worker", "pod manager", "service proxy"] {
         cluster.fail(part).await;

@@ -1,4 +1,4 @@
-//! The upkeep of a control plane of several members: upgrades, moves, backups, and the loss of machines.
+//! Maintenance of a control plane of several members: upgrades, moves, backups, and the loss of hosts.
 
 use std::{
     cell::Cell,
@@ -20,19 +20,19 @@ use serde_json::json;
 use tokio::time::sleep;
 
 /// The longest time that a request may take, with all attempts, while members are restarted. A leader hands over within
-/// milliseconds, and the rest is for slow machines. If nobody took over, writes would wait for more than three seconds.
+/// milliseconds, and the rest is for slow hosts. If nobody took over, writes would wait for more than three seconds.
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
 
 /// Clients that work while members are restarted.
 struct Clients {
     members: Vec<Api>,
-    /// The member that has ended, or starts. It gets no requests, as behind a load balancer.
+    /// The member that is stopped or starting. It gets no requests, as behind a load balancer.
     away: Cell<Option<usize>>,
     is_over: Cell<bool>,
 }
 
 impl Clients {
-    /// Writes objects through one member, and reads each from the next. Answers their names.
+    /// Writes objects through one member, and reads each from the next. Returns their names.
     async fn work(&self, member: usize) -> Vec<String> {
         let mut written = Vec::new();
         while !self.is_over.get() {
@@ -58,11 +58,11 @@ impl Clients {
             assert_ne!(status, Some(404), "{name} lacks an acknowledged write: {path}");
             let answer = reply.map_or("no answer".into(), |reply| reply.json().to_string());
             assert!(time < LONGEST_WAIT, "{method} {path} took {time:?}, until {name} said: {answer}");
-            // It exists already if an earlier attempt got no answer.
+            // The object exists already if an earlier attempt got no response.
             if matches!(status, Some(200 | 201 | 409)) {
                 return;
             }
-            sleep(Duration::from_millis(10)).await; // Before the next attempt.
+            sleep(Duration::from_millis(10)).await; // Retry delay.
         }
     }
 }
@@ -102,7 +102,7 @@ async fn check_copies_are_refused(network: &mut Network, machines: &mut [Machine
     let other = network.machine("dogwood");
     let folder = other.dir().join("server").display().to_string();
     for machine in &mut *machines {
-        // As a snapshot of its disk would be, the copy is of one moment.
+        // The copy is of a single point in time, like a disk snapshot.
         machine.pause("server");
         other.run("cp", &["-a", &machine.dir().join("server").display().to_string(), &folder]).ok();
         machine.resume("server");
@@ -123,7 +123,8 @@ async fn a_member_that_comes_back_with_another_address_is_found_there_but_no_cop
     let [amber, _, cedar] = &mut machines;
     cedar.crash();
     network.give_address(cedar);
-    // The others do not elect a member that lacks a write. Otherwise it could lead, and find them that way.
+    // The others do not elect a member that lacks a write. Otherwise the moved member could become leader, and reach
+    // them that way.
     let api = Api::with(&amber.kubeconfig()).await;
     eventually("a write succeeds with two members", async || create(&api, "meanwhile").await).await;
 
@@ -140,7 +141,7 @@ async fn a_member_that_comes_back_with_another_address_is_found_there_but_no_cop
     .await;
 }
 
-/// Waits until a server has ended by itself, with this in its last sentence.
+/// Waits until a server has exited by itself, with the given reason in its last message.
 async fn server_ends(machine: &mut Machine, reason: &str) {
     eventually(&format!("{} ends with {reason:?}", machine.name), async || {
         let log = machine.log("server");
@@ -151,7 +152,7 @@ async fn server_ends(machine: &mut Machine, reason: &str) {
     assert_eq!(machine.stop("server").await, 1);
 }
 
-/// Starts a server that must end by itself, with this in what it says.
+/// Starts a server that must exit by itself, with the given reason in its output.
 fn check_start_fails(machine: &Machine, more: &[&str], reason: &str) {
     let answer = machine.naru(&machine.server_arguments(more));
     assert!(answer.code == 1 && answer.stderr.contains(reason), "{reason:?} is missing: {answer:#?}");
@@ -171,7 +172,7 @@ async fn a_leader_ends_when_a_copy_of_it_has_taken_its_place() {
     copy.start(&copy.server_arguments(&[]));
     copy.server_is_ready().await;
     machines.insert(0, copy);
-    // The original will hear of a later leader with its own id.
+    // Make the copy the leader, so that the original hears of a later leader with its own id.
     for attempt in 0.. {
         let leader = leader_among(&machines).await;
         if leader == 0 {
@@ -203,7 +204,7 @@ async fn restart_ends_as_removed(machine: &mut Machine) {
     assert!(!log.contains("--force-new-cluster"), "{log}");
 }
 
-/// Lets two machines join, each after a start that has registered it with an address that does not work.
+/// Lets two hosts join, each after a start that has registered it with an address that does not work.
 async fn join_after_mistakes(first: &Machine, mistyped: &mut Machine, busy: &mut Machine) {
     let (url, token) = (first.url(), first.token("member"));
     let join = ["--join", &url, "--token", &token];
@@ -299,7 +300,7 @@ async fn a_member_goes_on_alone_when_all_others_are_lost() {
     new.join_as_member(&birch.url(), &birch.token("member")).await;
     new.kubectl().run(&["get", "configmap", "early", "late"]).ok();
 
-    // One of the lost machines comes back. It looks for the cluster that it knows.
+    // One of the lost hosts comes back, and searches for its old cluster.
     let waits = |machine: &Machine| machine.log("server").matches("waiting for the other members").count();
     let before = waits(cedar);
     cedar.boot();
@@ -363,7 +364,7 @@ fn image_files(member: &Machine) -> BTreeSet<OsString> {
     files.into_iter().flatten().flatten().map(|file| file.file_name()).collect()
 }
 
-/// Imports a sample as `NAME:v1`. Answers whether that went without the warning of too few copies.
+/// Imports a sample as `NAME:v1`. Returns true if there was no warning of too few copies.
 fn is_import_copied(member: &Machine, name: &str) -> bool {
     let (file, image) = (sample(name).display().to_string(), format!("{name}:v1"));
     let imported = member.naru(&["image", "import", &file, "--name", &image]);
@@ -391,7 +392,7 @@ fn check_only_copy_is_kept(holder: &Machine, other: &Machine) {
 async fn an_image_outlives_the_machine_through_which_it_was_imported() {
     let (_network, mut machines) = three_members().await;
     let [amber, birch, cedar] = &mut machines;
-    // A file in the place of a folder keeps the others from copying.
+    // A file in the place of a directory keeps the other members from copying.
     let uploads = [&*amber, &*birch].map(|member| member.dir().join("server/server/images/uploads"));
     for path in &uploads {
         std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
@@ -443,7 +444,7 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
         "spec": { "replicas": REPLICAS, "selector": { "matchLabels": labels }, "template": template },
     });
 
-    // It stops in the middle of creating pods: writes without a precondition, which nothing else would keep out.
+    // The leader is suspended while it creates pods: writes without a precondition, which nothing else would reject.
     let mut events = of_old.watch(&format!("{PODS}?watch=1"), JSON).await;
     of_other.post("/apis/apps/v1/namespaces/default/replicasets", &set).await.expect(201);
     events.event().await;
@@ -473,7 +474,8 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     }
 }
 
-/// Lets `new` join with a token of `naru member add`, after a refusal and an interruption. Nobody else can use it afterwards.
+/// Lets `new` join with a token of `naru member add`, after a rejection and an interruption. Nobody else can use the
+/// token afterwards.
 async fn join_with_token_for_one(first: &Machine, new: &mut Machine, next: &Machine) {
     let command = first.naru(&["member", "add"]).ok();
     let join: Vec<_> = command.split_whitespace().skip(2).collect();
@@ -481,7 +483,7 @@ async fn join_with_token_for_one(first: &Machine, new: &mut Machine, next: &Mach
         next.naru(&next.server_arguments(&[&join[..], &["--name", &first.name]].concat())).refused();
     assert!(refusal.contains("already"), "{refusal}");
 
-    // The machine has got the keys, and cannot store them.
+    // The host has received the keys, and cannot store them.
     let obstacle = new.dir().join("server/server");
     std::fs::create_dir(new.dir().join("server"))
         .and_then(|()| std::fs::write(&obstacle, ""))
@@ -504,7 +506,7 @@ async fn write_succeeds(member: &Machine, name: &str) {
     eventually(&format!("{name} is written"), async || create(&api, name).await).await;
 }
 
-/// With ranges of the size /16, there are three.
+/// With pod ranges of size /16, there are only enough for three nodes.
 async fn check_fourth_node_gets_no_range(member: &Machine) {
     let (api, kubectl) = (Api::with(&member.kubeconfig()).await, member.kubectl());
     for name in ["one", "two", "three", "four"] {

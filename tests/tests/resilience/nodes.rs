@@ -69,7 +69,7 @@ impl Parts {
         text.trim().parse().ok()
     }
 
-    /// `kill -9` of a node's agent. Its runtime and its containers go on.
+    /// `kill -9` of a node's agent. Its runtime and its containers keep running.
     fn kill_node(&mut self, name: &str) {
         let mut node = self.nodes.remove(name).unwrap();
         node.kill().unwrap();
@@ -141,7 +141,7 @@ fn wait_for_line(file: &Path, start: &str, child: &mut Child) {
     while !std::fs::read_to_string(file).unwrap_or_default().lines().any(|line| line.starts_with(start)) {
         assert!(child.try_wait().unwrap().is_none(), "{start}: the process ended");
         assert!(started.elapsed() < Duration::from_mins(1), "{start}: not said");
-        std::thread::sleep(Duration::from_millis(10)); // Another process: there is nothing to wait on.
+        std::thread::sleep(Duration::from_millis(10)); // Another process can only be polled.
     }
 }
 
@@ -198,7 +198,7 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if ended.status.success() { Ok(text(ended.stdout)) } else { Err(text(ended.stderr)) }
     };
-    // The flags in the command that Naru prints for other machines.
+    // The flags in the command that Naru prints for other hosts.
     let create = |purpose: &str| {
         let line = naru(&["token", "create", "--for", purpose, "--kubeconfig", text(&kubeconfig)]).unwrap();
         line.split_whitespace().skip(2).map(str::to_owned).collect::<Vec<_>>()
@@ -315,7 +315,7 @@ spec:
         parts.kill_node("amber");
         load.goes_on("without an agent").await;
         parts.start_node("amber");
-        // When the change acts, the new agent has sent all routes and certificates.
+        // When the change takes effect, the new agent has sent all routes and certificates.
         lead_to(service);
         until_served_by(service).await;
         load.goes_on("with the new agent").await;
@@ -323,7 +323,7 @@ spec:
     load.finish().await;
 }
 
-/// Requests without a pause, one after the other.
+/// Sends requests back to back.
 struct Load {
     is_over: Arc<AtomicBool>,
     answered: Arc<AtomicUsize>,
@@ -346,7 +346,7 @@ impl Load {
         Self { is_over, answered, task }
     }
 
-    /// Waits for 50 more answers.
+    /// Waits for 50 more responses.
     async fn goes_on(&self, when: &str) {
         let least = self.answered.load(Ordering::Relaxed) + 50;
         eventually(&format!("requests are answered {when}"), async || {
@@ -433,7 +433,7 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
     kubectl.apply(PATIENCE);
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/usual", "pod/endless", "--timeout=60s"]).ok();
-    // Name and address of the Deployment's pods on a node, those that are to stay.
+    // Name and address of the Deployment's pods on a node, except those being deleted.
     let on = |node: &str| {
         let path = "jsonpath={range .items[*]}{.metadata.deletionTimestamp}#{.metadata.name}#{.status.podIP}{\"\\n\"}{end}";
         let field = format!("spec.nodeName={node}");
@@ -510,7 +510,7 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     let images = parts.dir.path().join("images");
     linux::run(text(&checkout("samples/build-linux.sh")), &[text(&images)]);
     parts.import_file(&images.join("nginx.tar"), "nginx:v1");
-    // Should this test fail, the server ends all the same.
+    // The server exits even if this test fails.
     let command = ["--", "timeout", "300", "nginx", "-g", "daemon off;"];
     kubectl.run(&[&["create", "deployment", "web", "--image=nginx:v1"][..], &command].concat()).ok();
     kubectl.run(&["expose", "deployment", "web", "--port=80"]).ok();
@@ -538,7 +538,8 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     linux::leaves_nothing(&kubectl, parts.dir.path()).await;
 }
 
-/// Each of 17 kills meets three pods that end and three that begin, so these are more than fifty moments.
+/// Each of 17 kills hits three stopping and three starting pods, which tests more than fifty points in a pod's
+/// lifecycle.
 async fn kill_the_agent_while_linux_pods_come_and_go(parts: &mut Parts) {
     let kubectl = parts.kubectl();
     // The number tells the processes of this test from others.

@@ -1,5 +1,5 @@
-//! Kills the container runtime, again and again, in the middle of pods' lives. Their Linux containers go on, none runs twice,
-//! and in the end nothing is left of them: no process, mount, cgroup, network interface or folder.
+//! Kills the container runtime repeatedly, in the middle of pods' lifecycles. Their Linux containers keep running, none
+//! runs twice, and in the end nothing is left of them: no process, mount, cgroup, network interface or directory.
 //!
 //! The runtime is driven by CRI alone, in a network namespace of its own. Needs root, runc or crun, and busybox.
 
@@ -19,7 +19,7 @@ use rand::Rng as _;
 use rustix::process::Signal;
 use tonic::{Status, transport::Channel};
 
-/// Kills of the runtime. Each meets three pods.
+/// The number of times that the runtime is killed. Each kill hits three pods.
 const ROUNDS: usize = 50;
 const LINUX: &str = "sleeper:1";
 const WASM: &str = "hello:v1";
@@ -67,7 +67,7 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
     let process = eventually("the container runs", runs).await;
     let address = address(&mut client, &sandbox).await;
 
-    // Killed, and then asked to end, as for an update of the binary.
+    // The runtime is killed first, and then stopped gracefully, as for an update of the binary.
     for attempt in 1..3 {
         if attempt == 1 {
             node.kill();
@@ -91,7 +91,7 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
     let other = run_sandbox(&mut client, &other).await.unwrap();
     assert_ne!(self::address(&mut client, &other).await, address);
 
-    // An end that comes while no runtime looks is reported by the next one.
+    // A container's exit while no runtime is running is reported by the next runtime.
     node.kill();
     signal(process[0], Signal::KILL);
     eventually("the container ends", async || life.is_over()).await;
@@ -134,7 +134,7 @@ async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
         let life = Life::new(&node, index);
         let sandbox = run_sandbox(&mut creator, &life).await.unwrap();
         let removal = async {
-            // Waits for nothing: each round meets the creation at another moment.
+            // Waits for nothing: each round hits the creation at another moment.
             tokio::time::sleep(Duration::from_millis(u64::from(index) * 4)).await;
             remove(&mut remover, sandbox.clone()).await.unwrap();
         };
@@ -172,7 +172,7 @@ struct Life {
     cgroup: PathBuf,
     /// The container's command line, by which its process is found.
     command: String,
-    /// The container that must go on, and its process.
+    /// The container that must keep running, and its process.
     running: Option<(String, u32)>,
 }
 
@@ -199,7 +199,7 @@ impl Life {
         if self.processes().is_empty() { Ok(()) } else { Err("it runs") }
     }
 
-    /// Ends when the runtime does.
+    /// Runs until the runtime exits.
     async fn go_on(mut self, mut client: Client) -> Self {
         loop {
             let Err(error) = self.turn(&mut client).await else { continue };
@@ -209,7 +209,7 @@ impl Life {
         }
     }
 
-    /// As kubelet does, begins with what the runtime has.
+    /// One lifecycle of the pod. Like kubelet, it starts from the runtime's current state.
     async fn turn(&mut self, client: &mut Client) -> Result<(), Status> {
         let filter = cri::PodSandboxFilter { label_selector: labels(&self.name), ..Default::default() };
         let request = cri::ListPodSandboxRequest { filter: Some(filter) };
@@ -236,13 +236,13 @@ impl Life {
                 container
             }
         };
-        // It was just started, and may have the OCI runtime's name yet.
+        // The process was just started, and may still have the OCI runtime's name.
         let process = async || self.processes().first().copied().ok_or("no process");
         let process = eventually("the container runs", process).await;
         self.running = Some((container, process));
         let pause = rand::rng().random_range(0..200);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        client.version(cri::VersionRequest::default()).await?; // Else it goes on.
+        client.version(cri::VersionRequest::default()).await?; // On failure, the container keeps running.
         self.running = None;
         remove(client, sandbox).await
     }
@@ -255,7 +255,7 @@ struct Node {
     cgroup: PathBuf,
     /// Tells the tests of this process apart.
     number: u32,
-    /// Keeps the network namespace.
+    /// A process that keeps the network namespace alive.
     network: Child,
     runtime: Child,
 }
@@ -309,7 +309,7 @@ impl Node {
         assert!(self.runtime.wait().unwrap().success());
     }
 
-    /// Does the same as a restart of the machine.
+    /// Simulates a reboot of the host.
     async fn lose_all_but_folders(&mut self, life: &Life) {
         self.end_everything();
         eventually("the container ends", async || life.is_over()).await;
@@ -318,7 +318,7 @@ impl Node {
 
     fn end_everything(&mut self) {
         for child in [&mut self.runtime, &mut self.network] {
-            let _ = child.kill(); // It may have ended before.
+            let _ = child.kill(); // It may have exited already.
             let _ = child.wait();
         }
         let dir = self.dir.to_str().unwrap();
@@ -338,7 +338,7 @@ impl Node {
         }
     }
 
-    /// Ends the runtime and checks that nothing is left of the pods.
+    /// Stops the runtime and checks that nothing is left of the pods.
     async fn stop(mut self) {
         self.terminate();
         let dir = self.dir.to_str().unwrap();
@@ -361,7 +361,7 @@ impl Node {
                 let pods = fs::read_dir(&cgroup).into_iter().flatten().flatten();
                 let pods: Vec<_> = pods.filter(|entry| entry.path().is_dir()).collect();
                 assert!(pods.is_empty(), "{pods:?}");
-                let _ = fs::remove_dir(cgroup); // It is in some hierarchies only.
+                let _ = fs::remove_dir(cgroup); // The cgroup exists in some hierarchies only.
             }
         }
         fs::remove_dir_all(&self.dir).unwrap();
@@ -440,7 +440,7 @@ fn labels(name: &str) -> HashMap<String, String> {
     HashMap::from([(POD.to_owned(), name.to_owned())])
 }
 
-/// Starts a pod with a container that sleeps. Answers the ids of both.
+/// Starts a pod with a container that sleeps. Returns the ids of both.
 async fn run_sleeper(client: &mut Client, life: &Life) -> (String, String) {
     let sandbox = run_sandbox(client, life).await.unwrap();
     let sleeper = create(client, &sandbox, LINUX, 0, &life.command()).await.unwrap();
@@ -512,7 +512,7 @@ fn processes_with(text: &str) -> Vec<u32> {
     processes.filter(has_text).collect()
 }
 
-/// The mount points below a folder.
+/// The mount points below a directory.
 fn mounts(dir: &str) -> Vec<String> {
     let all = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let points = all.lines().filter_map(|line| line.split(' ').nth(4));

@@ -1,4 +1,5 @@
-//! Clusters of several machines: a control plane that outlives any of its members, and pods that reach each other across nodes.
+//! Clusters of several hosts: a control plane that outlives any of its members, and pods that reach each other across
+//! nodes.
 
 mod across_nodes;
 mod from_outside;
@@ -65,7 +66,7 @@ async fn the_death_of_the_leader_costs_seconds_and_no_write() {
         if name == "write-20" {
             machines[dead].kill("server");
         }
-        // An election takes less than one second; the rest is for slow machines.
+        // An election takes less than one second; the rest is for slow hosts.
         let limit = Duration::from_secs(10);
         eventually_within(limit, &format!("{name} succeeds"), async || create(&api, name).await).await;
     }
@@ -134,7 +135,7 @@ async fn a_node_goes_on_without_the_server_that_it_has_joined() {
         if applied.code == 0 { Ok(()) } else { Err(applied.stderr) }
     })
     .await;
-    // With the image that the dead machine had got.
+    // The pods use the image that was imported on the dead host.
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
 }
 
@@ -201,7 +202,7 @@ async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
         assert!(!machine.kubeconfig().exists(), "{} has a kubeconfig", machine.address);
     }
 
-    // A machine that has a cluster of its own keeps that.
+    // A host that has a cluster of its own keeps it.
     birch.serve(&[]).await;
     birch.kubectl().run(&["create", "configmap", "own"]).ok();
     birch.stop("server").await;
@@ -212,7 +213,7 @@ async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
     assert_eq!(members(&amber).expect("a list").len(), 1);
 }
 
-/// All of a machine's network that Naru might change.
+/// All of a host's network configuration that Naru might change.
 fn network_of(machine: &Machine) -> String {
     const SHOW: &str = "ip -brief address && ip route show table all && ip -6 route show table all && nft list ruleset && \
                         cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/all/rp_filter";
@@ -268,7 +269,7 @@ async fn a_machine_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes(
     }
 }
 
-/// A machine that has joined goes on with a wrong clock, and warns. The program ends with the machine.
+/// A host that has already joined keeps running with a wrong clock, and warns. The program exits with the host.
 async fn check_restart_with_wrong_clock(machine: &Machine, arguments: &[String]) {
     let log = machine.dir().join(format!("late-{}.log", arguments[0])).display().to_string();
     let naru = naru_binary().display().to_string();
@@ -314,7 +315,7 @@ fn import_linux_image(member: &Machine, name: &str) {
     member.import(&images.join(format!("{name}.tar")), &format!("{name}:v1"));
 }
 
-/// A server of each sort on a node, with a Service of its own.
+/// A wasm and a Linux server on a node, each with a Service of its own.
 const SERVERS: &str = "\
 apiVersion: v1
 kind: Pod
@@ -343,7 +344,7 @@ spec: {type: NodePort, selector: {app: wasm-NODE}, ports: [{port: 80, targetPort
 ---
 ";
 
-/// A WebAssembly program that asks `TARGET` and passes the answer on.
+/// A WebAssembly program that calls `TARGET` and forwards the response.
 const CLIENT: &str = "\
 apiVersion: v1
 kind: Pod
@@ -358,7 +359,7 @@ spec:
 const OF_LINUX: &str = "Welcome to nginx!";
 const OF_WASM: &str = "Hello from WebAssembly";
 
-/// Checks the ways between pods of two nodes. The first machine is the control plane, the last two are the nodes.
+/// Checks the routes between pods of two nodes. The first host is the control plane, the last two are the nodes.
 async fn check_pod_network(machines: &mut [Machine]) {
     machines[0].serve(&[]).await;
     let (url, token) = (machines[0].url(), machines[0].token("node"));
@@ -413,7 +414,7 @@ async fn check_linux_client(kubectl: &Kubectl, from: &Machine, to: &Machine) {
         if is_seen { Ok(()) } else { Err(log) }
     })
     .await;
-    // Full packets fit through the way between the machines.
+    // Full-size packets fit the path between the hosts.
     shell(&server, "head -c 300000 /dev/zero > /usr/share/nginx/html/large").ok();
     let size = shell(&client, &format!("timeout 5 wget -qO- http://{server}/large | wc -c")).ok();
     assert_eq!(size.trim(), "300000", "from {client} to {server}");
@@ -437,7 +438,7 @@ async fn check_wasm_clients(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     }
 }
 
-/// Node ports answer on both nodes, to a machine that belongs to the cluster and to one that doesn't.
+/// Node ports respond on both nodes, to a host that belongs to the cluster and to one that doesn't.
 async fn check_machines_as_clients(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     let stranger =
         reqwest::Client::builder().timeout(Duration::from_secs(5)).build().expect("an HTTP client");
@@ -465,7 +466,8 @@ async fn check_machines_as_clients(kubectl: &Kubectl, from: &Machine, to: &Machi
     }
 }
 
-/// With `externalTrafficPolicy: Local`, a node without endpoints refuses strangers, but neither its pods nor itself.
+/// With `externalTrafficPolicy: Local`, a node without endpoints refuses external clients, but neither its pods nor
+/// itself.
 async fn check_local_policy(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     let server = format!("linux-{}", to.name);
     let policy = r#"{"spec": {"externalTrafficPolicy": "Local"}}"#;
@@ -513,7 +515,7 @@ async fn pods_of_nodes_behind_a_router_reach_each_other() {
     let mut network = Network::start();
     let [amber, birch] = ["amber", "birch"].map(|name| network.machine(name));
     let mut machines = [amber, birch, network.machine_behind_router("cedar")];
-    // The tunnel's largest packets do not fit through it.
+    // The tunnel's largest packets exceed the router's MTU.
     network.limit_router(1400);
     machines.iter().for_each(set_forwarding_policy_like_docker);
     check_pod_network(&mut machines).await;
@@ -534,7 +536,7 @@ async fn a_node_beside_a_member_is_like_any_other() {
     across_nodes::check(&kubectl, &machines[0], &machines[1]).await;
 }
 
-/// A pod with containers of both sorts, and one of WebAssembly alone, with a Service each.
+/// A pod with wasm and Linux containers, and one with WebAssembly only, each with a Service.
 const OF_PLUGINS: &str = "\
 apiVersion: v1
 kind: Pod
@@ -563,7 +565,8 @@ spec: {selector: {app: wasm}, ports: [{port: 80, targetPort: 8080}]}
 ---
 ";
 
-/// The configuration of a network that Debian's plugins make. `addresses` is the folder in which they note who has which.
+/// The configuration of a network that Debian's plugins make. `addresses` is the directory in which they record
+/// allocated addresses.
 fn plugin_network(addresses: &Path) -> Value {
     let range = json!([[{ "subnet": "192.168.88.0/24" }]]);
     let ipam = json!({
@@ -579,7 +582,7 @@ fn plugin_network(addresses: &Path) -> Value {
     })
 }
 
-/// The pod addresses that the plugins have given out.
+/// The pod addresses that the plugins have allocated.
 fn given_out(addresses: &Path) -> BTreeSet<String> {
     let files = std::fs::read_dir(addresses.join("pods")).into_iter().flatten().flatten();
     let names = files.filter_map(|file| file.file_name().into_string().ok());
@@ -625,10 +628,10 @@ async fn network_plugins_connect_the_pods_where_they_are_configured() {
         })
         .await;
     }
-    // and from another machine, by the port that a plugin leads to the pod.
+    // and from another host, by the port that a plugin forwards to the pod.
     assert!(linux::get(&format!("http://{}:8088/", amber.address)).contains(OF_LINUX));
 
-    // The next runtime process knows what it has to give back, without the configuration.
+    // The next runtime process knows what it has to release, even without the configuration.
     std::fs::remove_file(&config).expect("it is there");
     let pid = std::fs::read_to_string(amber.dir().join("node/runtime/runtime.pid")).expect("a runtime");
     amber.run("sh", &["-c", &format!("kill -9 {pid}")]).ok();
@@ -648,14 +651,14 @@ async fn network_plugins_connect_the_pods_where_they_are_configured() {
     nodes_are_ready(&kubectl, 1).await;
 }
 
-/// For pods that leave a silent node soon.
+/// Tolerations for pods that are evicted soon from an unresponsive node.
 const IMPATIENT: &str = concat!(
     "      tolerations:\n",
     "      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 2}\n",
     "      containers:",
 );
 
-/// Loses a machine with a node, and checks that its pods run elsewhere, and only there when the machine is back.
+/// Loses a node's host, and checks that its pods run elsewhere, and only there when the host is back.
 async fn check_lost_node(lose: impl FnOnce(&mut Machine), bring_back: impl FnOnce(&mut Machine)) {
     let mut network = Network::start();
     let [mut amber, mut birch, mut cedar] = NAMES.map(|name| network.machine(name));
@@ -728,7 +731,7 @@ async fn pods_of_a_machine_without_network_end_when_it_is_back() {
     check_lost_node(|machine| machine.unplug(), |machine| machine.plug_in()).await;
 }
 
-/// Servers on two nodes. The one of Linux accepts a single connection, and sends back what it gets.
+/// Servers on two nodes. The Linux one accepts a single connection, and echoes what it receives.
 const SESSION_SERVERS: &str = "\
 apiVersion: v1
 kind: Pod
@@ -766,7 +769,7 @@ spec:
     - until (while sleep 0.1 && echo .; do :; done) | nc SERVER 9000 >> /tmp/echoed; do sleep 0.1; done
 ";
 
-/// Waits until the node answers for its pod, and then until more has come back to the client.
+/// Waits until the node responds to requests for its pod, and then until the client has received more data.
 async fn session_goes_on(kubectl: &Kubectl, pod: &str, after: &str) {
     eventually(&format!("{pod} can be asked after {after}"), async || {
         let answer = kubectl.run(&["exec", pod, "--", "true"]);
@@ -786,7 +789,7 @@ async fn session_goes_on(kubectl: &Kubectl, pod: &str, after: &str) {
     .await;
 }
 
-/// Asks the WebAssembly program at the other end of an open connection.
+/// Sends a request to the WebAssembly program at the other end of an open connection.
 fn ask_again(connection: &mut TcpStream) {
     connection.write_all(b"GET / HTTP/1.1\r\nHost: wasm\r\n\r\n").expect("the connection is open");
     let (mut answer, mut piece) = (String::new(), [0; 4096]);

@@ -39,7 +39,7 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     kubectl.run(&["create", "secret", "generic", "db", "--from-literal=password=swordfish"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
 
-    // Only administrators may have one: it contains the keys of the cluster.
+    // Only administrators may get a snapshot: it contains the keys of the cluster.
     let may = kubectl.run(&["auth", "can-i", "get", "/naru/v1/snapshot", "--as=jane"]);
     assert_eq!(may.stdout.trim(), "no");
     let before = objects(&kubectl);
@@ -47,7 +47,7 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     assert!(told.contains("it contains all Secrets and keys"), "{told}");
     assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
 
-    // What is written later is lost with the disk.
+    // Later writes are lost with the disk.
     kubectl.run(&["create", "configmap", "later"]).ok();
     let revision =
         kubectl.run(&["get", "configmap", "later", "-o", "jsonpath={.metadata.resourceVersion}"]).ok();
@@ -77,7 +77,7 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     kubectl.run(&["scale", "deploy/web", "--replicas=3"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
 
-    // Credentials from before still count; only the port is another one here.
+    // Earlier credentials are still valid; only the port differs here.
     let new = fs::read_to_string(cluster.kubeconfig()).expect("a kubeconfig");
     let old = dir.path().join("kubeconfig");
     fs::write(&old, kubeconfig.replace(server(&kubeconfig), server(&new))).expect("it is ours");

@@ -35,7 +35,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
     let mut rng = rand::rng();
     let mut expected = Expected::default();
     let (mut round, mut checkpoints) = (0, 0);
-    // Some deaths have to come after a checkpoint, which a slow disk reaches late.
+    // Some kills have to come after a checkpoint, which a slow disk reaches late.
     while round < ROUNDS || checkpoints < 2 {
         assert!(round < 10 * ROUNDS, "no checkpoint was made while the store was killed");
         let mut child = Writer::start(dir.path(), None);
@@ -170,7 +170,7 @@ fn deletes(number: u64) -> bool {
     number.is_multiple_of(DELETE_EVERY)
 }
 
-/// Different for every operation, and of different length.
+/// A value whose content and length differ for every operation.
 fn value(writer: usize, number: u64) -> String {
     format!("{writer}-{number}-").repeat(20 + 7 * (number % 300) as usize)
 }
@@ -220,7 +220,7 @@ fn store_writer() {
     println!("failed {}", failure.expect("a writer ended"));
 }
 
-/// One operation after the other, from the one after `head` on; answers why it ended.
+/// Runs operations in sequence, starting after `head`; returns why it stopped.
 async fn write(store: &Store, writer: usize, head: u64) -> String {
     for number in head + 1.. {
         let slot = number % SLOTS;
@@ -242,7 +242,7 @@ async fn write(store: &Store, writer: usize, head: u64) -> String {
                 let line = format!("ack {writer} {number} {revision}\n");
                 std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
             }
-            // The next operation says why.
+            // The next operation's error gives the cause.
             Err(StoreError::OutcomeUnknown) => {
                 let probe = Op { key: key("probe"), precondition: Precondition::Any, change: Change::Check };
                 return store.transact(vec![probe]).await.unwrap_err().to_string();
@@ -269,7 +269,7 @@ fn draft(name: &str, value: &str) -> Draft {
 /// Makes writes beyond `bytes` of a file fail, as on a full disk.
 #[allow(unsafe_code, reason = "ignoring a signal has no safe interface")]
 fn limit_file_size(bytes: u64) {
-    // SAFETY: nothing else in this process handles SIGXFSZ; by default it would end the process.
+    // SAFETY: nothing else in this process handles SIGXFSZ; by default it would terminate the process.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     let limit = rustix::process::Rlimit { current: Some(bytes), maximum: Some(bytes) };
     rustix::process::setrlimit(rustix::process::Resource::Fsize, limit).unwrap();

@@ -2,8 +2,8 @@
 //! off, disks fill up, and logs lose their last write. Whatever the clients saw must fit to a single copy of the objects: see
 //! `naru_tests::history`.
 //!
-//! It takes `NARU_TORTURE_SECONDS`, and goes in rounds, so that a fault is reported soon. `NARU_TORTURE_SEED` repeats the
-//! choice of troubles and requests of an earlier run.
+//! The test runs for `NARU_TORTURE_SECONDS`, in rounds, so that a violation is reported soon. `NARU_TORTURE_SEED`
+//! repeats the choice of faults and requests of an earlier run.
 
 use std::{
     cell::Cell,
@@ -26,11 +26,11 @@ use tokio::time::sleep;
 
 const MEMBERS: usize = 3;
 const CLIENTS_PER_MEMBER: usize = 2;
-/// Few, so that clients get in each other's way.
+/// The objects' names. There are few, so that clients conflict.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// The object that is written last in each round. Watches end with it.
 const LAST: &str = "last";
-/// The time in which troubles begin, per round.
+/// How long faults are injected in each round.
 const ROUND: Duration = Duration::from_secs(15);
 /// The time after which a client gives up a request. Its outcome is unknown then.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -100,7 +100,7 @@ async fn a_leader_with_a_full_disk_lets_another_member_lead() {
     let (status, body) = write(0, "refused").await;
     assert!(status == 503 && text(&body["message"]).contains("disk of this server is full"), "{body}");
 
-    // Without room on most disks, nothing can be written, but everything can be deleted.
+    // With most disks full, nothing can be written, but everything can be deleted.
     shell(&machines[1], FILL_DISK);
     let mut number = 10;
     while write_large(number).await.status == 201 {
@@ -109,7 +109,7 @@ async fn a_leader_with_a_full_disk_lets_another_member_lead() {
     let path = format!("{CONFIG_MAPS}/large-0");
     eventually("an object is deleted", async || {
         match members[2].try_send("DELETE", &path, "{}", 2 * PATIENCE).await {
-            // It may have been deleted by an attempt whose answer was lost.
+            // The object may have been deleted by an attempt whose response was lost.
             Some(reply) if matches!(reply.status, 200 | 404) => Ok(()),
             Some(reply) => Err(reply.json().to_string()),
             None => Err("no answer".to_owned()),
@@ -131,7 +131,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// Starts a member on each machine, with its data on a small disk. Answers their clients.
+/// Starts a member on each host, with its data on a small disk. Returns their clients.
 async fn start(machines: &mut [Machine; MEMBERS]) -> Vec<Api> {
     for machine in &*machines {
         shell(machine, r#"mkdir "$1/server" && mount -t tmpfs -o size=256m tmpfs "$1/server""#);
@@ -143,14 +143,14 @@ async fn start(machines: &mut [Machine; MEMBERS]) -> Vec<Api> {
     }
     let mut members = Vec::new();
     for machine in &*machines {
-        // Only the machine itself sees what is on its disk.
+        // Only the host itself sees the files on its disk.
         shell(machine, r#"cp "$1/server/kubeconfig" "$1/kubeconfig""#);
         members.push(Api::with(&machine.dir().join("kubeconfig")).await);
     }
     members
 }
 
-/// Runs a shell script on a machine. `$1` is the machine's folder.
+/// Runs a shell script on a host. `$1` is the host's directory.
 fn shell(machine: &Machine, script: &str) {
     let folder = machine.dir().display().to_string();
     machine.run("sh", &["-c", script, "sh", &folder]).ok();
@@ -160,10 +160,10 @@ fn shell(machine: &Machine, script: &str) {
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
     Killed,
-    /// Together with all others.
+    /// All members are killed together.
     AllKilled,
     Paused,
-    /// From the other members. Clients still reach it.
+    /// The member is partitioned from the others. Clients still reach it.
     CutOff,
     DiskFull,
     LogCut,
@@ -173,7 +173,7 @@ impl Trouble {
     const ALL: [Self; 6] =
         [Self::Killed, Self::AllKilled, Self::Paused, Self::CutOff, Self::DiskFull, Self::LogCut];
 
-    /// Lets it happen to one of the machines for some time, and mends it.
+    /// Injects the fault into one of the hosts for some time, and then fixes it.
     async fn happen(self, network: &Network, machines: &mut [Machine], number: usize, time: Duration) {
         match self {
             Self::Killed => {
@@ -206,7 +206,7 @@ impl Trouble {
                 shell(machine, FILL_DISK);
                 sleep(time).await;
                 shell(machine, FREE_DISK);
-                // A server that could not write its log has ended.
+                // A server that could not write its log has exited.
                 machine.kill("server");
                 machine.start_again("server");
             }
@@ -215,8 +215,8 @@ impl Trouble {
     }
 }
 
-/// Takes the last write from the log of a member, which must notice it: others may rely on this write. Then the log gets it back,
-/// with the beginning of another write, as a crash leaves it.
+/// Removes the last write from the log of a member, which must notice it: others may rely on this write. Then restores
+/// the write, followed by a torn one, as after a crash.
 fn cut_log(machine: &mut Machine) {
     // The file `end` has the number of the last log file, and its length when it was last flushed.
     const FIND: &str = r#"cd "$(dirname "$(find "$1/server" -name end)")" && read -r file length rest < end"#;
@@ -231,7 +231,7 @@ fn cut_log(machine: &mut Machine) {
     machine.start_again("server");
 }
 
-/// Has clients work and watch while one trouble follows the other, and until all is mended.
+/// Has clients work and watch while one fault follows another, and until all are fixed.
 async fn round(
     number: u32,
     members: &[Api],
@@ -271,7 +271,7 @@ struct Round<'a> {
     /// The path of the ConfigMaps, which are in a namespace of their own.
     path: String,
     began: Instant,
-    /// Whether the last trouble has ended. Clients stop then.
+    /// Whether the last fault is fixed. Clients stop then.
     is_mended: Cell<bool>,
     /// When the last object had been written. Watches must see it soon.
     finished: Cell<Option<Instant>>,
@@ -279,7 +279,7 @@ struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    /// Makes the namespace. Also answers the revision from which watches see everything in it.
+    /// Creates the namespace. Also returns the revision from which watches see everything in it.
     async fn begin(number: u32, members: &'a [Api]) -> (Self, Revision) {
         let name = format!("round-{number}");
         let path = format!("/api/v1/namespaces/{name}");
@@ -357,7 +357,7 @@ impl<'a> Round<'a> {
         Operation { member, began, ended, request, answer }
     }
 
-    /// When all is mended, every member must serve again. Writes the last object.
+    /// When all faults are fixed, every member must serve again. Writes the last object.
     async fn finish(&self) -> Vec<Operation> {
         let mut operations = Vec::new();
         for member in 0..MEMBERS {
@@ -396,7 +396,7 @@ impl<'a> Round<'a> {
             let path = format!("{}?watch=true&timeoutSeconds=2&resourceVersion={from}", self.path);
             let reply = self.members[member].try_send("GET", &path, "", PATIENCE).await;
             let Some(reply) = reply.filter(|reply| reply.status == 200) else {
-                sleep(Duration::from_millis(100)).await; // Before the next attempt.
+                sleep(Duration::from_millis(100)).await; // Retry delay.
                 continue;
             };
             let received = self.began.elapsed();
@@ -410,7 +410,7 @@ impl<'a> Round<'a> {
                     _ => {
                         assert_eq!(event["object"]["code"], 410, "{event}");
                         refusals += 1;
-                        sleep(Duration::from_millis(500)).await; // Before the next attempt.
+                        sleep(Duration::from_millis(500)).await; // Retry delay.
                         break;
                     }
                 };
@@ -466,7 +466,7 @@ fn answer(request: &Request, reply: &Reply) -> Answer {
             }
             _ => Answer::Object(object(&body).unwrap_or_else(|| panic!("no value in {body}"))),
         },
-        // Not if the path or the namespace is unknown.
+        // A 404 for an unknown path or namespace does not count.
         (404, _) if body["details"]["name"] == request.name() => Answer::NotFound,
         (409, "AlreadyExists") => Answer::AlreadyExists,
         (409, "Conflict") => Answer::Conflict,

@@ -70,7 +70,7 @@ async fn a_service_under_load_gets_more_pods() {
     let (client, url) = (cluster.http(), format!("http://{address}:8080/"));
     let load = tokio::spawn(async move {
         loop {
-            // A request without an answer is load, too.
+            // A request without a response is load, too.
             let _ = client.get(&url).send().await;
         }
     });

@@ -56,7 +56,7 @@ async fn with_web() -> Cluster {
 /// A running kubectl, which is stopped when this is dropped.
 struct Running {
     process: Child,
-    /// Kept open, because kubectl ends when its output is closed.
+    /// Kept open, because kubectl exits when its output is closed.
     output: BufReader<ChildStdout>,
 }
 
@@ -84,7 +84,7 @@ impl Running {
         line
     }
 
-    /// The standard error until kubectl ends.
+    /// The standard error until kubectl exits.
     fn complaints(&mut self) -> String {
         let mut text = String::new();
         self.process.stderr.take().expect("it is piped").read_to_string(&mut text).expect("a text");
@@ -126,7 +126,7 @@ async fn port_forward_to_a_closed_port_reports_the_error() {
         let kubectl = cluster.kubectl();
         let (mut running, url) = Running::forward(&kubectl, "pod/web", ":9999", websockets);
         assert!(cluster.http().get(url).send().await.is_err());
-        // kubectl ends, because the pod refuses connections.
+        // kubectl exits, because the pod refuses connections.
         let said = running.complaints();
         assert!(said.contains("error forwarding port 9999 to pod web_default"), "{said}");
         assert!(said.contains("connection refused"), "{said}");
@@ -158,7 +158,7 @@ async fn pods_services_and_nodes_are_reached_through_the_api_proxy() {
         for name in ["web:main", "web:80", "http:web:main"] {
             assert_eq!(get(&format!("{core}/services/{name}/proxy/?x=%2F")).ok(), GREETING, "{name}");
         }
-        // A redirection to the same with a slash at its end, followed.
+        // The redirect to the same path with a trailing slash is followed.
         assert_eq!(get(&format!("{core}/services/web:80/proxy")).ok(), GREETING);
         assert_eq!(get(&format!("{core}/services/web:80/proxy/healthz")).ok(), "ok\n");
         let name = kubectl.run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"]).ok();
@@ -208,8 +208,8 @@ async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
     assert!(refused.contains("cannot get resource \"pods/proxy\""), "{refused}");
 }
 
-/// Sleeps for an hour; with arguments, copies its input to its output and exits with how many it has, its name among
-/// them.
+/// Sleeps for an hour; with arguments, copies its input to its output and exits with the number of arguments, including
+/// its name.
 const COPIES: &str = include_str!("../../guests/copies.wat");
 
 /// A cluster with the pods `worker`, which ticks, and `copies`, which sleeps.
@@ -265,9 +265,8 @@ fn exec_works_with_the_python_and_javascript_clients() {
     }
 }
 
-/// `kubectl cp` runs `tar` in the container. A wasm container runs its own module whatever the program is called, so
-/// that one which brings several tools under their names can answer to `tar`, too; others end with what they make of
-/// such arguments.
+/// `kubectl cp` runs `tar` in the container. A wasm container runs its own module whatever the program is called, so a
+/// multi-call module can act as `tar`, too; other modules treat the arguments as their own and exit accordingly.
 #[test]
 fn kubectl_cp_runs_tar_in_the_module_of_the_container() {
     let cluster = with_commands();
@@ -326,7 +325,7 @@ fn kubectl_attach_shows_an_unfinished_line() {
          [copy], stdin: true}]}}",
     );
     kubectl.run(&["wait", "--for=condition=Ready", "pod/asks", "--timeout=60s"]).ok();
-    // The program repeats its input at once. Clients that attach later see the unfinished line, too.
+    // The program echoes its input at once. Clients that attach later see the unfinished line, too.
     for said in [PROMPT, ""] {
         let mut command = kubectl.command(&["attach", "-i", "asks"]);
         command.stdin(Stdio::piped());

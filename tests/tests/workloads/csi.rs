@@ -1,6 +1,6 @@
 //! Volumes of storage drivers (CSI): provisioned, mounted, grown, cloned and deleted, with a driver that comes without sidecars.
 //!
-//! The driver mounts folders, so these tests need root. Each has mounts of its own.
+//! The driver mounts directories, so these tests need root. Each has mounts of its own.
 
 use crate::guest;
 
@@ -137,13 +137,13 @@ impl Storage {
         .await;
     }
 
-    /// The answer of a pod's service.
+    /// The response of a pod's service.
     async fn ask(&self, pod: &str, path: &str) -> String {
         let url = format!("http://{}:8080{path}", self.kubectl.pod_field(pod, ".status.podIP"));
         self.cluster.http().get(url).send().await.expect("an answer").text().await.expect("a text")
     }
 
-    /// Mounts below the kubelet's folder.
+    /// Mounts below the kubelet's directory.
     fn mounts(&self) -> Vec<String> {
         let folder = self.cluster.kubelet_dir().display().to_string();
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").expect("mounts");
@@ -184,7 +184,8 @@ async fn a_claim_gets_a_volume_that_outlives_pods_and_goes_with_the_claim() {
 
     storage.delete("pod/second");
 
-    // A pod's group gets all files, or none if the folder is its own already or the driver doesn't want it.
+    // A pod's fsGroup is applied to all files, or to none if the directory already has that group or the driver opts
+    // out.
     let file = storage.files("data").join("greeting");
     let group_after = |name: &str, security: &str| {
         chown(&file, None, Some(0)).expect("tests run as root");
@@ -329,7 +330,7 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
     storage.driver.mend();
     storage.is_ready("web");
 
-    // The node's agent ends without notice, and the driver, too.
+    // The node's agent and the driver are killed.
     storage.cluster.kill();
     storage.driver.die();
     storage.cluster.up();
@@ -362,7 +363,7 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
     fs::write(&kept, "data").expect("a file");
     let (started, mut round) = (Instant::now(), 0);
     while round < KILLS && started.elapsed() < LONGEST {
-        // Each volume is made and mounted, grows, and goes, over four rounds.
+        // Each volume is created and mounted, expanded, and deleted, over four rounds.
         let own_claim = format!("persistentVolumeClaim: {{claimName: data-{round}}}");
         let new = [claim(&format!("data-{round}"), ""), pod(&format!("pod-{round}"), &own_claim, "")];
         let grown = usize::checked_sub(round, 2);
@@ -373,7 +374,7 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
             let objects = [format!("pod/pod-{old}"), format!("pvc/data-{old}")];
             storage.kubectl.run(&["delete", "--wait=false", &objects[0], &objects[1]]).ok();
         }
-        // Another process: nothing tells at which of its steps it is.
+        // The cluster is another process, so its current step cannot be observed.
         tokio::time::sleep(Duration::from_millis(rand::rng().random_range(0..1000))).await;
         if round % 4 == 3 {
             storage.driver.restart();
@@ -416,7 +417,7 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
     .await;
 }
 
-/// Not a test: what the pod of [`a_driver_that_runs_in_a_pod_serves_linux_containers`] runs.
+/// Not a test: the program that the pod of [`a_driver_that_runs_in_a_pod_serves_linux_containers`] runs.
 #[test]
 #[ignore = "it is the driver of another test"]
 fn be_a_driver() {
@@ -429,7 +430,7 @@ fn be_a_driver() {
 
 #[tokio::test]
 async fn a_driver_that_runs_in_a_pod_serves_linux_containers() {
-    // What the driver mounts in its container must reach the node.
+    // Mounts in the driver's container must propagate to the node.
     own_mounts(MsFlags::MS_SHARED);
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();

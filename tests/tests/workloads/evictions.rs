@@ -1,4 +1,4 @@
-//! Evictions, drained nodes, pods that keep apart, and how ReplicaSets adopt, release and choose pods.
+//! Evictions, drained nodes, pod anti-affinity and spreading, and how ReplicaSets adopt, release and choose pods.
 
 use std::collections::BTreeSet;
 
@@ -125,7 +125,7 @@ async fn pods_are_placed_by_rules_about_other_pods() {
         kubectl.eventually_field(&waiting, message, refusal).await;
     };
 
-    // Only one pod fits on a node. When it goes, another takes its place.
+    // Only one pod fits on a node. When it is removed, another takes its place.
     let apart = format!("podAntiAffinity: {{requiredDuringSchedulingIgnoredDuringExecution: [{{{term}}}]}}");
     apply(3, &format!("affinity: {{{apart}}}"));
     until_pods(&kubectl, "two pods have a node", |pods| pods.len() == 3 && one_waits(pods)).await;
@@ -137,7 +137,7 @@ async fn pods_are_placed_by_rules_about_other_pods() {
         .await;
     kubectl.run(&["delete", "deploy", "web", "--cascade=foreground", "--timeout=60s"]).ok();
 
-    // One node may have one pod more than the other, which counts though it takes none now.
+    // One node may have one pod more than the other, which counts although it is cordoned.
     kubectl.run(&["cordon", "naru-1"]).ok();
     let even = format!("{{maxSkew: 1, whenUnsatisfiable: DoNotSchedule, {term}}}");
     apply(2, &format!("topologySpreadConstraints: [{even}]"));
@@ -300,7 +300,7 @@ async fn kubectl_drain_waits_for_disruption_budgets() {
     );
     kubectl.run(&["delete", "pdb", "again"]).ok();
 
-    // Pods that do not serve: only where the budget does not want them to come up first.
+    // Unready pods can be evicted only if the budget's eviction policy allows it.
     kubectl.apply(
         &lone_pod("two", "app: web")
             .replace("'hello:v1', ", "'hello:v1', readinessProbe: {exec: {command: [none]}}, "),
@@ -315,7 +315,7 @@ async fn kubectl_drain_waits_for_disruption_budgets() {
     kubectl.run(&["wait", "--for=delete", "pod/two", "--timeout=60s"]).ok();
     assert_eq!(evict("one").await.status, 429);
 
-    // One more than is needed: it may go, and is counted.
+    // With one pod more than the budget needs, an eviction is allowed, and is counted.
     kubectl.run(&["delete", "pdb", "web"]).ok();
     budget(&kubectl, "web", "minAvailable: 0", 1, 0).await;
     assert_eq!(evict("one").await.status, 201);
@@ -415,7 +415,7 @@ spec:
     for name in ["one", "two", "three", "four"] {
         running(name, &owner);
     }
-    // Three fifths, rounded up from half.
+    // 50 % of five pods is rounded up to three.
     budget(&kubectl, "web", "minAvailable: 50%", 4, 3).await;
     let expected = ["get", "pdb", "web", "-o", "jsonpath={.status.expectedPods}"];
     assert_eq!(kubectl.run(&expected).ok(), "5");

@@ -1,4 +1,4 @@
-//! The Gateway API: requests from outside, by the routes that say where they go.
+//! The Gateway API: routing of external requests.
 
 mod requests;
 
@@ -87,7 +87,7 @@ async fn a_route_leads_requests_for_its_host_to_a_service() {
     let listener = "jsonpath={.status.listeners[0].attachedRoutes}";
     assert_eq!(kubectl.run(&["get", "gateway", "edge", "-o", listener]).ok(), "1");
 
-    // The gateway goes with its object.
+    // The gateway stops when its object is deleted.
     kubectl.run(&["delete", "gateway", "edge"]).ok();
     eventually("the gateway is gone", async || match entrance.get("web.example.com", "/").await {
         Err(_) => Ok(()),
@@ -193,7 +193,7 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
     kubectl.run(&["wait", "--for=condition=Available", "deploy/blue", "deploy/green", "--timeout=60s"]).ok();
     let entrance = Entrance::of(&cluster, &kubectl, 80);
     entrance.until_served("any.example.com").await;
-    // Twenty clients at once, each of which sends so many requests on its connection.
+    // Twenty concurrent clients, each of which sends the given number of requests on its connection.
     let entrance = Entrance { client: reqwest::Client::new(), ..entrance };
     let count = async |requests: u32| {
         let client = async |_| {
@@ -228,7 +228,7 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
             )
         };
         let (kubectl, patch) = (kubectl.clone(), format!("[{}, {}]", weight(0, blue), weight(1, green)));
-        // Requests go on while kubectl runs.
+        // Requests continue while kubectl runs.
         let patched = tokio::task::spawn_blocking(move || {
             kubectl.run(&["patch", "httproute", "canary", "--type=json", "-p", &patch]).ok()
         });
@@ -304,7 +304,7 @@ async fn ambiguous_requests_are_refused() {
     entrance.until_served("a.example.com").await;
 }
 
-/// Answers with a text over TLS.
+/// A server that responds with a text over TLS.
 async fn secure(name: &str) -> HttpsServer {
     HttpsServer::start(name, None, |_| async { Response::new(Full::new(Bytes::from("over TLS"))) }).await
 }
@@ -415,7 +415,7 @@ async fn requests_are_mirrored_repeated_and_logged() {
          filters: [{type: RequestMirror, requestMirror: {backendRef: {name: two, port: 80}}}]}]",
     ));
     let entrance = Entrance::of(&cluster, &kubectl, 80);
-    // As a balancer in front would send it.
+    // Sends a request with a PROXY protocol header, as a load balancer in front would.
     let ask = async |path: &str| -> Result<String, std::io::Error> {
         let mut stream = TcpStream::connect(&entrance.address).await?;
         let request = format!(
@@ -432,7 +432,7 @@ async fn requests_are_mirrored_repeated_and_logged() {
     })
     .await;
     assert!(ask("/").await.unwrap().contains(r#""x-forwarded-for":"10.9.8.7""#));
-    // Version 2: its signature, TCP over IPv4, both addresses and both ports.
+    // PROXY protocol version 2: its signature, TCP over IPv4, both addresses and both ports.
     let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x01\x02\x03\x0a\0\0\x01\x12\x67\0\x50";
     let request = b"GET / HTTP/1.1\r\nhost: a.example.com\r\nconnection: close\r\n\r\n";
     let (mut stream, mut answer) = (TcpStream::connect(&entrance.address).await.unwrap(), String::new());

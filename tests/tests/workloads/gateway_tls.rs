@@ -40,7 +40,7 @@ impl Authority {
     }
 }
 
-/// A client that trusts one authority, and resumes its sessions where it can.
+/// A client that trusts one CA, and resumes its sessions where it can.
 struct Client(TlsConnector);
 
 /// A connection with HTTP/2.
@@ -101,7 +101,7 @@ impl Connection {
 /// A cluster with the Service `echo`, and with the Secret `any` for all names below `example.com`.
 struct Site {
     kubectl: Kubectl,
-    /// Signs the certificates of servers.
+    /// The CA that signs the certificates of servers.
     authority: Authority,
 }
 
@@ -139,7 +139,7 @@ impl Site {
         self.kubectl.apply(&object.to_string());
     }
 
-    /// The node port that leads to a port of the Gateway.
+    /// The node port that forwards to a port of the Gateway.
     async fn port(&self, gateway: &str, port: u16) -> u16 {
         let path = format!("jsonpath={{.spec.ports[?(@.port=={port})].nodePort}}");
         let get = ["get", "service", &format!("{gateway}-naru"), "-o", &path];
@@ -221,7 +221,7 @@ async fn the_name_chooses_listener_and_certificate(site: &Site) {
     client.eventually_gets(Some(200), port, "unfit.org").await;
 }
 
-/// A Service that speaks TLS, and answers with 202. With an authority, it only serves clients that have its certificates.
+/// A Service that speaks TLS, and responds with 202. Given a CA, it only serves clients with certificates from that CA.
 async fn secure_service(site: &Site, name: &str, identity: &Identity, clients: Option<&Authority>) {
     let answer = |_| async { Response::builder().status(202).body(Full::default()).unwrap() };
     let clients = clients.map(|authority| authority.0.pem());
@@ -291,7 +291,7 @@ async fn clients_need_a_certificate_of_the_present_authorities(site: &Site) {
         .await;
     site.eventually_reason("mutual", None, "InsecureFrontendValidationMode", "ConfigurationChanged").await;
 
-    // A connection outlasts a new authority, but not the end of its own.
+    // A connection survives the addition of a CA, but not the removal of its own.
     let mut kept = member.connect(port, WEB).await.unwrap();
     assert!(!kept.is_resumed);
     site.authorities("default", "staff", &[&staff, &guests]);

@@ -33,7 +33,7 @@ fn a_file_that_is_not_wasm_is_not_imported() {
     assert_eq!(refused, "naru: cannot remove image nobody:v1: images \"nobody:v1\" not found\n");
 }
 
-/// `naru image import` refuses it; a registry, or another client of the image store, does not.
+/// `naru image import` rejects such a module; a registry, or another client of the image store, does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncated_modules_and_missing_imports_are_reported_at_import_and_in_events() {
     let cluster = Cluster::start();
@@ -106,7 +106,7 @@ async fn hostile_guests_are_ended_with_a_reason_and_do_not_affect_others() {
         .await;
     }
 
-    // One that never yields is still deleted within its grace, while others answer.
+    // A guest that never yields is still deleted within its grace period, while others respond.
     let spin = wat(br#"(module (memory (export "memory") 1) (func (export "_start") (loop $on (br $on))))"#);
     cluster.import(&write_guest(cluster.temp_dir(), "spin.wasm", &spin), "spin:v1");
     kubectl.apply(&pod("spin", "spin:v1"));
@@ -153,7 +153,7 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
     }
     let friend = web.trim_start_matches("http://");
     assert_eq!(get(&format!("{hostile}/connect/{friend}")).await, "Ok(())");
-    // Its own sockets work as elsewhere, for both families.
+    // The guest's own sockets work as elsewhere, for both address families.
     assert_eq!(get(&format!("{hostile}/loopback")).await, "as expected");
 
     kubectl.eventually_field("reader", ".status.phase", "Succeeded").await;
@@ -166,11 +166,11 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
         assert_eq!(kubectl.pod_field(pod, ".status.containerStatuses[0].restartCount"), "0", "{pod}");
     }
 
-    // A guest that exceeds its memory limit during a request is ended.
+    // A guest that exceeds its memory limit during a request is killed.
     kubectl.apply(&(pod("bomber", "service:v1") + "    resources: {limits: {memory: 32Mi}}\n"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/bomber", "--timeout=60s"]).ok();
     let bomber = format!("http://{}:8080", kubectl.pod_field("bomber", ".status.podIP"));
-    // The container ends with it: the connection may break before the answer is out.
+    // The container exits with the guest: the connection may break before the response is sent.
     if let Ok(answer) = http.get(format!("{bomber}/bomb")).send().await {
         assert_eq!(answer.status(), 500);
     }
@@ -206,7 +206,7 @@ async fn a_guest_calls_grpc_in_another_pod_with_http_2() {
     kubectl.apply(&[pod("caller", "service:v1"), pod("back", "hello:v1")].join("---\n"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/caller", "pod/back", "--timeout=60s"]).ok();
 
-    // A server on another port of the pod's address, which answers with the HTTP version of the request. The pod's own
+    // A server on another port of the pod's address, which responds with the HTTP version of the request. The pod's own
     // service would be called as a function, without a connection.
     let listener = TcpListener::bind((kubectl.pod_field("back", ".status.podIP"), 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -253,7 +253,7 @@ async fn an_endless_loop_respects_its_cpu_limit_and_can_be_deleted() {
         used => Err(used),
     })
     .await;
-    // At a fifth of a CPU this takes 2.5 s; a busy machine only makes it longer.
+    // At a fifth of a CPU this takes 2.5 s; a busy host only makes it longer.
     let share = 0.5 / started.elapsed().as_secs_f64();
     assert!(share < 0.5, "it used {share} CPUs");
     kubectl.run(&["delete", "pod", "limited", "--grace-period=1", "--timeout=30s"]).ok();
@@ -287,7 +287,7 @@ fn hardened_guests_are_compiled_for_one_engine() {
 /// CPU time that a process has used, in seconds.
 fn cpu_seconds(pid: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // After the name, which may hold anything: the 12th and 13th field, in hundredths.
+    // User and system time are the 12th and 13th field after the name, which may hold anything. They are in 1/100 s.
     let fields = text.rsplit_once(')').unwrap().1.split_whitespace().skip(11).take(2);
     fields.map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }

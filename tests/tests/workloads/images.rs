@@ -78,7 +78,7 @@ impl Run {
         Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap())
     }
 
-    /// The address that it prints next.
+    /// The next address that the command prints.
     fn address(&mut self) -> String {
         let mut line = String::new();
         let stdout = self.0.stdout.as_mut().unwrap();
@@ -92,7 +92,8 @@ impl Run {
         address.to_owned()
     }
 
-    /// Ends it as Ctrl-C does where a wrapper passes the signal on that its whole group had: it comes twice.
+    /// Stops the command like Ctrl-C under a wrapper that forwards the process group's signal, so that it arrives
+    /// twice.
     fn stop(mut self) -> Option<i32> {
         signal(self.0.id(), rustix::process::Signal::INT);
         std::thread::sleep(std::time::Duration::from_millis(20));
@@ -151,7 +152,7 @@ fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
             (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 16)))
             (call $exit (i32.const 3))))"#;
     let home = tempfile::tempdir().unwrap();
-    // As if it had been created with `--network loopback`: the machine's own network stays as it is.
+    // As if the cluster had been created with `--network loopback`: the host's own network stays as it is.
     std::fs::create_dir(home.path().join(".naru")).unwrap();
     std::fs::write(home.path().join(".naru/network"), "loopback\n").unwrap();
     let file = write_guest(home.path(), "hi.wasm", &wat::parse_str(text).unwrap());

@@ -28,7 +28,7 @@ BQYDK2VwA0EAP8UAGVVuLkNquii/CqY245FRhulmUC8zIxitFQ1ArSEx3dlFYUXU
 -----END CERTIFICATE-----
 ";
 
-/// The node port that leads to a port of the Ingresses.
+/// The node port that forwards to a port of the Ingresses.
 fn port(kubectl: &Kubectl, port: u16) -> u16 {
     kubectl.run(&["wait", "--for=create", "service/ingress-naru", "-n", "kube-system", "--timeout=30s"]).ok();
     let path = format!("jsonpath={{.spec.ports[?(@.port=={port})].nodePort}}");

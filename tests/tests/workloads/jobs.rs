@@ -1,4 +1,4 @@
-//! Jobs and CronJobs with stock kubectl and programs that end with an exit code.
+//! Jobs and CronJobs with stock kubectl and programs that exit with a given code.
 
 use naru_tests::{Cluster, Kubectl, eventually};
 
@@ -56,7 +56,7 @@ fn a_job_counts_its_pods_and_deletes_them_with_itself() {
 fn indexes_of_a_job_succeed_or_fail_separately() {
     let (_cluster, kubectl) = cluster();
     let fields = "completionMode: Indexed\n  completions: 3\n  parallelism: 3\n  backoffLimitPerIndex: 0";
-    // The program ends with its index as the exit code, so that only the first succeeds.
+    // The program exits with its index as the exit code, so that only the first succeeds.
     kubectl.apply(&job("shards", "[exit, $(JOB_COMPLETION_INDEX)]", fields));
     wait(&kubectl, "--for=condition=Failed", "job/shards");
     let path = ".status.completedIndexes} {.status.failedIndexes} {.status.succeeded} {.status.failed";

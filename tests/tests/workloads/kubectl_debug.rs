@@ -32,7 +32,7 @@ async fn kubectl_debug_adds_ephemeral_containers_to_a_running_pod() {
             kubectl.run(&[&head, &["--profile=general", "--arguments-only", "--"][..], args].concat()).ok()
         };
 
-        // A debug container that has ended is not restarted, and its log can be read.
+        // A debug container that has exited is not restarted, and its log can be read.
         debug("count", "worker:v1", &["primes", "100"]);
         eventually("it has ended", async || {
             let state = status(kubectl, pod, "count")["state"].clone();
@@ -77,7 +77,7 @@ async fn kubectl_debug_adds_ephemeral_containers_to_a_running_pod() {
         let address = field(".status.podIP");
         let answer = cluster.http().get(format!("http://{address}:8080/")).send().await.expect("an answer");
         assert_eq!(answer.status(), 200);
-        // They end with it.
+        // Debug containers stop with their pod.
         kubectl.run(&["delete", "pod", pod, "--grace-period=1", "--timeout=60s"]).ok();
     }
 }

@@ -36,7 +36,7 @@ fn rows(table: &str) -> Vec<Vec<&str>> {
     table.lines().skip(1).map(|line| line.split_whitespace().collect()).collect()
 }
 
-/// `300m`, or `2` where it is whole.
+/// Parses a CPU quantity: `300m`, or `2` for whole CPUs.
 fn millicores(cell: &str) -> u64 {
     let cell = cell.strip_suffix('m').unwrap_or_else(|| panic!("{cell} are no millicores"));
     cell.parse().expect("a number")
@@ -99,7 +99,7 @@ fn check_pods(kubectl: &Kubectl) {
     );
     let [burner, clock] = &rows(&all)[..] else { panic!("two pods: {all}") };
     assert_eq!((burner[0], burner[2], clock[0]), ("burner", "10Mi", "clock"));
-    // Its limit is all it can have; a busy machine may give it less.
+    // The burner gets at most its limit; a busy host may give it less.
     let (burnt, ticked) = (millicores(burner[1]), millicores(clock[1]));
     assert!((20..=400).contains(&burnt) && ticked < burnt, "{all}");
 
@@ -176,7 +176,7 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
             .refused(405, "MethodNotAllowed");
     }
     api.get(&format!("{pods}?watch=true")).await.refused(405, "MethodNotAllowed");
-    // One that was never started uses nothing.
+    // A pod that was never started uses nothing.
     kubectl.apply("apiVersion: v1\nkind: Pod\nmetadata: {name: later}\nspec: {schedulerName: nobody, containers: [{name: c, image: c}]}\n");
     let none = api.get(&format!("{pods}/later")).await.refused(404, "NotFound");
     assert_eq!(none, "podmetrics.metrics.k8s.io \"default/later\" not found");

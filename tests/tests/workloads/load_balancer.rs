@@ -1,4 +1,4 @@
-//! Services of the type `LoadBalancer`: an address that works, for whom it should.
+//! Services of the type `LoadBalancer`: their address works for the permitted clients.
 
 use std::net::{TcpListener, TcpStream};
 
@@ -31,7 +31,7 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
     assert!(events.contains("EnsuredLoadBalancer: Ensured load balancer"), "{events}");
     assert!(kubectl.run(&["get", "service", "web"]).ok().contains(&address(&kubectl)));
 
-    // Only other clients may use it, then all again.
+    // Restrict the source ranges to other clients, then allow this one again.
     let set = |patch: &str| kubectl.run(&["patch", "service", "web", "-p", patch]).ok();
     set(r#"{"spec": {"loadBalancerSourceRanges": ["10.1.2.0/24"]}}"#);
     eventually("others are refused", async || if get().await.is_err() { Ok(()) } else { Err("it answers") })
@@ -39,7 +39,7 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
     set(r#"{"spec": {"loadBalancerSourceRanges": ["127.0.0.0/8"]}}"#);
     eventually("the address answers again", get).await;
 
-    // Other load balancers learn which node has the pod. Clients on the machine reach it by way of both.
+    // Other load balancers learn which node has the pod. Clients on the host reach the pod through both nodes.
     set(r#"{"spec": {"externalTrafficPolicy": "Local"}}"#);
     let field = |args: &[&str], path: &str| {
         kubectl.run(&[&["get"][..], args, &["-o", &format!("jsonpath={{{path}}}")]].concat()).ok()
@@ -89,13 +89,13 @@ async fn other_machines_reach_the_addresses_of_a_chosen_range() {
     }
     let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
     kubectl.run(&["wait", &format!("--for={path}=10.0.0.241"), "service/own", "--timeout=30s"]).ok();
-    // The controller saw the older Service in the same look, or before.
+    // The controller saw the older Service in the same reconcile, or before.
     assert_eq!(kubectl.run(&["get", "service", "foreign", "-o", path]).ok(), "");
     let greeting = eventually("the neighbour reaches the pod", async || neighbour.get("10.0.0.241")).await;
     assert!(greeting.contains("Hello"), "{greeting}");
 }
 
-/// A host port, a node port and an Ingress. Another program has the second host port on one of the machine's addresses.
+/// A host port, a node port and an Ingress. Another program has the second host port on one of the host's addresses.
 const WAYS_IN: &str = "\
 apiVersion: v1
 kind: Pod

@@ -1,4 +1,4 @@
-//! The main job: kubectl applies a Deployment of a WASI service, and an HTTP client gets its answer.
+//! The main job: kubectl applies a Deployment of a WASI service, and an HTTP client gets its response.
 
 use naru_tests::{Cluster, eventually};
 

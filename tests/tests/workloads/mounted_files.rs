@@ -1,4 +1,4 @@
-//! Mounted files and folders that change while a pod runs, and the limit of open files per pod.
+//! Mounted files and directories that change while a pod runs, and the limit of open files per pod.
 
 use crate::guest;
 
@@ -15,7 +15,7 @@ fn cluster() -> (Cluster, Kubectl) {
     (cluster, kubectl)
 }
 
-/// The status and text of an answer of a pod's service.
+/// The status and text of a response from a pod's service.
 async fn ask(cluster: &Cluster, address: &str, path: &str) -> (u16, String) {
     let response = cluster.http().get(format!("http://{address}{path}")).send().await.unwrap();
     (response.status().as_u16(), response.text().await.unwrap())
@@ -147,7 +147,7 @@ spec:
     let [runtime] = children(cluster.pid())[..] else { panic!("one runtime") };
     let used = fs::read_dir(format!("/proc/{runtime}/fd")).unwrap().count() as u64;
     let runtime = Pid::from_raw(runtime.cast_signed());
-    // It has as many as this test could have.
+    // The runtime's limit of open files is this test's hard limit.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let before = prlimit(runtime, Resource::Nofile, Rlimit { current: Some(used + 2), maximum }).unwrap();
     let pressure = r#"jsonpath={.items[0].status.conditions[?(@.type=="PIDPressure")].status}"#;

@@ -10,8 +10,9 @@ use naru_tests::{
     linux::{LinuxCluster, image},
 };
 
-/// A policy, and whether clients reach servers while it is there. Each answer differs from the one before, so that none can be
-/// left over. `CLIENTS` and `SERVERS` stand for blocks with the pods' addresses, `ADDRESSES` for the clients' as a list.
+/// A policy, and whether clients reach servers while it exists. Each result differs from the one before, so that a
+/// stale one cannot pass. `CLIENTS` and `SERVERS` stand for blocks with the pods' addresses, `ADDRESSES` for the
+/// clients' as a list.
 const CASES: [(&str, &str, bool); 12] = [
     ("default deny", "{podSelector: {matchLabels: {app: server}}, policyTypes: [Ingress]}", false),
     (
@@ -98,7 +99,7 @@ spec:
   - {name: main, image: BUSYBOX, command: [sleep, '100100']}
 ";
 
-/// Its answers have those of `SERVER`.
+/// A wasm client whose responses include those of `SERVER`.
 const WASM_CLIENT: &str = "\
 apiVersion: v1
 kind: Pod
@@ -108,7 +109,7 @@ spec:
   - {name: main, image: 'shop-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'SERVER'}]}
 ";
 
-/// A client, a server, and how to have the one ask the other.
+/// A client, a server, and how to make the client call the server.
 struct Pair<'a> {
     name: &'static str,
     ask: Box<dyn Fn() -> Result<String, String> + 'a>,
@@ -153,7 +154,7 @@ fn address(kubectl: &Kubectl, pod: &str) -> String {
     kubectl.pod_field(pod, ".status.podIP")
 }
 
-/// Starts a WebAssembly client of `server`, which the test itself asks: a node always reaches its pods.
+/// Starts a WebAssembly client of `server`, which the test itself calls: a node always reaches its pods.
 fn wasm_client(kubectl: &Kubectl, name: &'static str, server: &str) -> Pair<'static> {
     kubectl.apply(&WASM_CLIENT.replace("NAME", name).replace("SERVER", server));
     ready(kubectl, &[name]);

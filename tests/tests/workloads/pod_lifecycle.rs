@@ -18,7 +18,7 @@ fn cluster() -> (Cluster, Kubectl) {
     (cluster, kubectl)
 }
 
-/// `path` of the pod's service, once it answers with 200.
+/// Gets `path` from the pod's service, once it responds with 200.
 async fn get(cluster: &Cluster, kubectl: &Kubectl, pod: &str, path: &str) -> String {
     let http = cluster.http();
     eventually(&format!("pod {pod} answers {path}"), async || {
@@ -35,7 +35,7 @@ async fn get(cluster: &Cluster, kubectl: &Kubectl, pod: &str, path: &str) -> Str
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_startup_probe_holds_back_the_others_and_a_failed_liveness_probe_restarts() {
     let (cluster, kubectl) = cluster();
-    // Each probe asks for a file of the pod's volume, which outlives restarts.
+    // Each probe requests a file of the pod's volume, which outlives restarts.
     kubectl.apply(
         "\
 apiVersion: v1
@@ -64,7 +64,7 @@ spec:
         if count.is_some_and(|count| count >= 3) { Ok(()) } else { Err(events) }
     })
     .await;
-    // The liveness probe, which would have failed twice by now, has not been asked, nor has the readiness probe.
+    // The liveness probe, which would have failed twice by now, has not run, nor has the readiness probe.
     let events = kubectl.events("probed");
     assert!(!events.contains("Liveness") && !events.contains("Readiness"), "{events}");
     let started = ".status.containerStatuses[0].started";
@@ -92,12 +92,12 @@ spec:
     .await;
     get(&cluster, &kubectl, "probed", "write-file/data/alive").await;
     kubectl.run(&["wait", "--for=condition=Ready", "pod/probed", "--timeout=60s"]).ok();
-    // A service that was asked to end has ended well.
+    // A service that was stopped gracefully has exited successfully.
     let last = kubectl.pod_field("probed", ".status.containerStatuses[0].lastState.terminated.reason");
     assert_eq!(last, "Completed");
 }
 
-/// Answers every request with 200 and hands out its path.
+/// Responds to every request with 200 and sends its path to the returned channel.
 async fn hook_server() -> (u16, tokio::sync::mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -166,7 +166,7 @@ spec:
 async fn init_containers_run_one_after_the_other_and_a_failed_one_ends_or_delays_the_pod() {
     let (cluster, kubectl) = cluster();
     cluster.import_samples(&["worker"]);
-    // This program prints the file of its argument, and writes it at its end.
+    // This program prints the file named by its argument, and writes that file before it exits.
     cluster.import(&guest("command02"), "reader:v1");
     let container = |name: &str| {
         format!(
@@ -438,7 +438,7 @@ spec:
     let http = cluster.http();
     let mut files = 0;
     eventually("it is evicted", async || {
-        // Each takes a block of the disk. In the end nobody answers any more.
+        // Each file takes a disk block. In the end the pod no longer responds.
         files += 1;
         let _ = http.get(format!("http://{ip}:8080/write-file/data/{files}")).send().await;
         let reason = kubectl.pod_field("hoarder", ".status.reason");
@@ -450,7 +450,7 @@ spec:
     kubectl.eventually_event("hoarder", why).await;
 }
 
-/// Pods that name their node themselves, past the scheduler. NODE is replaced by its name.
+/// Pods that name their node themselves, bypassing the scheduler. NODE is replaced by its name.
 const UNSCHEDULED: &str = "\
 apiVersion: v1
 kind: Pod
@@ -506,7 +506,7 @@ async fn a_node_rejects_pods_that_exceed_its_resources_or_do_not_match() {
     kubectl.apply(&UNSCHEDULED.replace("NODE", &node));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/elsewhere", "--timeout=60s"]).ok();
 
-    // The set makes new pods for those that failed; they go with it.
+    // The set replaces failed pods; its pods are deleted with it.
     let pods = || kubectl.run(&["get", "pods", "-l", "app=stubborn", "--no-headers"]).stdout;
     eventually("the set has tried again and again", async || {
         let pods = pods();

@@ -1,4 +1,4 @@
-//! Images that come from a registry or go there: Debian's `docker-registry`, on a loopback port.
+//! Pulls from and pushes to a registry: Debian's `docker-registry`, on a loopback port.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -38,7 +38,7 @@ impl Registry {
             .expect("these tests need the package docker-registry");
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
         let line = lines.find(|line| line.contains("listening on ")).expect("the registry tells its port");
-        // Its log must be read, or it blocks.
+        // The registry blocks unless its log is read.
         std::thread::spawn(move || lines.for_each(drop));
         let address = line.split("listening on ").nth(1).unwrap().split('"').next().unwrap().to_owned();
         Self { address, process }
@@ -109,7 +109,7 @@ fn a_container_image_goes_from_an_archive_to_the_cluster_and_through_a_registry(
         images.map(|image| image["digest"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
 
-    // As `docker save` writes it, with its own name.
+    // An archive as `docker save` writes it, with its own image name.
     naru(&["import", &file("busybox.tar")]);
     assert!(naru(&["ls"]).contains("busybox:v1 "), "{}", naru(&["ls"]));
 

@@ -1,4 +1,4 @@
-//! Workloads that go to zero replicas while nobody needs them, and come back for the first request.
+//! Workloads that scale to zero replicas while idle, and scale up for the first request.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ fn sleeping_web() -> String {
     )
 }
 
-/// The same with these environment variables, as YAML.
+/// The sleeping web Deployment with these environment variables, as YAML.
 fn sleeping_web_with(env: &str) -> String {
     sleeping_web().replacen("image: 'hello:v1'", &format!("image: 'hello:v1', env: [{env}]"), 1)
 }
@@ -74,7 +74,7 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
     println!("the first request took {:?}", began.elapsed());
     let greeting = answer.error_for_status().expect("a greeting").text().await.expect("a text");
 
-    // Requests one after another keep it awake: the same pod answers them.
+    // Consecutive requests keep the workload awake: the same pod serves them.
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
         let answer = http.get(&url).send().await.expect("an answer");
@@ -99,7 +99,7 @@ async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
     let cluster = Cluster::start();
     cluster.import_samples(&["shop-front"]);
     let kubectl = cluster.kubectl();
-    // The front answers when its back end does, after five seconds, and tells its pod's name.
+    // The front end responds when its back end does, after five seconds, and includes its pod's name.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
     let env = format!("{{name: BACK_URL, value: back/slow}}, {}", pod_name("SHOP_NAME"));
@@ -143,7 +143,7 @@ async fn a_deployment_without_the_annotation_stays_at_zero() {
 async fn the_first_request_wakes_a_linux_deployment_which_then_sleeps_again() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
-    // It has no readiness probe, and listens only some time after it is ready.
+    // The container has no readiness probe, and listens only some time after it is ready.
     let late = format!("'{}', command: [sh, -c, 'sleep 0.4; exec nginx -g \"daemon off;\"']", image("nginx"));
     kubectl.apply(&sleeping_web().replace("'hello:v1'", &late).replace("8080", "80"));
     let url = url(&kubectl, "web").await;
@@ -270,7 +270,8 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
 
 async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
     let kubectl = cluster.kubectl();
-    // Each request takes five seconds. The time in the annotation never ends, so only the autoscaler can remove pods.
+    // Each request takes five seconds. The idle timeout in the annotation never expires, so only the autoscaler can
+    // remove pods.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
     let front = sleeping_web_with("{name: BACK_URL, value: back/slow}").replace("hello:v1", "shop-front:v1");

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use naru_tests::{Cluster, Options, eventually};
 use tokio_util::sync::CancellationToken;
 
-/// Three pods that say who they are, two of them with host names below the headless Service `pods`, and a Service that
-/// keeps each client with one of them.
+/// Three pods that respond with their names, two of them with host names below the headless Service `pods`, and a
+/// Service with session affinity.
 const PODS: &str = "\
 apiVersion: v1
 kind: Service
@@ -51,7 +51,7 @@ spec:
   - {name: web, image: 'hello:v1', ports: [{containerPort: 8080}], env: [{name: POD_NAME, value: three}]}
 ";
 
-/// A pod that requests `authority` and prints the answer.
+/// A pod that requests `authority` and prints the response.
 fn asking(name: &str, authority: &str) -> String {
     format!(
         "\
@@ -152,7 +152,7 @@ async fn session_affinity_keeps_a_client_on_one_pod() {
         let seen = servers(&format!("127.0.0.{client}"), 10).await;
         assert_eq!(seen.len(), 1, "client {client} was served by {seen:?}");
     }
-    // Without affinity, the pods answer in turn.
+    // Without affinity, the pods respond in turn.
     kubectl.run(&["patch", "svc", "sticky", "-p", r#"{"spec":{"sessionAffinity":"None"}}"#]).ok();
     assert_eq!(get("{.spec.sessionAffinityConfig}"), "", "what belongs to affinity goes with it");
     eventually("the client goes round", async || {
@@ -168,7 +168,7 @@ async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
     kubectl.apply(PODS);
-    // The cluster's block of loopback addresses has room between its own range and the nodes.
+    // The cluster's block of loopback addresses has free space between its own range and the nodes.
     let first = kubectl.run(&["get", "svc", "kubernetes", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let block = first.strip_suffix(".0.1").expect("the first address of a range");
     let address = format!("{block}.128.9");
@@ -209,7 +209,7 @@ async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
     kubectl.run(&["wait", "--for=delete", "servicecidr/more", "--timeout=60s"]).ok();
 }
 
-/// Asks again and again until `done`; each request must be answered.
+/// Sends requests until `done`; each must get a response.
 async fn ask_until(done: CancellationToken, client: reqwest::Client, url: String) -> usize {
     let mut answered = 0;
     while !done.is_cancelled() {

@@ -15,7 +15,7 @@ spec:
       - {name: logs, image: 'hello:v1', ports: [{containerPort: 8080}]}
 ";
 
-/// Each pod says its name.
+/// Each pod responds with its name.
 const DB: &str = "\
 apiVersion: v1
 kind: Service
@@ -65,7 +65,7 @@ fn pods(kubectl: &Kubectl, app: &str, field: &str) -> Vec<String> {
     fields
 }
 
-/// Rolls `hello:v2` out, looks at the history and goes back.
+/// Rolls `hello:v2` out, checks the history and rolls back.
 fn there_and_back(kubectl: &Kubectl, set: &str, app: &str) {
     const IMAGE: &str = ".spec.containers[0].image";
     let count = pods(kubectl, app, IMAGE).len();
@@ -147,7 +147,7 @@ async fn pods_of_a_stateful_set_keep_their_names() {
     }
 }
 
-/// Waits until another pod gets an answer under the pod's stable name, and from it.
+/// Waits until another pod gets a response from this pod under its stable name.
 async fn answers(cluster: &Cluster, kubectl: &Kubectl, pod: &str) {
     let name = format!("ask-{pod}");
     kubectl.apply(&format!(

@@ -30,7 +30,8 @@ fn a_second_start_resumes_the_same_cluster() {
     let log = std::fs::read_to_string(cluster.data_dir().join("nodes/naru/runtime.log")).unwrap();
     assert!(!log.contains("WARN"), "{log}");
 
-    // The same after a crash, also while the runtime of the killed process still ends its containers.
+    // The cluster also resumes after a crash, even while the runtime of the killed process is still stopping its
+    // containers.
     cluster.import_samples(&["worker"]);
     kubectl.run(&["run", "worker", "--image=worker:v1", "--", "tick", "600"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/worker", "--timeout=30s"]).ok();
@@ -145,9 +146,9 @@ fn clients_ignore_proxy_variables_for_the_cluster() {
     assert!(images.status.success(), "{}", String::from_utf8_lossy(&images.stderr));
 }
 
-/// Runs `naru ARGS`, which must end with `code`, and answers its standard error.
+/// Runs `naru ARGS`, which must exit with `code`, and returns its standard error.
 fn refused(args: &[&str], code: i32) -> String {
-    // The machine's own network stays as it is.
+    // The host's own network stays as it is.
     let network: &[_] = if args[0] == "up" { &["--network", "loopback"] } else { &[] };
     let output = Command::new(naru_binary())
         .args(args)
@@ -223,7 +224,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
-/// Creates a ConfigMap that fills so many KiB of the store.
+/// Creates a ConfigMap that takes the given number of KiB in the store.
 fn create_large(kubectl: &Kubectl, name: &str, kib: usize) -> naru_tests::Answer {
     let data = "x".repeat(kib << 10);
     let object = format!(
@@ -281,7 +282,7 @@ async fn a_damaged_store_is_reported_in_a_sentence_and_left_alone() {
     assert_eq!(cluster.kubectl().run(&["get", "cm", "-o", "name"]).ok().matches("/large-").count(), 80);
 }
 
-/// A file system of a few MiB in memory; gone with this value.
+/// A file system of a few MiB in memory; unmounted when dropped.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -342,7 +343,7 @@ async fn a_full_disk_stops_writes_with_a_status_until_there_is_space_again() {
     assert_eq!(names(), written.iter().cloned().collect());
     assert_eq!(kubectl.run(&["get", "cm", "kept", "-o", "jsonpath={.data.a}"]).ok(), "b");
 
-    // A cluster starts on such a disk, and what is there can be deleted.
+    // A cluster starts on a full disk, and existing objects can be deleted.
     assert_eq!(cluster.stop(), 0, "{}", cluster.log());
     cluster.up();
     let kubectl = cluster.kubectl();
@@ -377,7 +378,7 @@ async fn a_store_that_filled_its_disk_goes_on_when_objects_are_deleted() {
         });
         let refused = refused.expect("the disk does not fill");
         assert!(refused.contains("disk"), "round {round}: {refused}");
-        // On a busy machine, a delete can be refused for the moment in which the log is replaced.
+        // On a busy host, a delete can be refused for the moment in which the log is replaced.
         eventually("everything is deleted", async || {
             let answer = kubectl.run(&["delete", "cm", "--all"]);
             if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
@@ -397,7 +398,7 @@ async fn a_body_over_the_limit_is_refused_with_a_status() {
     let cluster = Cluster::start();
     let refused = create_large(&cluster.kubectl(), "large", 3 << 10).refused();
     assert!(refused.contains("(RequestEntityTooLarge)") && refused.contains("3145728"), "{refused}");
-    // The same over HTTP/1.1, whose client learns of it while it is still sending; and the server is none the worse.
+    // Over HTTP/1.1, the client gets the rejection while it is still sending, and the server is unharmed.
     let mut connection = Target::from_kubeconfig(&cluster.kubeconfig()).connect().await;
     let body = bytes::Bytes::from(vec![b' '; 4 << 20]);
     let path = "/api/v1/namespaces/default/configmaps";

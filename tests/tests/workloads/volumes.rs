@@ -18,7 +18,7 @@ use nix::mount::{MsFlags, mount, umount};
 use rand::Rng as _;
 use serde_json::json;
 
-/// A class whose volumes are made by hand, and one on each of two nodes.
+/// A class whose volumes are created by hand, and a volume on each of two nodes.
 fn disks(nodes: &[&str]) -> String {
     let volume = |node: &&str| {
         format!(
@@ -146,7 +146,7 @@ async fn a_claim_that_waits_has_an_event_with_the_reason() {
         kubectl.eventually_event(name, event).await;
         assert_eq!(field(&kubectl, &format!("pvc/{name}"), ".status.phase"), "Pending");
     }
-    // What was missing comes, and the claim is bound.
+    // The missing volume is created, and the claim is bound.
     kubectl.run(&["delete", "pvc", "none"]).ok();
     kubectl.apply(
         "\
@@ -159,7 +159,7 @@ spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: 
     eventually_is(&kubectl, "pvc/named", ".status.phase", "Bound").await;
 }
 
-/// A volume in a folder of the machine, without a class.
+/// A volume in a directory of the host, without a class.
 fn folder(name: &str, path: &Path, policy: &str) -> String {
     format!(
         "\
@@ -195,7 +195,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     kubectl.apply(&folder("disk", &path, "Recycle"));
     kubectl.apply(&claim("first", "storageClassName: ''"));
     eventually_is(&kubectl, "pvc/first", ".status.phase", "Bound").await;
-    // Something that cannot be deleted holds it up until it is gone.
+    // An entry that cannot be deleted blocks recycling until it is gone.
     mount_disk(&path.join("busy"), "1m");
     kubectl.run(&["delete", "pvc", "first", "--timeout=60s"]).ok();
     kubectl.eventually_event("disk", "VolumeFailedRecycle: Recycle failed").await;
@@ -254,7 +254,7 @@ spec:
     eventually_left("").await;
 }
 
-/// A StatefulSet whose pod writes and reads files on a volume of the default class, when it is asked to over HTTP.
+/// A StatefulSet whose pod writes and reads files on a volume of the default class, in response to HTTP requests.
 const FILES: &str = "\
 apiVersion: apps/v1
 kind: StatefulSet
@@ -272,7 +272,7 @@ spec:
     spec: {accessModes: [ReadWriteOncePod], resources: {requests: {storage: 1Mi}}}
 ";
 
-/// The answer of the pod `files-0`.
+/// The response of the pod `files-0`.
 async fn ask_files(cluster: &Cluster, kubectl: &Kubectl, path: &str) -> String {
     eventually(&format!("files-0 answers {path}"), async || {
         let ip = kubectl.run(&["get", "pod", "files-0", "-o", "jsonpath={.status.podIP}"]).stdout;
@@ -303,7 +303,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     .await;
     assert_eq!(ask_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
 
-    // Control plane and agent are killed; the runtime ends with them or goes on.
+    // Control plane and agent are killed; the runtime exits with them or keeps running.
     cluster.kill();
     cluster.up();
     let kubectl = cluster.kubectl();
@@ -322,7 +322,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     let folder = std::path::PathBuf::from(field(&kubectl, &format!("pv/{volume}"), ".spec.local.path"));
     assert!(folder.join("kept").exists());
 
-    // Nothing is left once nobody wants the claim.
+    // Nothing is left once the claim is deleted.
     kubectl.run(&["delete", "sts/files", "pvc/data-files-0", "--timeout=60s"]).ok();
     eventually("the volume is gone", async || {
         let volumes = kubectl.run(&["get", "pv", "-o", "name"]).ok();
@@ -366,7 +366,7 @@ spec:
     let told = events.lines().filter(|event| event.contains("but the node's disk has only 1048576")).count();
     assert_eq!(told, 2, "each node is asked once: {events}");
 
-    // One of them gets a larger disk. Whichever is asked first, the pod ends there.
+    // One node gets a larger disk. Whichever node is tried first, the pod is scheduled to that one.
     umount(&folder(nodes[1], "volumes")).expect("unmounted");
     kubectl.apply(&claim("fits", ""));
     pod("modest", "fits", "");
@@ -387,7 +387,7 @@ spec:
     kubectl.eventually_event("second", "FailedMount: MountVolume.SetUp failed for volume \"data\"").await;
     kubectl.eventually_event("second", "No space left on device").await;
 
-    // It names its node itself, so no scheduler waits for the claim.
+    // The pod names its node itself, so no scheduler waits for the claim.
     kubectl.apply(&claim("waiting", "storageClassName: ''"));
     pod("early", "waiting", &format!("nodeName: {}", nodes[0]));
     kubectl.eventually_event("early", "error processing PVC default/waiting: PVC is not bound").await;
@@ -443,7 +443,7 @@ async fn no_volume_is_lost_or_left_over_when_the_cluster_is_killed() {
         let client = cluster.client().await;
         let moment = Instant::now() + Duration::from_millis(rand::rng().random_range(0..400));
         let claims = Api::<PersistentVolumeClaim>::default_namespaced(client);
-        // Some claims come, some go and some grow while it is killed.
+        // Claims are created, deleted and expanded while the cluster is killed.
         let write = async {
             for number in 0..4 {
                 let new = claim(&format!("data-{round}-{number}"), "storageClassName: now");

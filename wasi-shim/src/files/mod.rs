@@ -1,13 +1,13 @@
 //! Our parts of wasi:filesystem: mounts, and limits for what guests make the host hold. There is one file for each
 //! version of the interface.
 //!
-//! - Mounts are opened when a guest asks for them, once for all instances that exist at the same time. Each pod has a
+//! - Mounts are opened when a guest requests them, once for all instances that exist at the same time. Each pod has a
 //!   mount with its service account's token, which most guests never read.
-//! - In WASI, only folders can be mounted. For a single file, we mount its folder at the path of the file. Guests
-//!   look for the mount with the longest matching path, and then ask for "." in it, which we translate to the file.
-//! - Guests open regular files and folders only (see `open`). wasmtime's own functions would open whatever is there, so
-//!   none of them gets the path of a file to open.
-//! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a folder that is being
+//! - In WASI, only directories can be mounted. For a single file, we mount its directory at the path of the file.
+//!   Guests find the mount with the longest matching path, and then request "." in it, which we translate to the file.
+//! - Guests open regular files and directories only (see `open`). wasmtime's own functions would open whatever is
+//!   there, so none of them gets the path of a file to open.
+//! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
 //!   read count as memory of the guest.
 
 /// Defines `how`, which translates a guest's flags. The versions of the interface give them the same names, but types of
@@ -56,7 +56,7 @@ use wasmtime_wasi::{
 
 use crate::{Mount, guest::Guest, pooled_engine::EngineKind};
 
-/// The memory for reading a folder, as a multiple of the folder's size in the file system.
+/// The memory for reading a directory, as a multiple of the directory's size in the file system.
 const LISTING: u64 = 8;
 
 /// Replaces functions that are already linked. The linkers must allow shadowing.
@@ -75,26 +75,26 @@ pub fn add_to_linkers(
     Ok(())
 }
 
-/// A folder of the host.
+/// A directory of the host.
 #[derive(Clone)]
 pub enum Folder {
-    /// Opened by its path when an instance needs it. Guests must not be able to replace any part of the path.
+    /// Opened by its path when an instance needs it. Guests must not be able to replace any component of the path.
     At(PathBuf),
-    /// Remains the same folder, even if it is moved or replaced. Takes a file descriptor.
+    /// Remains the same directory, even if it is moved or replaced. Takes a file descriptor.
     Open(OpenFolder),
 }
 
-/// The folder of [`Folder::Open`].
+/// The directory of [`Folder::Open`].
 #[derive(Clone)]
 pub struct OpenFolder(Dir);
 
 impl Folder {
-    /// A folder from an open handle, which need not be readable.
+    /// A directory from an open handle, which need not be readable.
     pub fn open(handle: File) -> Self {
         Self::Open(OpenFolder(Dir::new(handle, FsPerms::ReadOnly, OpenMode::READ, false)))
     }
 
-    /// A path to the folder. Valid while `self` exists.
+    /// A path to the directory. Valid while `self` exists.
     pub fn path(&self) -> PathBuf {
         match self {
             Self::At(path) => path.clone(),
@@ -196,7 +196,7 @@ fn mounted_file(guest: &mut Guest, folder: &Resource<Descriptor>, path: String) 
     mount.and_then(|mount| mount.file.clone()).unwrap_or(path)
 }
 
-/// The guest's answer to [`open::open`]: a handle, which counts as an open file.
+/// Converts the result of [`open::open`] for the guest: a handle, which counts as an open file.
 fn handle_to<E: From<io::Error>>(
     guest: &mut Guest,
     opened: io::Result<Descriptor>,

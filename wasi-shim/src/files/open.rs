@@ -1,4 +1,4 @@
-//! Opens regular files and folders for guests, and nothing else.
+//! Opens regular files and directories for guests, and nothing else.
 //!
 //! Linux containers can make devices and FIFOs in a volume that they share with a guest, and exchange a file for one at
 //! any moment. Guests run in the host's process: a device would be the host's own, and a FIFO would block a thread until
@@ -31,7 +31,7 @@ const MAX_LINKS: usize = 40;
 /// How a guest wants to open something.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OpenHow {
-    /// Whether the last part of the path may be a link.
+    /// Whether the last component of the path may be a link.
     pub follow: bool,
     pub create: bool,
     pub exclusive: bool,
@@ -52,10 +52,10 @@ impl OpenHow {
     }
 }
 
-/// Opens what is at `path` of `folder`, and never leaves that folder.
+/// Opens `path` relative to `folder`, and never leaves that directory.
 ///
 /// # Errors
-/// [`Errno::NOTSUP`] if it is neither a regular file nor a folder.
+/// [`Errno::NOTSUP`] if it is neither a regular file nor a directory.
 pub async fn open(folder: Descriptor, path: String, how: OpenHow) -> io::Result<Descriptor> {
     let Descriptor::Dir(Dir { dir: folder, perms, .. }) = folder else { return Err(Errno::NOTDIR.into()) };
     let mode = how.mode();
@@ -96,7 +96,8 @@ fn open_or_create(folder: &File, mut path: PathBuf, how: OpenHow) -> io::Result<
             Err(error) if !how.exclusive && error.kind() == io::ErrorKind::AlreadyExists => {}
             created => return created,
         }
-        // Either it has just been made by somebody else, or it is a link to a missing file, which is to be created.
+        // Either somebody else has just created the file, or the path is a link to a missing file, which is to be
+        // created.
         if let Ok(target) = read_link(folder, &path) {
             path = path.parent().unwrap_or(Path::new("")).join(target);
         }

@@ -28,7 +28,7 @@ const FILESTAT: usize = 64;
 const SIZE: std::ops::Range<usize> = 32..40;
 /// The longest path on Linux, in bytes.
 const MAX_PATH: u32 = 4095;
-/// The folder and the name of a regular file that can always be read.
+/// The directory and the name of a regular file that can always be read.
 const STAND_IN: (&str, &str) = ("/proc/self", "stat");
 
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -138,7 +138,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let at = &mut GuestMemory::Unshared(&mut ours);
                 wasi::fd_filestat_get(guest.preview1(), at, fd, 0).await?;
                 let size = u64::from_le_bytes(ours[SIZE].try_into().expect("eight bytes"));
-                // Each call reads the whole folder.
+                // Each call reads the whole directory.
                 let Some(_held) = guest.environment().memory.hold(size.saturating_mul(LISTING)) else {
                     return Ok(Errno::Nomem as i32);
                 };
@@ -187,10 +187,10 @@ fn open_how(lookup: i32, how: i32, rights: i64, flags: i32) -> Result<OpenHow, G
     })
 }
 
-/// Opens what is at `path` of the folder `fd`, and returns its number.
+/// Opens `path` relative to the directory `fd`, and returns the new descriptor number.
 ///
-/// Only wasmtime can give out numbers, and only for what it opens itself. So it opens something harmless, which is then
-/// exchanged: the folder `fd` once more, and for a file, [`STAND_IN`].
+/// Only wasmtime can allocate descriptor numbers, and only for what it opens itself. So it opens something harmless,
+/// which is then exchanged: the directory `fd` once more, and for a file, [`STAND_IN`].
 async fn open_at(
     context: &mut WasiP1Ctx,
     fd: i32,
@@ -217,7 +217,7 @@ async fn open_at(
             match open_harmless(context, number, name, flags).await? {
                 Ok((second, handle)) => {
                     *context.ctx().table.get_mut(&handle)? = file;
-                    // Also closes the folder.
+                    // Also closes the directory.
                     let unused = &mut GuestMemory::Unshared(&mut []);
                     wasi::fd_renumber(context, unused, second, number).await?;
                     return Ok(Ok(number));
@@ -262,7 +262,7 @@ fn copy(memory: &mut GuestMemory<'_>, result: &[u8], to: i32) -> wasmtime::Resul
     Ok(memory.copy_from_slice(result, to)?)
 }
 
-/// The name of the file if the guest asks for "." in `fd`, and that is the mount of a single file.
+/// The name of the file if the guest requests "." in `fd`, and that is the mount of a single file.
 fn mounted_file(
     guest: &mut Guest,
     memory: &GuestMemory<'_>,
@@ -275,12 +275,12 @@ fn mounted_file(
     if length != 1 || files.clone().next().is_none() || *memory.as_cow(text(path, length)).ok()? != *b"." {
         return None;
     }
-    // The guest may have given the number to another folder, but only mounts have a path.
+    // The guest may have given the descriptor number to another directory, but only mounts have a path.
     let mounted = path_of(guest.preview1(), fd)?;
     files.find(|(path, _)| path.as_bytes() == mounted).map(|(_, file)| file.clone())
 }
 
-/// The path at which a folder is mounted.
+/// The path at which a directory is mounted.
 fn path_of(context: &mut WasiP1Ctx, fd: i32) -> Option<Vec<u8>> {
     let mut ours = scratch(b"");
     let found = wasi::fd_prestat_get(context, &mut GuestMemory::Unshared(&mut ours), fd, 0).ok()?;

@@ -142,7 +142,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 
 define_how!();
 
-/// A folder that a guest is reading. wasmtime's implementation would block a thread until the guest has read all
+/// A directory that a guest is reading. wasmtime's implementation would block a thread until the guest has read all
 /// names.
 struct Listing {
     state: State,
@@ -176,7 +176,7 @@ impl Listing {
 
     fn end(&mut self, result: Result<(), ErrorCode>) -> Poll<wasmtime::Result<StreamResult>> {
         if let Some(done) = self.done.take() {
-            let _ = done.send(result); // Nobody may want to know.
+            let _ = done.send(result); // The receiver may have been dropped.
         }
         Poll::Ready(Ok(StreamResult::Dropped))
     }
@@ -219,7 +219,7 @@ impl StreamProducer<Guest> for Listing {
                 Err(error) => return self.end(Err(error.into())),
             }
         }
-        // The guest only asks whether there is something to read.
+        // The guest only checks whether there is something to read.
         if destination.remaining(&mut store) == Some(0) {
             return Poll::Ready(Ok(StreamResult::Completed));
         }

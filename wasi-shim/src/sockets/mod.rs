@@ -3,14 +3,14 @@
 //! We use wasmtime's sockets, and replace the functions that create them, or that take or return addresses. There is
 //! one file for each version of the interface. WASI 0.1 cannot create sockets.
 //!
-//! - Guests always bind to the pod's address, whatever address they ask for.
-//! - The pod's network is asked before each connection or datagram. It may refuse, or return another address, such as
-//!   that of a Service's endpoint. Responses to datagrams come from that address.
+//! - Guests always bind to the pod's address, whatever address they request.
+//! - The pod's network is consulted before each connection or datagram. It may refuse, or return another address, such
+//!   as that of a Service's endpoint. Responses to datagrams come from that address.
 //! - Names are resolved by the pod's network.
 //! - A pod has a single IPv4 address, which is also its localhost. If a guest binds to `::1`, it gets an IPv4 socket,
-//!   but is shown the address it asked for (see `names`). TCP connections to other hosts can use IPv6. Datagrams
+//!   but is shown the address it requested (see `names`). TCP connections to other hosts can use IPv6. Datagrams
 //!   cannot, because their sockets are IPv4 from the start.
-//! - A pod with a network namespace of its own has a real `0.0.0.0` and `127.0.0.1`, which guests get when they ask for
+//! - A pod with a network namespace of its own has a real `0.0.0.0` and `127.0.0.1`, which guests get when they request
 //!   them. Their sockets are created inside the namespace.
 
 mod names;
@@ -40,15 +40,15 @@ pub fn add_to_linker(linker: &mut Linker<Guest>, engine_kind: EngineKind) -> was
 
 /// Why an address cannot be used with a socket.
 enum Refusal {
-    /// It is of the wrong family, or cannot be an address of this socket.
+    /// The address is of the wrong family, or cannot be an address of this socket.
     Invalid,
-    /// It belongs to another host.
+    /// The address belongs to another host.
     NotOwn,
     Unreachable,
     Network(NetworkError),
 }
 
-/// The address to bind to when a guest asks for `wanted`, and the name that the guest knows it by.
+/// The address to bind to when a guest requests `wanted`, and the name that the guest knows it by.
 fn own_address(
     network: &dyn PodNetwork,
     is_ipv6: bool,
@@ -73,7 +73,7 @@ fn own_address(
     Ok((SocketAddr::new(real, wanted.port()), name))
 }
 
-/// The address to connect or send to when a guest asks for `wanted`, and the name of the guest's own address.
+/// The address to connect or send to when a guest requests `wanted`, and the name of the guest's own address.
 async fn remote_address(
     environment: &Environment,
     protocol: Protocol,

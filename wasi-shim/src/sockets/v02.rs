@@ -304,7 +304,7 @@ fn tcp(tcp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
         |mut store: Context<'_>, (socket, network, address): Connect| {
             Box::new(async move {
                 let guest = store.data_mut();
-                // Before the address is checked.
+                // The socket's state is checked before the address.
                 if HostTcpSocket::is_listening(&mut guest.sockets(), again(&socket))? {
                     return Ok((Err(ErrorCode::InvalidState),));
                 }

@@ -13,7 +13,7 @@ impl Command02 {
         CommandPre::new(linked).map(Self)
     }
 
-    /// Returns the exit code, unless the guest ends with an error.
+    /// Returns the exit code, unless the guest fails with an error.
     pub async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<i32> {
         let command = self.0.instantiate_async(&mut *store).await?;
         let result = without_budget(command.wasi_cli_run().call_run(store)).await?;

@@ -1,4 +1,4 @@
-//! `wasi:cli/command` 0.3. Calls the async function `run` once. Tasks that it has spawned end with it.
+//! `wasi:cli/command` 0.3. Calls the async function `run` once. Tasks that it has spawned stop with it.
 
 use wasmtime::{Store, component::InstancePre};
 use wasmtime_wasi::p3::bindings::CommandPre;
@@ -12,7 +12,7 @@ impl Command03 {
         CommandPre::new(linked).map(Self)
     }
 
-    /// Returns the exit code, unless the guest ends with an error.
+    /// Returns the exit code, unless the guest fails with an error.
     pub async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<i32> {
         let command = self.0.instantiate_async(&mut *store).await?;
         let result =

@@ -1,4 +1,4 @@
-//! `wasi:cli/environment` 0.2 and 0.3. Arguments and environment variables are copied when a guest asks for them, and
+//! `wasi:cli/environment` 0.2 and 0.3. Arguments and environment variables are copied when a guest requests them, and
 //! not for each instance.
 
 use wasmtime::component::{HasData, Linker};

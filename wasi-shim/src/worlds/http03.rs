@@ -33,7 +33,7 @@ impl Http03 {
     }
 }
 
-/// Returns when all tasks of the guest have ended, or only wait for events outside of the request.
+/// Returns when all tasks of the guest have finished, or only wait for events outside of the request.
 pub async fn call(
     store: &mut Store<Guest>,
     service: &Service,

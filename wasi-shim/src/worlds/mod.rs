@@ -140,8 +140,8 @@ impl Linkers {
 const START: &str = "_start";
 
 /// Polls a WASI 0.2 guest without tokio's budget, which is a number of operations per poll. When the budget is used up,
-/// a socket that is ready looks as if it were not, which misleads guests that ask without waiting. Guests yield at the
-/// end of their slices in any case (see `cpu_scheduler`).
+/// a socket that is ready looks as if it were not, which misleads guests that poll without blocking. Guests yield at
+/// the end of their slices in any case (see `cpu_scheduler`).
 fn without_budget<F: Future>(guest: F) -> impl Future<Output = F::Output> {
     tokio::task::unconstrained(guest)
 }

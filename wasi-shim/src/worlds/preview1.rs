@@ -11,7 +11,7 @@ impl Preview1 {
         Self(linked)
     }
 
-    /// Returns the exit code, unless the guest ends with an error.
+    /// Returns the exit code, unless the guest fails with an error.
     pub async fn run(&self, store: &mut Store<Guest>) -> wasmtime::Result<i32> {
         let instance = self.0.instantiate_async(&mut *store).await?;
         let start = instance.get_typed_func::<(), ()>(&mut *store, "_start")?;

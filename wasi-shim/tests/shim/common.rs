@@ -60,7 +60,7 @@ impl Node {
         self.engine.load(&guest(name), name, Reuse::Never).await.unwrap()
     }
 
-    /// Runs a command in WAT to its end.
+    /// Runs a command in WAT to completion.
     pub async fn run(
         &self,
         text: &str,

@@ -25,7 +25,7 @@ fn machines(node: &Node) -> usize {
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|end| end == "cwasm")).count()
 }
 
-/// A trap is answered with 500 and written to the log, and the next request is served.
+/// A trap causes a 500 response and is written to the log, and the next request is served.
 async fn check_trap(path: &str, expected: &str) {
     for harden in [false, true] {
         let node = node(harden, 4);
@@ -63,7 +63,7 @@ async fn number(container: &Container, path: &str) -> usize {
 #[tokio::test]
 async fn a_new_instance_cannot_read_memory_of_the_previous_one() {
     for harden in [false, true] {
-        // With a single slot, both use the same memory.
+        // With a single slot, both instances use the same memory.
         let node = node(harden, 1);
         let (container, log) = node.start(node.guest("service02").await, |_| {}).await;
         for _ in 0..3 {
@@ -95,7 +95,7 @@ async fn a_service_with_long_requests_moves_to_optimized_code() {
         if machines(&node) == 1 {
             break (node, container, module);
         }
-        // While others use the caches of a busy machine, short requests can take long, but not always.
+        // While other processes use the caches of a busy host, short requests can take long, but not always.
         attempts += 1;
         assert!(attempts < 5, "short requests stay");
     };

@@ -57,7 +57,7 @@ async fn containers_of_equal_weight_get_equal_cpu_time() {
 
 #[tokio::test]
 async fn containers_share_the_cpu_by_weight() {
-    // Expected is 4. On a busy machine, slices end late and are uneven.
+    // The expected ratio is 4. On a busy host, slices end late and are uneven.
     check_ratio([4096, 1024], 2.2..8.0).await;
 }
 
@@ -69,6 +69,6 @@ async fn a_container_over_its_cpu_limit_is_throttled_and_reports_it() {
     eventually("it was throttled", || container.stats().throttled_periods >= 10).await;
     let share = used(&container) / started.elapsed().as_secs_f64();
     assert!(share < 0.2, "a tenth of a CPU was allowed: {share}");
-    // On a busy machine, the quota is used up late, and the pause is short.
+    // On a busy host, the quota is used up late, and the throttled time is short.
     assert!(container.stats().throttled > Duration::from_millis(50));
 }

@@ -16,7 +16,7 @@ use rustix::fs::{CWD, FileType, Mode, RenameFlags, makedev, mknodat, renameat_wi
 
 use crate::common::{Node, get, mount, within};
 
-/// Creates a folder with the files `one` and `two`, which contain their names.
+/// Creates a directory with the files `one` and `two`, which contain their names.
 fn volume(node: &Node) -> std::path::PathBuf {
     let volume = node.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -75,7 +75,7 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
     let (service, _) = node.start(node.guest("service03").await, |spec| spec.mounts = mounts.clone()).await;
     assert_eq!(get(&service, "/mounted").await, (200, "3 one".into()));
 
-    // WASI 0.1, with the mounts as folders 3 and 4. Prints the file and exits with its size.
+    // WASI 0.1, with the mounts as directory descriptors 3 and 4. Prints the file and exits with its size.
     let text = r#"(module
         (import "wasi_snapshot_preview1" "path_open"
             (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
@@ -105,7 +105,7 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
     let mounts = vec![mount(volume(&node), "/data", false)];
     for name in ["service02", "service03"] {
         let (service, log) = node.start(node.guest(name).await, |spec| spec.mounts = mounts.clone()).await;
-        // The files of an instance are closed when it ends.
+        // The files of an instance are closed when it exits.
         for _ in 0..2 {
             let (status, answer) = get(&service, "/files").await;
             let (open, error) = answer.split_once(' ').unwrap();

@@ -8,7 +8,7 @@ use std::{
 
 /// Builds a guest crate, once for all test processes.
 pub fn guest(name: &str) -> PathBuf {
-    // Read at run time, because checkouts with a common build folder may run each other's binaries.
+    // Read at run time, because checkouts with a common build directory may run each other's binaries.
     let package = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let top = Path::new(&package).join("..");
     let crate_dir = top.join("wasi-shim/tests/guests").join(name);

@@ -1,4 +1,4 @@
-//! Malicious guests. Each ends with the right reason, and its neighbours are served.
+//! Malicious guests. Each exits with the right reason, and its neighbours are served.
 
 use std::time::{Duration, Instant};
 

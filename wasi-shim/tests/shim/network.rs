@@ -9,7 +9,7 @@ use crate::common::{Log, Node, Pod, get, within};
 
 const SERVICES: [&str; 2] = ["service02", "service03"];
 
-/// Whether the answer contains the error, as either version of the bindings prints it.
+/// Whether the response contains the error, as either version of the bindings prints it.
 fn names(answer: &str, error: &str) -> bool {
     answer.to_lowercase().replace(['-', '_'], "").contains(error)
 }

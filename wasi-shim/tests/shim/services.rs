@@ -48,7 +48,7 @@ async fn a_trap_is_a_500_and_a_line_in_the_log_and_the_next_request_is_served() 
     }
 }
 
-/// A long computation runs on another thread than the one that answers.
+/// A long computation runs on another thread than the one that responds.
 #[tokio::test]
 async fn the_client_learns_of_a_trap_after_the_log() {
     let node = Node::new();
@@ -158,7 +158,7 @@ async fn http_1_and_http_2_are_served_on_the_pods_address() {
     let error = Container::start(&node.engine, second).await.err().unwrap();
     assert_eq!(error, format!("cannot listen on {address}:8080: the port is already in use"));
 
-    // Idle connections must not delay the end.
+    // Idle connections must not delay the container's exit.
     let status = within(container.stop(Duration::from_secs(50))).await;
     assert_eq!((status.code, status.reason), (0, ExitReason::Completed));
     within(http1_connection).await.unwrap().unwrap();

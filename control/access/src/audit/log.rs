@@ -1,8 +1,8 @@
 //! The audit log's file. Requests queue lines; a thread of its own writes them.
 //!
-//! The queue is bounded in bytes. When the disk cannot keep up, requests wait for room, as in Kubernetes'
-//! blocking mode, so no event is dropped for speed. A failed write does lose its events, because refusing
-//! requests instead would turn a full disk into an outage: the server's own log says how many were lost.
+//! The queue is bounded in bytes. When the disk cannot keep up, requests wait for capacity, as in Kubernetes' blocking
+//! mode, so no event is dropped for speed. A failed write does lose its events, because rejecting requests instead
+//! would turn a full disk into an outage: the server's own log says how many were lost.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -26,7 +26,7 @@ const WAITING_KIB: u32 = 64 << 10;
 pub struct LogSettings {
     /// The log's file; `-` for standard output.
     pub path: PathBuf,
-    /// Size at which a file is closed and the next one begun, in MB; 0 for never.
+    /// Size at which the file is rotated, in MB; 0 for never.
     pub max_size_mb: u64,
     /// Number of old files that are kept; 0 for all.
     pub max_backups: usize,
@@ -48,7 +48,7 @@ enum Message {
 }
 
 impl Log {
-    /// Opens the file and starts the thread, which ends with the last handle.
+    /// Opens the file and starts the thread, which exits when the last handle is dropped.
     ///
     /// # Errors
     /// A sentence that names the file.
@@ -278,7 +278,7 @@ mod tests {
     async fn lines_beyond_the_buffer_wait_and_are_not_lost() {
         let dir = tempfile::tempdir().expect("a folder");
         let log = Log::open(settings(dir.path())).expect("a log");
-        // Larger than all the room there is.
+        // Larger than the queue's whole capacity.
         log.write(vec![b'x'; (WAITING_KIB as usize + 1) << 10]).await;
         log.write(b"next".to_vec()).await;
         log.flush().await;

@@ -32,7 +32,7 @@ use crate::{
     notes::Annotations,
 };
 
-/// The header that carries a request's audit id, in requests and in answers.
+/// The header that carries a request's audit id, in requests and in responses.
 pub const ID: HeaderName = HeaderName::from_static("audit-id");
 /// Longest id that is taken from a client, in bytes; a longer one is replaced.
 const MAX_ID: usize = 64;
@@ -77,7 +77,7 @@ impl Audit {
         Record { audit: self.clone(), facts: Arc::new(facts), state: Mutex::default() }
     }
 
-    /// Begins the record of something that a part of the control plane does.
+    /// Begins the record of a request from within the control plane.
     pub fn begin_internal(self: &Arc<Self>, target: Target) -> Record {
         let facts = RequestFacts {
             id: new_id(),
@@ -121,7 +121,7 @@ struct RequestFacts {
     received: Timestamp,
 }
 
-/// The record of one request, from its arrival to the end of its answer.
+/// The record of one request, from its arrival to the end of its response.
 pub struct Record {
     audit: Arc<Audit>,
     facts: Arc<RequestFacts>,
@@ -142,10 +142,10 @@ struct RecordState {
     request: Option<Bytes>,
 }
 
-/// How a request ended.
+/// The response to a request.
 pub struct Answer<'a> {
     pub code: u16,
-    /// The body, if it is one piece of JSON.
+    /// The body, if it is a single JSON document.
     pub body: Option<&'a Bytes>,
 }
 
@@ -154,12 +154,12 @@ impl Record {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The request's id, for the `Audit-Id` header of the answer.
+    /// The request's id, for the `Audit-Id` header of the response.
     pub fn id(&self) -> HeaderValue {
         HeaderValue::from_str(&self.facts.id).unwrap_or_else(|_| HeaderValue::from_static(""))
     }
 
-    /// Notes that the caller is `user`, and decides by that how much is recorded.
+    /// Records that the caller is `user`, and decides the audit level accordingly.
     pub async fn authenticated(&self, user: &User) {
         let decision = self.audit.policy.decide(Some(user), &self.facts.target.attributes());
         {
@@ -170,22 +170,22 @@ impl Record {
         self.write(Stage::RequestReceived, None).await;
     }
 
-    /// Notes that the request is carried out as `user`. `constraint` is the verb that allowed it, where that
-    /// is one of constrained impersonation.
+    /// Records that the request impersonates `user`. With constrained impersonation, `constraint` is the verb that
+    /// allowed it.
     pub fn impersonated(&self, user: &User, constraint: Option<&'static str>) {
         let mut state = self.state();
         state.impersonated = Some(describe(user));
         state.constraint = constraint;
     }
 
-    /// Notes how the authorizer decided, and why.
+    /// Records the authorizer's decision and its reason.
     pub fn authorized(&self, authorizer: &Authorizer, user: &User, attributes: &Attributes<'_>) {
         if self.is_recorded() {
             self.decided(&authorizer.explain(user, attributes));
         }
     }
 
-    /// Notes a decision that has already been made.
+    /// Records a decision that has already been made.
     pub fn decided(&self, authorization: &auth::AuthorizationDecision) {
         let (decision, reason) = match (authorization.is_allowed(), authorization.error.is_empty()) {
             (true, _) => (Some("allow"), authorization.reason.as_str()),
@@ -210,7 +210,7 @@ impl Record {
         }
     }
 
-    /// Keeps the request's body if the policy asks for bodies; `show` makes the JSON.
+    /// Keeps the request's body if the policy records bodies; `show` makes the JSON.
     pub fn request_body(&self, show: impl FnOnce() -> Bytes) {
         let is_wanted = self.state().decision.is_some_and(|decision| decision.level >= Level::Request);
         if is_wanted {
@@ -219,8 +219,8 @@ impl Record {
         }
     }
 
-    /// Keeps the object that a request is about, as far as the policy asks: the whole object, made JSON by
-    /// `show`, or only the fields of `metadata` that identify it.
+    /// Keeps as much of the request's object as the policy requires: the whole object, serialized by `show`, or only
+    /// the fields of `metadata` that identify it.
     pub fn request_object(&self, metadata: &ObjectMeta, show: impl FnOnce() -> Option<Bytes>) {
         let level = self.state().decision.map_or(Level::None, |decision| decision.level);
         let shown = match level {
@@ -239,11 +239,11 @@ impl Record {
         self.state().decision.is_some_and(|decision| decision.level > Level::None)
     }
 
-    /// Records that the request was answered; `has_failed` is set where the handler panicked.
+    /// Records the response; `has_failed` is set if the handler panicked.
     pub async fn answered(&self, answer: Answer<'_>, has_failed: bool) {
         let is_known = self.state().decision.is_some();
         if !is_known {
-            // Authentication failed, so the policy is asked about an unknown user.
+            // Authentication failed, so the policy is evaluated for an unknown user.
             let decision = self.audit.policy.decide(None, &self.facts.target.attributes());
             self.state().decision = Some(decision);
             return self.write(Stage::ResponseStarted, Some(answer)).await;
@@ -252,7 +252,7 @@ impl Record {
         self.write(stage, Some(answer)).await;
     }
 
-    /// Records that a long answer has begun. Dropping the returned value records its end.
+    /// Records that a long-running response has begun. Dropping the returned value records its end.
     pub async fn begun(self, code: u16) -> EndRecorder {
         self.write(Stage::ResponseStarted, Some(Answer { code, body: None })).await;
         EndRecorder { record: Some(self), code }
@@ -324,7 +324,7 @@ impl Record {
     }
 }
 
-/// Records the end of a long answer when it is dropped.
+/// Records the end of a long-running response when it is dropped.
 pub struct EndRecorder {
     record: Option<Record>,
     code: u16,

@@ -15,7 +15,7 @@ use crate::{
 pub enum Stage {
     /// The caller is known and nothing has been done yet.
     RequestReceived,
-    /// The headers of a long answer (a watch, say) are sent; its body is not complete.
+    /// The headers of a long-running response (a watch, say) are sent; its body is not complete.
     ResponseStarted,
     ResponseComplete,
     /// The handler panicked.
@@ -75,7 +75,7 @@ struct File {
     omit_managed_fields: bool,
 }
 
-/// The first rule that matches a request decides.
+/// A rule of the policy. The first one that matches a request decides.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {

@@ -18,7 +18,7 @@ pub struct Target {
     pub group: String,
     pub version: String,
     pub namespace: String,
-    /// The plural; "" for paths that are not a resource's.
+    /// The resource's plural name; "" for non-resource URLs.
     pub resource: String,
     pub name: String,
     pub subresource: String,
@@ -115,7 +115,7 @@ impl Target {
         }
     }
 
-    /// The event's `objectRef`; `None` for paths that are not a resource's.
+    /// The event's `objectRef`; `None` for non-resource URLs.
     pub fn object_ref(&self) -> Option<Value> {
         if self.resource.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! The properties of a request that authorizers decide by, and the wording of a refusal.
+//! The properties of a request that authorizers decide by, and the wording of a denial.
 
 use super::User;
 use naru_model::ApiError;
@@ -10,7 +10,7 @@ pub struct Attributes<'a> {
     pub group: &'a str,
     /// The API version of the resource; "" if unknown.
     pub version: &'a str,
-    /// The plural; "" for paths that are not a resource's.
+    /// The resource's plural name; "" for non-resource URLs.
     pub resource: &'a str,
     pub subresource: &'a str,
     pub namespace: &'a str,
@@ -33,7 +33,7 @@ impl Attributes<'_> {
     }
 }
 
-/// The refusal in Kubernetes' words. `reason` is that of the authorizers; "" for none.
+/// The error for a denied request, in Kubernetes' words. `reason` comes from the authorizers; "" for none.
 pub fn refusal(user: &User, attributes: &Attributes<'_>, reason: &str) -> ApiError {
     let Attributes { group, resource, name, .. } = attributes;
     let qualified = if group.is_empty() { (*resource).to_owned() } else { format!("{resource}.{group}") };

@@ -1,7 +1,7 @@
 //! Authenticates requests: by the connection's client certificate, else by a bearer token, else as anonymous.
 //!
-//! The slowest ways to check a token come last: identity providers may have to be asked for their keys, and a
-//! token review webhook has to be called each time.
+//! The slowest ways to check a token come last: the keys of identity providers may have to be fetched, and a token
+//! review webhook has to be called each time.
 
 use std::{
     borrow::Cow,
@@ -25,7 +25,7 @@ use naru_store::{Snapshot, Store};
 
 use crate::notes::Notes;
 
-/// Number of tokens whose signature is remembered as valid.
+/// Number of tokens whose signature is cached as valid.
 const REMEMBERED: usize = 16 * 1024;
 const ANONYMOUS_TWICE: &str = "anonymous: Forbidden: --anonymous-auth flag cannot be set when anonymous field is \
                                configured in authentication configuration file";
@@ -33,7 +33,7 @@ const ANONYMOUS_TWICE: &str = "anonymous: Forbidden: --anonymous-auth flag canno
 /// Ways to authenticate, beside client certificates and the cluster's own tokens.
 #[derive(Debug, Clone, Default)]
 pub struct AuthenticationSettings {
-    /// Whether requests without credentials are refused, instead of being those of `system:anonymous`.
+    /// Whether requests without credentials are rejected, instead of being authenticated as `system:anonymous`.
     pub refuses_anonymous: bool,
     /// A CSV file with lines `token,user,uid,"group1,group2"`.
     pub token_file: Option<PathBuf>,
@@ -61,7 +61,7 @@ pub struct Authenticator {
 /// Requests without credentials, where they are allowed.
 struct Anonymous {
     user: Arc<User>,
-    /// The paths where they are allowed; empty for all.
+    /// The paths that allow anonymous requests; empty for all.
     paths: Vec<String>,
 }
 
@@ -84,14 +84,14 @@ impl Anonymous {
     }
 }
 
-/// The user by the connection's client certificate.
+/// The result of authenticating the connection's client certificate.
 #[derive(Debug, Clone, Default)]
 pub enum ClientCertificate {
     /// The client sent no certificate.
     #[default]
     Missing,
     User(Arc<User>),
-    /// The certificate is expired, or not from a trusted authority.
+    /// The certificate is expired, or not from a trusted CA.
     Untrusted,
 }
 
@@ -173,8 +173,7 @@ impl Authenticator {
         store: &Store,
         notes: &Notes,
     ) {
-        // Clients are only warned about tokens from Secrets, and users of these have no `extra`. So most
-        // requests end here.
+        // Clients are only warned about tokens from Secrets, whose users have no `extra`. So most requests return here.
         let is_heard = notes.is_recorded() || user.is_some_and(|user| user.extra.is_empty());
         if !is_heard || matches!(certificate, ClientCertificate::User(_)) {
             return;
@@ -197,7 +196,7 @@ impl Authenticator {
     ) -> Result<AuthenticatedToken, String> {
         match (self.authenticate_without_webhook(text, audiences, store).await, &self.reviews) {
             (Err(why), Some(reviews)) => {
-                // Boxed, so that the futures of other requests need not have room for this.
+                // Boxed, to keep the futures of other requests small.
                 let own = self.issuer.api_audiences();
                 let accepted = Box::pin(reviews.authenticate(text, audiences, &own)).await;
                 accepted.map_err(|more| format!("[{why}, {more}]"))

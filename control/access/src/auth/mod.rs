@@ -46,15 +46,15 @@ use rbac::Rbac;
 
 const NODE_RULES: &str = "node authorizer does not support user rule resolution";
 
-/// Permits for threads that block on an authorization webhook. If all threads of the runtime blocked, none
-/// would be left to receive the answers.
+/// Permits for threads that block on an authorization webhook. If all threads of the runtime blocked, none would be
+/// left to receive the responses.
 static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(64);
 
 /// Decides whether a user may do something.
 #[derive(Default)]
 pub struct Authorizer {
     pub rbac: Arc<Rbac>,
-    /// Where the rules for nodes look up pods and other objects.
+    /// The store in which the rules for nodes look up pods and other objects.
     store: Option<Store>,
     /// The authorizers of a configuration file, which replace the default order.
     chain: Option<Chain>,
@@ -112,7 +112,7 @@ impl Authorizer {
     }
 
     /// # Errors
-    /// The refusal, in Kubernetes' words.
+    /// The denial, in Kubernetes' words.
     pub async fn authorize(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         if self.allows_at_once(user, attributes) {
             return Ok(());
@@ -141,7 +141,7 @@ impl Authorizer {
     pub async fn decide(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
         match self.chain_for(user) {
             None => self.decide_by_rules(user, attributes),
-            // Boxed, so that the futures of other requests need not have room for this.
+            // Boxed, to keep the futures of other requests small.
             Some(chain) => Box::pin(chain.decide(self, user, attributes)).await,
         }
     }

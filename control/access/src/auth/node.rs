@@ -75,7 +75,7 @@ pub fn decide(store: Option<&Store>, user: &User, asked: &Attributes<'_>) -> Opt
             let is_fine = matches!(asked.verb, "get" | "update" | "patch");
             unless(is_fine && has_claim(&view(), node, asked), &no_relation)
         }
-        // `admission` only lets it give the claim back, so that the scheduler chooses another node.
+        // `admission` only lets the node release the claim, so that the scheduler chooses another node.
         ("", "persistentvolumeclaims") if asked.verb == "patch" => {
             let claim = view().get(&Key::new("persistentvolumeclaims", asked.namespace, asked.name));
             let claim = claim.and_then(|entry| entry.typed::<PersistentVolumeClaim>().ok());
@@ -137,7 +137,7 @@ fn no_relation(node: &str) -> String {
 fn decide_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     let volume = volume(view, asked.name);
     match asked.verb {
-        // Neither the absence of a volume nor the folders of other nodes are secret.
+        // Neither the absence of a volume nor the directories of other nodes are secret.
         "get" => {
             let may_read = |volume: &PersistentVolume| {
                 node_volumes::provider(volume).is_some()
@@ -149,7 +149,7 @@ fn decide_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> Result<
             asked.label_selector == format!("{NODE_LABEL}={}", node_label(node)),
             "can only list/watch persistentvolumes that it provides, by their label",
         ),
-        // `admission` looks at the volume.
+        // `admission` checks the volume.
         "create" => Ok(()),
         "update" | "patch" | "delete" if asked.subresource.is_empty() => unless(
             volume.is_some_and(|volume| node_volumes::provider(&volume) == Some(node)),
@@ -200,7 +200,7 @@ fn is_named_by_a_pod(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> boo
     })
 }
 
-/// Whether a volume of a driver that one of the node's pods uses needs the secret on the node.
+/// Whether one of the node's pods uses a CSI volume that needs the Secret on the node.
 fn is_named_by_a_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> bool {
     let names_it = |secret: &SecretReference| {
         secret.name.as_deref() == Some(asked.name) && secret.namespace.as_deref() == Some(asked.namespace)
@@ -222,7 +222,7 @@ fn all<T: DeserializeOwned + Send + Sync + 'static>(view: &Snapshot, plural: &st
     entries.filter_map(|entry| entry.brief().ok()).collect()
 }
 
-/// Whether gateways check the certificates of backends or clients with what is in the ConfigMap.
+/// Whether the ConfigMap holds CA certificates with which gateways verify backends or clients.
 fn has_authorities_of_a_gateway(view: &Snapshot, asked: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),

@@ -1,9 +1,8 @@
-//! The cluster's certificates: its authority, and the certificates of the server and its first clients.
+//! The cluster's certificates: its CA, and the certificates of the server and its first clients.
 //!
-//! They are files in `DATA_DIR/pki`; only their owner can read the keys. At start and once a day, certificates
-//! are issued again if they are missing, expire soon, come from another authority or lack one of the server's
-//! names. Other files are not written, as the disk may be full. Authorities last ten years, and are only
-//! replaced at a start.
+//! They are files in `DATA_DIR/pki`; only their owner can read the keys. At start and once a day, certificates are
+//! reissued if they are missing, expire soon, come from another CA or lack one of the server's names. Other files are
+//! not written, as the disk may be full. CAs last ten years, and are only replaced at a start.
 
 use std::{
     fmt, fs, io,
@@ -38,7 +37,7 @@ const AUTHORITY_DAYS: i32 = 3650;
 const LEAF_DAYS: i32 = 365;
 /// Certificates that expire within this many days are issued again.
 pub const RENEWAL_DAYS: i64 = 30;
-/// A client that names this server in its TLS handshake also gets the certificate of the cluster's authority.
+/// A client that sends this server name in its TLS handshake also gets the cluster's CA certificate.
 pub const AUTHORITY_NAME: &str = "authority.naru.internal";
 
 /// Why the certificates cannot be used.
@@ -71,11 +70,10 @@ pub struct Pki {
     pub kubelet_client: Arc<RenewedIdentity>,
     /// The server certificate of the API server; issued again when its addresses change.
     pub server: Arc<RenewedIdentity>,
-    /// The client certificate for requests to other API servers, which trust its holder to name the real
-    /// user. It has an authority of its own, since other certificates of the cluster must not have that
-    /// right.
+    /// The client certificate for requests to other API servers, which trust its holder to name the real user. It has
+    /// its own CA, since other certificates of the cluster must not have that right.
     pub proxy_client: Arc<RenewedIdentity>,
-    /// The certificate of that authority as PEM.
+    /// The proxy client's CA certificate as PEM.
     pub proxy_authority: String,
 }
 
@@ -111,27 +109,27 @@ impl Pki {
         })
     }
 
-    /// Issues certificates again that expire soon. TLS connections use them from then on.
+    /// Reissues certificates that expire soon. TLS connections use them from then on.
     ///
     /// # Errors
-    /// That of the first certificate that cannot be renewed. The others are renewed nevertheless.
+    /// The error of the first certificate that cannot be renewed. The others are renewed nevertheless.
     pub fn renew(&self) -> Result<(), PkiError> {
         let identities = [&self.admin, &self.kubelet_client, &self.server, &self.proxy_client];
         identities.map(|identity| identity.renew()).into_iter().collect()
     }
 
-    /// The certificate of the cluster's authority as PEM.
+    /// The cluster's CA certificate as PEM.
     pub fn authority(&self) -> &str {
         &self.authority_pem
     }
 
-    /// The cluster's authority, for signing certificate requests.
+    /// The cluster's CA, for signing certificate requests.
     pub fn signer(&self) -> Arc<Authority> {
         Arc::new(Authority(self.authority.clone()))
     }
 
-    /// Issues a client certificate for the agent of node `name`, which runs in this process. It is never
-    /// renewed, so it lasts as long as an authority; its key is not stored.
+    /// Issues a client certificate for the agent of node `name`, which runs in this process. It is never renewed, so it
+    /// lasts as long as a CA; its key is not stored.
     pub fn issue_node(&self, name: &str) -> Result<Identity, PkiError> {
         let user = format!("system:node:{name}");
         issue_by(&self.authority, &user, Some("system:nodes"), &[], AUTHORITY_DAYS)
@@ -166,9 +164,9 @@ impl Identity {
     }
 }
 
-/// A certificate that a member keeps in its folder, and how to issue it again.
+/// A certificate that a member keeps in its directory, and how to reissue it.
 struct Certificate {
-    /// Without the extensions `crt` and `key`.
+    /// The path of its files, without the extensions `crt` and `key`.
     path: PathBuf,
     authority_pem: String,
     authority: Arc<Issuer<'static, KeyPair>>,
@@ -357,8 +355,8 @@ fn name_of(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Opens the authority `file`; makes a new one if it is missing or expires soon. Returns its certificate as
-/// PEM, and what it signs with.
+/// Opens the CA `file`; creates a new one if it is missing or expires soon. Returns its certificate as PEM, and its
+/// signer.
 fn open_authority(
     folder: &Path,
     file: &str,

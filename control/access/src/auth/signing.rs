@@ -1,4 +1,4 @@
-//! Signs certificate signing requests with the cluster's authority.
+//! Signs certificate signing requests with the cluster's CA.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,8 +28,8 @@ pub struct SigningRequest {
 }
 
 impl SigningRequest {
-    /// Parses a request; `None` if it is invalid or has a name that cannot be parsed. Such a name must not be
-    /// signed, as it might have a meaning for others who trust this authority.
+    /// Parses a request; `None` if it is invalid or has a name that cannot be parsed. Such a name must not be signed,
+    /// as it might have a meaning for others who trust this CA.
     pub fn parse(pem: &[u8]) -> Option<Self> {
         let der = CertificateSigningRequestDer::from_pem_slice(pem).ok()?;
         let (_, request) = X509CertificationRequest::from_der(&der).ok()?;

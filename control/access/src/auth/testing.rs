@@ -24,8 +24,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server. `answer` gets the path and the JSON body and returns the JSON answer, or null for
-    /// status 400. The text `SERVER` in an answer is replaced by the server's address.
+    /// Starts a server. `answer` gets the path and the JSON body and returns the JSON response, or null for status 400.
+    /// The text `SERVER` in a response is replaced by the server's address.
     pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let pair = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec!["localhost".into()]).expect("a name");

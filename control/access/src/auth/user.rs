@@ -27,7 +27,7 @@ pub struct User {
     pub uid: Arc<str>,
     pub groups: Arc<[String]>,
     pub extra: Arc<Extra>,
-    /// Whether this is a part of the control plane, which sends requests within its own process.
+    /// Whether this is a control-plane component, which sends its requests in process.
     pub is_own: bool,
 }
 
@@ -52,7 +52,7 @@ impl User {
         Self { name: ANONYMOUS.into(), uid: "".into(), groups, extra: Arc::default(), is_own: false }
     }
 
-    /// A part of the control plane under its usual name: a controller's service account, the scheduler, or
+    /// A control-plane component under its usual name: a controller's service account, the scheduler, or
     /// `system:apiserver`, which may do everything, like the loopback client in Kubernetes.
     pub fn internal(name: &str) -> Self {
         let user = match account_of(name) {

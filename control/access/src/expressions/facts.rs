@@ -232,7 +232,7 @@ impl LazyObject for Variables {
     }
 }
 
-/// The value of `authorizer`: asks the cluster's authorizer about one user.
+/// The value of `authorizer`: queries the cluster's authorizer about one user.
 struct UserAuthorizer {
     authorizer: Arc<Authorizer>,
     user: User,

@@ -120,9 +120,9 @@ fn object(name: &str, bytes: &[u8], depth: usize) -> Result<Value> {
     Ok(Value::Object(object))
 }
 
-/// Decodes a union such as `JSONSchemaPropsOrBool`, of which JSON has only the part that is set.
+/// Decodes a union such as `JSONSchemaPropsOrBool`, of which JSON has only the variant that is set.
 fn schema_or(kind: Kind, bytes: &[u8], depth: usize) -> Result<Value> {
-    // The result if no part is set.
+    // The result if no variant is set.
     let mut found = if matches!(kind, Kind::SchemaOrBool) { Value::Bool(false) } else { Value::Null };
     let mut list = Vec::new();
     for field in Fields(bytes) {

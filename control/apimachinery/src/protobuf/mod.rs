@@ -1,5 +1,5 @@
-//! Converts between protobuf and JSON at the edge of the API server: request bodies are decoded to JSON, and
-//! answers are encoded from it. No other code knows protobuf.
+//! Converts between protobuf and JSON at the edge of the API server: request bodies are decoded to JSON, and responses
+//! are encoded from it. No other code knows protobuf.
 //!
 //! Go clients use it for built-in kinds. The numbers of the fields come from `types.txt`, made by
 //! `tools/protobuf-types.py`. Protobuf bodies have zero values that JSON leaves out; they are dropped if the

@@ -59,7 +59,7 @@ pub fn resource_using(name: &str) -> Option<&str> {
     candidates.into_iter().find(|resource| uses(resource, name))
 }
 
-/// The use of one object, by the names of quota entries.
+/// The quota usage of one object, by the names of quota entries.
 pub fn measure(resource: &str, object: &dyn AnyObject, now: Timestamp) -> Resources {
     let one = Quantity::from_units(1, Format::DecimalSi);
     let mut used = Resources::from([(format!("{COUNT}{resource}"), one)]);
@@ -75,7 +75,7 @@ pub fn measure(resource: &str, object: &dyn AnyObject, now: Timestamp) -> Resour
     used
 }
 
-/// Adds the use of a pod. One that has ended, or should have ended by now, only counts as an object.
+/// Adds the usage of a pod. A pod that has terminated, or should have by now, only counts as an object.
 fn measure_pod(pod: &Pod, now: Timestamp, used: &mut Resources) {
     let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
     let is_overdue =

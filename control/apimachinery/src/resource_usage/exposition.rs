@@ -15,7 +15,7 @@ pub struct Point {
     pub memory_bytes: u64,
 }
 
-/// All counters that one agent returned in one answer.
+/// All counters in one response of one agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reading {
     pub taken_at: Timestamp,

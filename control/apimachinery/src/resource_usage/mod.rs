@@ -101,7 +101,7 @@ fn pod_usage(
 
 /// The use since `before`, or since the counters began if that is later.
 fn usage(before: Option<&Point>, now: &Point) -> Option<Measured<Amounts>> {
-    // A container that restarted counts from zero.
+    // The counters of a restarted container start from zero.
     let is_same = |before: &&Point| {
         before.taken_at < now.taken_at
             && before.cpu_nanos <= now.cpu_nanos

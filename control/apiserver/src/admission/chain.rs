@@ -1,7 +1,7 @@
-//! The small admission plugins, in Kubernetes' order. Each adds to a write or refuses it.
+//! The small admission plugins, in Kubernetes' order. Each mutates a write or rejects it.
 //!
-//! A plugin first asks for the kind that it handles, so it costs one comparison for writes of other kinds.
-//! Plugins that need more than a view of the store (service accounts, RBAC, quotas) are called from `mod.rs`.
+//! A plugin first checks for the kind that it handles, so it costs one comparison for writes of other kinds. Plugins
+//! that need more than a view of the store (service accounts, RBAC, quotas) are called from `mod.rs`.
 
 use super::{
     declared_features, ingress, limit_ranger, mountable_secrets, node_taint, pod_security, runtime_class,
@@ -33,7 +33,7 @@ impl Write<'_> {
         self.is_create() || self.part == Part::Spec("resize")
     }
 
-    /// The refusal `pods "web" is forbidden: MESSAGE`.
+    /// The error `pods "web" is forbidden: MESSAGE`.
     pub fn refuse(&self, object: &dyn AnyObject, message: impl Into<String>) -> ApiError {
         let resource = self.call.served.qualified.clone();
         ApiError::Refused {

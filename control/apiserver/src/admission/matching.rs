@@ -32,7 +32,7 @@ pub struct Resource<'a> {
     pub plural: &'a str,
 }
 
-/// The properties of a request that rules and selectors look at.
+/// The properties of a request that rules and selectors match against.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
     pub operation: Operation,
@@ -69,7 +69,7 @@ pub struct NamespaceMissing;
 #[derive(Debug)]
 pub struct Criteria {
     rules: Vec<Rule>,
-    /// Rules for requests to which it does not apply, whatever `rules` say.
+    /// Rules for requests that never match, whatever `rules` say.
     excluded: Vec<Rule>,
     /// `matchPolicy: Equivalent`: rules also match a resource in its other groups and versions.
     is_equivalent: bool,

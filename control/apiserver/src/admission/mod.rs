@@ -1,15 +1,15 @@
 //! Admission control: changes or refuses writes by rules that go beyond those of a single kind.
 //!
 //! Steps of a write, in this order:
-//! 1. Built-in rules with a file of their own: namespaces exist (`lifecycle`), nobody grants rights that they
-//!    lack (`rbac`), agents write only what concerns their node (`nodes`), certificates are approved and
-//!    signed by authorized users (`certificates`, `pod_certificates`), and pods get a service account with a
-//!    token (`service_account`), a priority (`priority`) and default tolerations (`pods`).
+//! 1. Built-in rules with a file of their own: namespaces exist (`lifecycle`), nobody grants rights that they lack
+//!    (`rbac`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
+//!    authorized users (`certificates`, `pod_certificates`), and pods get a service account with a token
+//!    (`service_account`), a priority (`priority`) and default tolerations (`pods`).
 //! 2. The small plugins of `chain`.
-//! 3. Policies in CEL (`policies`), then webhooks (`webhooks`). If these change the object, steps 1 and 2 run
-//!    again, and so do those policies and webhooks that ask to see later changes.
+//! 3. Policies in CEL (`policies`), then webhooks (`webhooks`). If these change the object, steps 1 and 2 run again,
+//!    and so do the policies and webhooks that request reinvocation.
 //!
-//! The use of a namespace's quotas is written in the same transaction as the object (`quota`).
+//! The usage of a namespace's quotas is written in the same transaction as the object (`quota`).
 //!
 //! **Boundary:** admission reads the store and the catalog of kinds. It never gets the registry, so it starts no request of its own.
 
@@ -111,8 +111,8 @@ impl Admission {
         if !chain.run(&context, &mut Mutable::Object { object, preparation }).await? {
             return Ok(None);
         }
-        // Built-in rules also apply to what policies and webhooks added, and some of these want to see the
-        // changes of others.
+        // Built-in rules also apply to what policies and webhooks added, and some policies and webhooks request
+        // reinvocation.
         self.apply_built_in(store, preparation, &mut **object).await?;
         chain.run_again(&context, &mut Mutable::Object { object, preparation }).await?;
         Ok(Some(before))
@@ -210,7 +210,7 @@ impl Admission {
         .await
     }
 
-    /// Asks validating policies and webhooks about a request; `content` is the state after it.
+    /// Runs validating policies and webhooks on a request; `content` is the state after it.
     async fn run_validating<'a>(
         &self,
         store: &Store,
@@ -337,7 +337,7 @@ impl Mutations {
         Ok(by_policies || by_hooks)
     }
 
-    /// Runs the second round, for those that must see what others changed after them.
+    /// Runs the second round: reinvokes the policies and webhooks that must see later changes.
     async fn run_again(
         &mut self,
         context: &PolicyContext<'_>,
@@ -385,7 +385,7 @@ fn with_dry_run(call: &ApiCall<'_>, mut options: Value) -> Value {
     options
 }
 
-/// The refusal `pods "web" is forbidden: MESSAGE`.
+/// The error `pods "web" is forbidden: MESSAGE`.
 fn refused(call: &ApiCall<'_>, name: &str, message: String) -> ApiError {
     let resource = call.served.qualified.clone();
     ApiError::Refused { resource, name: name.into(), message, causes: Vec::new() }

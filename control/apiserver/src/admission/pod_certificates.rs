@@ -1,5 +1,5 @@
-//! Admission of PodCertificateRequests: an agent may only request certificates for pods of its own node, and
-//! only authorized signers may answer.
+//! Admission of PodCertificateRequests: an agent may only request certificates for pods of its own node, and only
+//! authorized signers may respond.
 //!
 //! Pod, service account and node in a request are checked here, so that signers can rely on them without
 //! looking them up.
@@ -54,7 +54,7 @@ pub(super) fn admit_create(
     )))
 }
 
-/// Checks that the user who answers a request may `sign` for its signer.
+/// Checks that the user who responds to a request may `sign` for its signer.
 pub(super) fn admit_update(
     authorizer: &Authorizer,
     call: &ApiCall<'_>,

@@ -25,9 +25,9 @@ pub enum Body {
     Full(Option<Bytes>),
     /// Produced while the client reads.
     Stream(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
-    /// Like `Stream`, of texts that are already in memory.
+    /// Like `Stream`, for buffers that are already in memory.
     Parts(Box<dyn Iterator<Item = Parts> + Send>),
-    /// Passed on from another server; it may break off.
+    /// Forwarded from another server; it may end prematurely.
     Passed(Incoming),
 }
 
@@ -36,7 +36,7 @@ impl Body {
         Self::Stream(Box::pin(stream))
     }
 
-    /// Drops `guard` when the body has been sent, if it is sent in pieces.
+    /// Drops `guard` when the body has been sent, if it is sent in chunks.
     pub fn with_guard(self, guard: impl Send + 'static) -> Self {
         match self {
             Self::Stream(stream) => Self::stream(GuardedStream { stream, _guard: guard }),
@@ -108,22 +108,22 @@ fn size_of(bytes: Option<&Bytes>) -> SizeHint {
     SizeHint::with_exact(bytes.map_or(0, Bytes::len) as u64)
 }
 
-/// When a body is refused as too large, up to this much more of it is read and dropped, for up to this long.
-/// If the connection were closed while the client still sends, it would never see the refusal.
+/// When a body is rejected as too large, up to this many more bytes are read and dropped, within a timeout. If the
+/// connection were closed while the client still sends, it would never see the error.
 const MAX_DRAINED_BYTES: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest pause between two pieces of a body, and longest time for all of it.
+/// Timeouts between two chunks of a body, and for the whole body.
 const GAP_DEADLINE: Duration = Duration::from_secs(15);
 const BODY_DEADLINE: Duration = Duration::from_mins(1);
 
 /// Bytes of each body that may wait for a seat without taking a share of [`BodyMemory`].
 const FREE_BYTES: usize = 64 << 10;
-/// Memory for all bodies beyond that, in KiB.
+/// Memory for all bodies beyond their free bytes, in KiB.
 const BODY_MEMORY_KIB: usize = 128 << 10;
 
-/// A request body that has not been read yet. If it is dropped, the rest is read and thrown away, within
-/// limits: a client whose stream is reset while it still sends may ignore the answer.
+/// A request body that has not been read yet. If it is dropped, the rest is read and thrown away, within limits: a
+/// client whose stream is reset while it still sends may ignore the response.
 pub struct UnreadBody(Option<Incoming>);
 
 impl UnreadBody {
@@ -189,7 +189,7 @@ impl Payload {
     /// Reads the whole body into memory, if that has not happened yet.
     ///
     /// # Errors
-    /// Those of [`Self::read`], and 429 if there is no memory for it.
+    /// The errors of [`Self::read`], and 429 if there is no memory for the body.
     pub async fn gather(&mut self, memory: &BodyMemory) -> Result<(), ApiError> {
         if self.is_complete() {
             return Ok(());
@@ -257,7 +257,7 @@ struct MemoryShare<'a> {
 }
 
 impl MemoryShare<'_> {
-    /// Takes as much more as a body of `len` bytes needs.
+    /// Grows the share to cover a body of `len` bytes.
     async fn cover(&mut self, len: usize) -> Result<(), ApiError> {
         let needed = len.saturating_sub(FREE_BYTES).div_ceil(1024);
         let missing = needed.saturating_sub(self.taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
@@ -302,7 +302,7 @@ fn too_slow(deadline: Duration) -> ApiError {
     ))
 }
 
-/// The next piece of a body; `None` at its end.
+/// The next chunk of a body; `None` at its end.
 async fn next_frame(
     body: &mut (impl http_body::Body<Data = Bytes, Error = hyper::Error> + Unpin),
 ) -> Result<Option<Frame<Bytes>>, ApiError> {
@@ -313,7 +313,7 @@ async fn next_frame(
     }
 }
 
-/// Reads a body of any length piece by piece. Ends with an error if the client pauses for too long.
+/// Reads a body of any length chunk by chunk. Fails if the client stalls for too long.
 pub fn pieces(body: Payload) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin {
     Box::pin(futures::stream::try_unfold(body, |mut body| async move {
         while let Some(frame) = next_frame(&mut body).await? {
@@ -346,7 +346,7 @@ async fn read_within_limit(
     let mut rest = BytesMut::new();
     while let Some(frame) = next_frame(body).await? {
         let Ok(data) = frame.into_data() else { continue };
-        // Most bodies come as one piece, which does not have to be copied.
+        // Most bodies come as one chunk, which does not have to be copied.
         match &first {
             None => first = Some(data),
             Some(head) => {

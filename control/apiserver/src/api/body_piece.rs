@@ -1,20 +1,20 @@
-//! Pieces of response bodies: one text, or several that are sent without concatenating them first.
+//! Chunks of response bodies: one buffer, or several that are sent without concatenating them first.
 
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// A piece of a body.
+/// A chunk of a body.
 pub enum Piece {
     Whole(Bytes),
     Parts(Parts),
 }
 
-/// Texts that are sent one after the other; none is empty.
+/// Buffers that are sent one after the other; none is empty.
 #[derive(Default)]
 pub struct Parts {
     texts: Vec<Bytes>,
-    /// Number of texts that have been sent.
+    /// Number of buffers that have been sent.
     sent: usize,
     /// Number of bytes that remain.
     left: usize,

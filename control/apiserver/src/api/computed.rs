@@ -22,7 +22,7 @@ use super::{
 };
 use crate::registry::ApiCall;
 
-/// Answers a request for such a resource, for one object or the collection.
+/// Handles a request for a computed resource, for one object or the collection.
 pub async fn answer(
     exchange: Exchange<'_>,
     served: &Arc<Served>,
@@ -71,7 +71,7 @@ async fn components(
     listed(served, (form, encoding), chosen).await
 }
 
-/// The answer to a list of such objects.
+/// The response to a list of computed objects.
 pub(super) async fn listed(
     served: &Served,
     (form, encoding): (Form, Encoding),
@@ -96,7 +96,7 @@ pub(super) fn unstored_draft(
     Ok(Arc::new(Entry::new(key, Revision(0), &draft)))
 }
 
-/// The ComponentStatuses: the store and the parts of this process, under Kubernetes' names for them.
+/// The ComponentStatuses: the store and the tasks of this process, under Kubernetes' names for them.
 async fn entries(state: &State) -> Result<Vec<Arc<Entry>>, ApiError> {
     let stopping = state.shutdown.is_cancelled().then(|| "the server is shutting down".to_owned());
     let store = state.registry.store().read_index().await.err().map(|error| error.to_string());

@@ -27,7 +27,7 @@ pub struct Options {
     pub stderr: bool,
     #[serde(skip_serializing_if = "Not::not")]
     pub tty: bool,
-    /// "" if the pod has only one.
+    /// The container's name; "" if the pod has only one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub container: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -39,8 +39,8 @@ pub struct Options {
     pub path: String,
 }
 
-/// Has admission decide about a connection to `subresource`, and returns its options, which admission may
-/// have changed. `path` is the URL path after `proxy`.
+/// Runs admission for a connection to `subresource`, and returns its options, which admission may have changed. `path`
+/// is the URL path after `proxy`.
 pub async fn admit(
     registry: &Registry,
     call: &ApiCall<'_>,

@@ -26,8 +26,8 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// The deadline of a request; `None` for watches and other long-running requests. `longest` is the
-    /// server's limit, and `is_passed_on` tells whether another server answers.
+    /// The deadline of a request; `None` for watches and other long-running requests. `longest` is the server's limit,
+    /// and `is_passed_on` tells whether the request is forwarded to another server.
     ///
     /// # Errors
     /// 400 if `timeout` is not a duration.
@@ -57,7 +57,7 @@ impl Deadline {
 
     /// Awaits `answer` until the deadline of a request that began at `began`.
     ///
-    /// An answer that is ready at once, as for most reads, costs no timer.
+    /// A response that is ready at once, as for most reads, costs no timer.
     pub async fn keep<T>(
         self,
         began: std::time::Instant,
@@ -81,7 +81,7 @@ fn is_long_running(query: &Query<'_>, parts: &Parts) -> bool {
     if path.starts_with("/naru/") {
         return true;
     }
-    // A quick check: most paths need not be parsed, as no segment comes into question.
+    // A fast path: most paths need not be parsed, as no segment could name a watch or a stream.
     let is_watch = query.flag("watch");
     let is_word = |segment: &str| segment == "watch" || is_stream(segment) || segment.contains('%');
     if !is_watch && !path.split('/').any(is_word) {
@@ -107,7 +107,7 @@ mod tests {
         Deadline::of(&Query::parse(parts.uri.query()), &parts, DEFAULT, || is_passed_on)
     }
 
-    /// The limit in milliseconds, and whether it is that of writes.
+    /// The timeout in milliseconds, and whether it is the timeout for writes.
     fn found(method: &str, uri: &str, is_passed_on: bool) -> Option<(u128, bool)> {
         let deadline = of(method, uri, is_passed_on).expect("a deadline");
         deadline.map(|deadline| (deadline.after.as_millis(), deadline.is_of_writes))

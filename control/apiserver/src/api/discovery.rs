@@ -11,8 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{aggregation::aggregated_resources, traffic_metrics};
 
-/// The version of `apidiscovery.k8s.io` that `accept` prefers; `None` if it does not ask for aggregated
-/// discovery.
+/// The version of `apidiscovery.k8s.io` that `accept` prefers; `None` if it does not request aggregated discovery.
 pub fn aggregated_version(accept: &str) -> Option<&'static str> {
     accept.split(',').find_map(|clause| {
         let has = |part: &str| clause.split(';').any(|of| of.trim() == part);
@@ -23,7 +22,7 @@ pub fn aggregated_version(accept: &str) -> Option<&'static str> {
     })
 }
 
-/// The content type of an aggregated answer.
+/// The content type of an aggregated response.
 pub fn aggregated_content_type(version: &str) -> String {
     format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList")
 }

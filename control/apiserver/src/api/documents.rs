@@ -131,7 +131,7 @@ impl Documents {
     }
 }
 
-/// Answers `/`, `/index.html`, `/api…`, `/apis…` and `/openapi…`.
+/// Handles `/`, `/index.html`, `/api…`, `/apis…` and `/openapi…`.
 pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     exchange.get_only()?;
     let path = exchange.parts.uri.path();
@@ -255,7 +255,7 @@ fn with_remotes(aggregator: &Aggregator, path: &str, document: Document) -> Resu
 const JSON: &str = "application/json";
 /// The media type with which kubectl requests the v2 document.
 const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// The media type of the answer: Go's parser refuses media types with an `@`.
+/// The media type of the response: Go's parser refuses media types with an `@`.
 const V2_PROTOBUF_ANSWER: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 fn discovery_document(

@@ -1,7 +1,7 @@
-//! Encodes answers as JSON, YAML or protobuf, as the client prefers, and compresses them.
+//! Encodes responses as JSON, YAML or protobuf, as the client prefers, and compresses them.
 //!
-//! Answers are made as JSON and converted here as a whole. Only lists and watches in protobuf are encoded
-//! object by object, where they are made.
+//! Responses are made as JSON and converted here as a whole. Only lists and watches in protobuf are encoded object by
+//! object, where they are made.
 
 use std::io::Write as _;
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{body::Body, body_piece::Parts, yaml};
 use naru_apimachinery::protobuf;
 
-/// Least size of answers that are compressed, in bytes; as in Kubernetes.
+/// Least size of responses that are compressed, in bytes; as in Kubernetes.
 const GZIP_FROM_BYTES: usize = 128 << 10;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,8 +50,8 @@ impl Encoding {
         }
     }
 
-    /// Converts a whole JSON answer to this encoding. Streams and objects without a protobuf message stay as
-    /// they are.
+    /// Converts a whole JSON response to this encoding. Streams and objects without a protobuf message stay as they
+    /// are.
     pub fn write(self, response: Response<Body>) -> Response<Body> {
         let is_json = response.headers().get(header::CONTENT_TYPE) == Some(&Self::Json.content_type());
         if self == Self::Json || !is_json {
@@ -77,7 +77,7 @@ impl Encoding {
     }
 }
 
-/// Compresses a large answer if the client accepts gzip. Watches are not compressed.
+/// Compresses a large response if the client accepts gzip. Watches are not compressed.
 pub fn compress(accept_encoding: &str, response: Response<Body>) -> Response<Body> {
     let takes_gzip = accept_encoding.split(',').any(|clause| {
         let (name, quality) = clause.split_once(';').unwrap_or((clause, ""));
@@ -89,7 +89,7 @@ pub fn compress(accept_encoding: &str, response: Response<Body>) -> Response<Bod
     let (mut parts, body) = response.into_parts();
     let body = match body {
         Body::Full(Some(bytes)) if bytes.len() < GZIP_FROM_BYTES => Body::Full(Some(bytes)),
-        // Whether another server's answer is compressed is that server's choice.
+        // Whether another server's response is compressed is that server's choice.
         as_it_is @ (Body::Full(None) | Body::Passed(_)) => as_it_is,
         large => {
             parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -101,7 +101,7 @@ pub fn compress(accept_encoding: &str, response: Response<Body>) -> Response<Bod
     Response::from_parts(parts, body)
 }
 
-/// Compresses piece by piece, so that a large list is never in memory as a whole.
+/// Compresses chunk by chunk, so that a large list is never in memory as a whole.
 fn gzip(body: Body) -> Body {
     let pieces = match body {
         Body::Full(bytes) => stream::iter(bytes).boxed(),
@@ -112,7 +112,7 @@ fn gzip(body: Body) -> Body {
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
     Body::stream(stream::unfold((pieces, Some(encoder)), |(mut pieces, encoder)| async move {
         let mut encoder = encoder?;
-        // Small pieces may stay in the encoder's buffer.
+        // Small chunks may stay in the encoder's buffer.
         while let Some(piece) = pieces.next().await {
             encoder.write_all(&piece).expect("writing to memory does not fail");
             if !encoder.get_ref().is_empty() {

@@ -23,7 +23,7 @@ struct Eviction {
     delete_options: Option<DeleteOptions>,
 }
 
-/// Answers `POST …/pods/NAME/eviction`.
+/// Handles `POST …/pods/NAME/eviction`.
 pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
     let typed = |eviction: &mut Eviction| {

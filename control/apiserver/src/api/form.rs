@@ -1,4 +1,4 @@
-//! The form of objects in an answer: complete, as a table, or their metadata only.
+//! The form of objects in a response: complete, as a table, or their metadata only.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use naru_store::Entry;
 /// The `kind` of an object that has only its metadata.
 pub const METADATA_KIND: &str = "PartialObjectMetadata";
 
-/// The form that an `Accept` header asks for.
+/// The form that an `Accept` header requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Plain,
@@ -115,7 +115,7 @@ impl Form {
         Self::negotiate(&others.join(","), "", true).map(|(form, _)| form)
     }
 
-    /// The refusal of an `Accept` header, in Kubernetes' words. These mention protobuf even where it is not
+    /// The error for an unsupported `Accept` header, in Kubernetes' words. These mention protobuf even where it is not
     /// available, and no forms.
     fn unacceptable() -> ApiError {
         ApiError::NotAcceptable(
@@ -125,8 +125,8 @@ impl Form {
         )
     }
 
-    /// Checks that the answer, an object or a list, can have this form. `go_type` is its type in
-    /// kube-apiserver, for the message.
+    /// Checks that the response, an object or a list, can have this form. `go_type` is its type in kube-apiserver, for
+    /// the message.
     ///
     /// # Errors
     /// 406 if a list is requested as an object, or an object as a list.

@@ -1,7 +1,7 @@
-//! Passes on requests to other servers: node agents, pods and extension API servers.
+//! Forwards requests to other servers: node agents, pods and extension API servers.
 //!
-//! Each request gets its own connection, so that clients cannot affect each other and an upgraded connection
-//! can become a tunnel. **Invariant:** bodies are passed on without being read.
+//! Each request gets its own connection, so that clients cannot affect each other and an upgraded connection can become
+//! a tunnel. **Invariant:** bodies are forwarded without being read.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, header, request::Parts};
@@ -17,8 +17,8 @@ use crate::upstream::Upstream;
 /// Size of the buffer for each direction of a tunnel, in bytes.
 const TUNNEL_BUFFER: usize = 32 << 10;
 
-/// Passes on the client's request to `server`, with another path and other headers. An upgraded connection
-/// becomes a tunnel.
+/// Forwards the client's request to `server`, with another path and other headers. An upgraded connection becomes a
+/// tunnel.
 pub async fn forward(
     server: &Upstream,
     exchange: Exchange<'_>,
@@ -42,7 +42,7 @@ pub async fn forward(
     })
 }
 
-/// The client's side of a connection that it asks to upgrade to another protocol.
+/// The client's side of the connection, if it requests an upgrade to another protocol.
 pub fn upgrade_of(parts: &Parts) -> Option<OnUpgrade> {
     if !is_upgrade(&parts.headers) {
         return None;
@@ -58,7 +58,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
     asks && headers.contains_key(header::UPGRADE)
 }
 
-/// Joins two upgraded connections until one of them ends, or `shutdown`. Returns the answer for the client.
+/// Joins two upgraded connections until one of them closes, or `shutdown`. Returns the response for the client.
 pub fn tunnel(
     client: OnUpgrade,
     mut answer: Response<Incoming>,
@@ -90,7 +90,7 @@ pub fn tunnel(
     response
 }
 
-/// Headers about one connection, which are never passed on.
+/// Hop-by-hop headers, which are never forwarded.
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -102,7 +102,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 
-/// The client's headers for the other server, without credentials and headers about the connection.
+/// The client's headers for the other server, without credentials and hop-by-hop headers.
 pub fn passed_on(headers: &HeaderMap) -> HeaderMap {
     let mut passed = headers.clone();
     let connection = headers.get_all(header::CONNECTION).into_iter().filter_map(|value| value.to_str().ok());
@@ -113,7 +113,7 @@ pub fn passed_on(headers: &HeaderMap) -> HeaderMap {
         passed.remove(name);
     }
     passed.remove(header::AUTHORIZATION);
-    passed.remove(header::EXPECT); // This server answers it.
+    passed.remove(header::EXPECT); // This server handles the Expect header itself.
     let acting: Vec<_> =
         passed.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
     for name in acting {
@@ -144,7 +144,7 @@ fn without_bearer(headers: &mut HeaderMap) {
     };
 }
 
-/// The server's answer for the client, without headers about the connection.
+/// The server's response for the client, without hop-by-hop headers.
 pub fn pass_back(answer: Response<Incoming>) -> Response<Body> {
     let (mut parts, body) = answer.into_parts();
     for name in HOP_BY_HOP {
@@ -155,7 +155,7 @@ pub fn pass_back(answer: Response<Incoming>) -> Response<Body> {
     Response::from_parts(parts, Body::Passed(body))
 }
 
-/// The error for a server's refusal, in the server's own words.
+/// Converts a server's error response, keeping its message.
 pub async fn refusal(answer: Response<Incoming>) -> ApiError {
     const MAX_BYTES: usize = 64 << 10;
     let status = answer.status();

@@ -1,4 +1,4 @@
-//! Handles an HTTP request: authenticates it, finds its handler, and turns every outcome into an answer.
+//! Handles an HTTP request: authenticates it, finds its handler, and turns every outcome into a response.
 
 use std::{collections::BTreeMap, net::IpAddr, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
@@ -63,18 +63,18 @@ pub struct State {
     build: Build,
     /// Longest duration of a request.
     request_timeout: Duration,
-    /// Cancelled when the server shuts down; ends watches and other long answers.
+    /// Cancelled when the server shuts down; ends watches and other long-running responses.
     pub(super) shutdown: CancellationToken,
-    /// The long-running parts of the process, for their health and metrics.
+    /// The supervised tasks of the process, for their health and metrics.
     pub(super) parts: Supervisor,
 }
 
 impl State {
-    /// `fairness` gives requests their seats. `kubelet_client` is the client certificate for node agents. The
-    /// shutdown of `parts` ends long answers.
+    /// `fairness` gives requests their seats. `kubelet_client` is the client certificate for node agents. The shutdown
+    /// of `parts` ends long-running responses.
     ///
     /// # Errors
-    /// That the certificate cannot be used for TLS.
+    /// The certificate cannot be used for TLS.
     pub fn new(
         registry: Registry,
         authenticator: Authenticator,
@@ -195,7 +195,7 @@ impl ContentType {
         }
     }
 
-    /// The refusal of another encoding. `more` lists those that are accepted beside JSON and YAML.
+    /// The error for an unsupported encoding. `more` lists the encodings that are accepted beside JSON and YAML.
     fn unsupported(more: &str) -> ApiError {
         ApiError::UnsupportedMediaType(format!(
             "the body of the request was in an unknown format - accepted media types include: application/json, \
@@ -222,7 +222,7 @@ impl ContentType {
     }
 }
 
-/// Answers one request of `caller`, also if its handler fails or panics.
+/// Handles one request of `caller`, also if its handler fails or panics.
 pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Incoming>) -> Response<Body> {
     let began = state.metrics.begin();
     let (parts, body) = request.into_parts();
@@ -237,7 +237,7 @@ pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Inc
     let record = audit.map(|audit| audit.begin(&parts, query.flag("watch"), caller.address));
     let notes = Notes::new(record.is_some());
     let answer = {
-        // Pinned here, because passing on a future by value copies it, and this one is large.
+        // Pinned here, because passing a future by value copies it, and this one is large.
         let answer = pin!(async {
             let (deadline, record) = (deadline?, record.as_ref());
             let answer = pin!(async {
@@ -289,8 +289,8 @@ pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Inc
     if parts.method == Method::HEAD { without_body(response) } else { response }
 }
 
-/// Answers a HEAD request: only the headers, with the length of the body. In HTTP/2, hyper would also send
-/// the body, which clients treat as an error of the connection.
+/// The response to a HEAD request: only the headers, with the length of the body. In HTTP/2, hyper would also send the
+/// body, which clients treat as an error of the connection.
 fn without_body(mut response: Response<Body>) -> Response<Body> {
     let length = response.body().size_hint().exact().filter(|length| *length > 0);
     if let (Some(length), header::Entry::Vacant(place)) =
@@ -301,7 +301,7 @@ fn without_body(mut response: Response<Body>) -> Response<Body> {
     response.map(|_| Body::Full(None))
 }
 
-/// Whether a person reads the answer: `?pretty=` says so, or the client is curl, Wget or a browser.
+/// Whether a person reads the response: `?pretty=` says so, or the client is curl, Wget or a browser.
 fn is_pretty(query: &Query<'_>, parts: &Parts) -> bool {
     if query.has("pretty") {
         return query.flag("pretty");
@@ -494,16 +494,15 @@ impl<'a> Exchange<'a> {
         if self.parts.method == Method::GET { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
     }
 
-    /// Takes a seat and authorizes the request, for a path that is not a resource's.
+    /// Takes a seat and authorizes the request, for a non-resource URL.
     pub async fn enter_path(&mut self) -> Result<(), ApiError> {
         let (attributes, user) = (self.path_attributes(), self.user.clone());
         self.seats.take(self.state, &user, &attributes, (1, self.parts.uri.path())).await?;
         self.authorize_path().await
     }
 
-    /// Takes `width` seats and authorizes a request of `user`. If the body is still on its way, the order is
-    /// reversed: the request is authorized, reads its body, and only then takes seats, so that slow uploads
-    /// hold none.
+    /// Takes `width` seats and authorizes a request of `user`. If the body is still arriving, the order is reversed:
+    /// the request is authorized, reads its body, and only then takes seats, so that slow uploads hold none.
     pub async fn enter(
         &mut self,
         user: &User,
@@ -521,7 +520,7 @@ impl<'a> Exchange<'a> {
         self.seats.take(self.state, user, attributes, seats).await
     }
 
-    /// Authorizes the request, for a path that is not a resource's.
+    /// Authorizes the request, for a non-resource URL.
     pub async fn authorize_path(&self) -> Result<(), ApiError> {
         self.authorize(&self.user, &self.path_attributes()).await
     }
@@ -555,7 +554,7 @@ pub fn text_response(status: StatusCode, content_type: &'static str, text: Strin
     response
 }
 
-/// The answer for an error: its `Status`.
+/// The response for an error: its `Status`.
 pub fn failure(error: &ApiError) -> Response<Body> {
     if let ApiError::Internal(why) = error {
         tracing::error!(%why, "a request failed");
@@ -581,7 +580,7 @@ pub fn success(details: Value) -> Bytes {
     }))
 }
 
-/// An answer with a body that is already encoded.
+/// A response with a body that is already encoded.
 pub fn encoded_response(content_type: HeaderValue, body: Body) -> Response<Body> {
     let mut response = json_response(StatusCode::OK, body);
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);

@@ -11,7 +11,7 @@ pub struct Check {
     pub failure: Option<String>,
 }
 
-/// The answer to a health request.
+/// The response to a health request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Health {
     pub is_healthy: bool,

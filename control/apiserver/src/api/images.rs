@@ -1,10 +1,10 @@
 //! The cluster's image store over HTTP: `/naru/v1/images` and `/naru/v1/blobs/DIGEST`.
 //!
 //! `PUT /naru/v1/images?name=NAME` takes a WebAssembly file. With `&id=DIGEST` it takes an archive that has the
-//! container image with this id. The answer comes when most members have the content, or else has a `warning`.
-//! Nodes follow the store with `?since=REVISION`, which returns the images only if they have changed since
-//! then. With `&wait=true` the answer waits for a change.
-//! `GET /naru/v1/images/missing` names the images whose content this member lacks.
+//! container image with this id. The response comes when most members have the content, or else has a `warning`. Nodes
+//! follow the store with `?since=REVISION`, which returns the images only if they have changed since then. With
+//! `&wait=true` the response waits for a change. `GET /naru/v1/images/missing` names the images whose content this
+//! member lacks.
 
 use std::time::Duration;
 
@@ -26,12 +26,12 @@ use naru_store::Revision;
 use crate::images::LibraryError;
 
 const PIECE_BYTES: usize = 256 << 10;
-/// Longest wait for a change, after which the node asks again.
+/// Longest wait for a change, after which the node polls again.
 const PATIENCE: Duration = Duration::from_mins(4);
 const FEW_COPIES: &str = "most members of the control plane have not copied this image yet, so it may be lost with this \
                           server; they go on trying (see `naru member ls`)";
 
-/// Answers a request below `/naru/v1/`.
+/// Handles a request below `/naru/v1/`.
 pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     let library = &exchange.state.images;
     let path = exchange.parts.uri.path().trim_start_matches("/naru/v1/");
@@ -73,7 +73,7 @@ pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
         (&Method::GET, blob) if blob.starts_with("blobs/") => {
             let digest = blob.trim_start_matches("blobs/");
             let not_found = || ApiError::NotFound { resource: "blobs".into(), name: digest.into() };
-            // Members ask each other without waiting, as all might lack it.
+            // Members query each other without waiting, as all might lack the blob.
             let found = match exchange.query.text("wait") {
                 "false" => library.blob(digest),
                 _ => library.blob_when_copied(digest).await,

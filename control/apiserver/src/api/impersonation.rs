@@ -41,7 +41,7 @@ const MANY: usize = 4;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Impersonated {
     pub user: Arc<User>,
-    /// The verb that allowed it, if that does not allow all requests: `impersonate:user-info`.
+    /// The verb that allowed a constrained impersonation: `impersonate:user-info`.
     pub constraint: Option<&'static str>,
 }
 
@@ -57,7 +57,7 @@ pub async fn impersonated(
     authorizer: &Authorizer,
 ) -> Result<Option<Impersonated>, ApiError> {
     let Some(wanted) = RequestedIdentity::read(headers)? else { return Ok(None) };
-    // Boxed, so that the futures of other requests need not have room for this.
+    // Boxed, to keep the futures of other requests small.
     Box::pin(permitted(wanted, sender, target(), authorizer)).await.map(Some)
 }
 

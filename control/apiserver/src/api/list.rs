@@ -28,7 +28,7 @@ use crate::registry::{ApiCall, Registry};
 
 /// Longest wait for a revision that this member does not have yet.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Lists larger than this are sent in pieces of this size, in bytes.
+/// Lists larger than this are sent in chunks of this size, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 /// Items from this size on are sent without copying them, in bytes. Smaller ones are copied, which is faster
 /// than sending each by itself.
@@ -211,7 +211,7 @@ pub async fn wait_for(store: &Store, asked: Revision) -> Result<(), ApiError> {
     }
 }
 
-/// Answers a LIST in the requested form.
+/// Handles a LIST in the requested form.
 pub async fn list(
     registry: &Registry,
     served: &Arc<Served>,
@@ -328,7 +328,7 @@ struct ListTypes<'a> {
     names_items: bool,
 }
 
-/// Encodes a list as JSON or protobuf. YAML is made of the JSON later, which must be in one piece for that.
+/// Encodes a list as JSON or protobuf. YAML is made of the JSON later, which must be in one chunk for that.
 async fn encode(
     encoding: Encoding,
     types: &ListTypes<'_>,
@@ -353,7 +353,7 @@ async fn encode(
     })
 }
 
-/// The JSON `{"kind":…,"apiVersion":…,"metadata":…,"items":[…]}`, in one piece if it is small.
+/// The JSON `{"kind":…,"apiVersion":…,"metadata":…,"items":[…]}`, in one chunk if it is small.
 fn join(
     types: &ListTypes<'_>,
     metadata: &Value,
@@ -372,13 +372,13 @@ fn join(
     if pieces.is_over { whole(first).into() } else { Body::Parts(Box::new(first.into_iter().chain(pieces))) }
 }
 
-/// Concatenates all texts.
+/// Concatenates all chunks.
 fn whole(pieces: impl IntoIterator<Item = Parts>) -> Bytes {
     let texts: Vec<_> = pieces.into_iter().flat_map(Parts::into_texts).collect();
     texts.concat().into()
 }
 
-/// The JSON of a list in pieces of about [`PIECE_BYTES`].
+/// The JSON of a list in chunks of about [`PIECE_BYTES`].
 struct Pieces<I> {
     items: I,
     /// The start of each item, with its type, which is left out in lists; "" if items keep it.

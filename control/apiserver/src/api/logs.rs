@@ -1,4 +1,4 @@
-//! Container logs: requested from the agent of the pod's node, and passed on as they arrive.
+//! Container logs: requested from the agent of the pod's node, and forwarded as they arrive.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use naru_model::ApiError;
 
 use crate::registry::ApiCall;
 
-/// Answers `GET …/pods/NAME/log`.
+/// Handles `GET …/pods/NAME/log`.
 pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state;
     let entry = state.registry.entry(call)?;

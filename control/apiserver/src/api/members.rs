@@ -1,7 +1,7 @@
 //! The members of the control plane over HTTP: `/naru/v1/members`.
 //!
-//! `POST` with `{"name": "birch", "address": "10.0.0.2:6443"}` adds a member, and answers with its id and the files that all members
-//! share, the authority's key among them. `DELETE /naru/v1/members/NAME` removes one.
+//! `POST` with `{"name": "birch", "address": "10.0.0.2:6443"}` adds a member, and responds with its id and the files
+//! that all members share, including the CA key. `DELETE /naru/v1/members/NAME` removes one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,19 +22,19 @@ use super::{
 };
 
 const MAX_NAME: usize = 253;
-/// The file in a cluster's data folder with its network mode.
+/// The file in a cluster's data directory with its network mode.
 pub const NETWORK_FILE: &str = "network";
 
-/// A machine that wants to become a member.
+/// A host that wants to become a member.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Unique in the cluster, and formed like a host name.
+    /// The member's name: unique in the cluster, and formed like a host name.
     pub name: String,
-    /// Where the others reach it: `10.0.0.2:6443`.
+    /// The address at which other members reach the candidate: `10.0.0.2:6443`.
     pub address: String,
     /// The network mode that its user has chosen, which must be that of the cluster.
     pub network: Option<String>,
-    /// Lets the machine ask again with a token that is for one member.
+    /// Lets the host retry with a token that is limited to one member.
     #[serde(default)]
     pub attempt: JoinAttempt,
 }
@@ -42,13 +42,13 @@ pub struct Candidate {
 /// The keys and settings that a new member needs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Welcome {
-    /// For [`naru_store::Store::prepare_join`].
+    /// The new member's id, for [`naru_store::Store::prepare_join`].
     pub id: u64,
-    /// Contents in base64, by path below the data folder.
+    /// Contents in base64, by path below the data directory.
     pub files: BTreeMap<String, String>,
 }
 
-/// Answers a request for `/naru/v1/members` or, with a `name`, for one of them.
+/// Handles a request for `/naru/v1/members` or, with a `name`, for one member.
 pub async fn answer(exchange: Exchange<'_>, name: Option<&str>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state.clone();
     let store = state.registry.store();
@@ -91,10 +91,11 @@ pub async fn answer(exchange: Exchange<'_>, name: Option<&str>) -> Result<Respon
     }
 }
 
-/// Adds a member, and answers its id. A token for one member is used up first, so that only one of two machines gets the keys.
+/// Adds a member, and returns its id. A token for one member is used up first, so that only one of two hosts gets the
+/// keys.
 async fn add(client: &ApiClient, user: &User, candidate: &Candidate) -> Result<u64, ApiError> {
     let unused = match use_up_token(client, user, candidate).await {
-        // Another machine was faster, as the token now says.
+        // Another host was faster, as the token now says.
         Err(ApiError::Conflict { .. }) => use_up_token(client, user, candidate).await?,
         used => used?,
     };
@@ -107,7 +108,8 @@ async fn add(client: &ApiClient, user: &User, candidate: &Candidate) -> Result<u
     Ok(added?)
 }
 
-/// Records the candidate in the Secret of the user's token, if that is for one member. Answers the Secret that would undo it.
+/// Records the candidate in the Secret of the user's token, if the token is for one member. Returns the Secret that
+/// would undo this.
 async fn use_up_token(
     client: &ApiClient,
     user: &User,
@@ -120,7 +122,7 @@ async fn use_up_token(
     let secret = decode(client.store().snapshot().get(&key).ok_or(ApiError::Unauthorized)?)?;
     let used = candidate.attempt.use_up(&secret, &candidate.name).map_err(ApiError::Forbidden)?;
     let Some(used) = used else { return Ok(None) };
-    // Fails by its resourceVersion if another machine was faster.
+    // Fails by its resourceVersion if another host was faster.
     let written = decode(client.update(&used).await?)?;
     Ok(Some(Secret { metadata: written.metadata.clone(), ..Secret::clone(&secret) }))
 }

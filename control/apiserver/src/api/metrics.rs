@@ -17,7 +17,7 @@ use prometheus_client::{
 
 use crate::fairness::LevelLoad;
 
-/// The labels of a request. Those that do not apply are "", as for paths that are not a resource's.
+/// The labels of a request. Labels that do not apply are "", as for non-resource URLs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestKind {
     /// `All` for dry runs; "" for other requests.
@@ -117,7 +117,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format that the `Accept` header asks for.
+    /// The format that the `Accept` header requests.
     pub fn of(accept: &str) -> Self {
         if accept.contains("application/openmetrics-text") { Self::OpenMetrics } else { Self::Classic }
     }
@@ -235,7 +235,7 @@ impl Metrics {
         self.known.write().unwrap_or_else(PoisonError::into_inner).insert(labels, counters);
     }
 
-    /// The text of the page. `failures` tells how often each part of the server has failed.
+    /// The text of the page. `failures` tells how often each task of the server has failed.
     pub fn render<'a>(
         &self,
         store: &Store,
@@ -270,7 +270,7 @@ pub fn page(registry: &Registry, format: Format) -> String {
     }
 }
 
-/// The label `verb` for a path that is not a resource's.
+/// The label `verb` for a non-resource URL.
 fn verb_of(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",

@@ -1,8 +1,8 @@
 //! The HTTP API of the control plane.
 //!
-//! Handlers turn requests into calls of the registry, and entries into bytes. **Invariant:** every request
-//! gets an answer, and errors under the API's paths are a `Status`. Not here: connections and TLS (`plane`),
-//! authorization (`auth`), the rules for objects (`registry`).
+//! Handlers turn requests into calls of the registry, and entries into bytes. **Invariant:** every request gets a
+//! response, and errors under the API's paths are a `Status`. Not here: connections and TLS (`plane`), authorization
+//! (`auth`), the rules for objects (`registry`).
 
 pub mod aggregation; // Groups that other API servers serve.
 mod body;
@@ -16,7 +16,7 @@ mod encoding; // JSON, YAML, protobuf; gzip.
 mod evictions;
 mod extra_thread; // For requests with long bodies.
 mod form; // Complete objects, tables, or metadata only.
-mod forwarding; // Passes on requests to other servers.
+mod forwarding; // Forwards requests to other servers.
 mod handler;
 mod health;
 mod images;

@@ -1,5 +1,4 @@
-//! Answers for unknown paths: a `Status` below the API's own groups, and a line of text elsewhere, as in
-//! Kubernetes.
+//! Responses for unknown paths: a `Status` below the API's own groups, and a line of text elsewhere, as in Kubernetes.
 
 use http::{HeaderValue, Response, StatusCode, header};
 

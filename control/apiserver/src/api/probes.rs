@@ -31,7 +31,7 @@ const BEFORE_SERVING: &[&str] = &[
     "poststarthook/start-kubernetes-service-cidr-controller",
 ];
 
-/// Answers `/ENDPOINT` or `/ENDPOINT/CHECK`.
+/// Handles `/ENDPOINT` or `/ENDPOINT/CHECK`.
 pub async fn answer(
     state: &State,
     endpoint: &str,
@@ -58,8 +58,7 @@ pub async fn answer(
     Ok(text_response(status, PLAIN, text))
 }
 
-/// Runs all checks for the metrics of their results, so that these exist even if nobody asks for the server's
-/// health.
+/// Runs all checks for the metrics of their results, so that these exist even if nobody requests the server's health.
 pub async fn observe(state: &State) {
     for endpoint in ["healthz", "livez", "readyz"] {
         for check in checks(state, endpoint == "readyz").await {
@@ -74,8 +73,8 @@ async fn checks(state: &State, for_readiness: bool) -> Vec<Check> {
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some("no answer in time".into()),
     };
-    // Kubernetes' tools know the store's check as `etcd`. Once the store answers, this member's cache is up
-    // to date, too.
+    // Kubernetes' tools know the store's check as `etcd`. Once the store responds, this member's cache is up to date,
+    // too.
     let of_store: &[&str] =
         if for_readiness { &["etcd", "etcd-readiness", "informer-sync"] } else { &["etcd"] };
     let mut checks = vec![

@@ -1,9 +1,9 @@
 //! `pods/proxy`, `services/proxy` and `nodes/proxy`: HTTP to servers in the cluster, as used by `kubectl
 //! proxy`.
 //!
-//! The name in the path selects the server: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. The path after
-//! `proxy`, method, query, body and answer are passed on. Credentials are removed, and the `Location` of an
-//! answer is changed so that it works from outside. Upgraded connections become a tunnel.
+//! The name in the path selects the server: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. The path after `proxy`, method,
+//! query, body and response are forwarded. Credentials are removed, and the `Location` of a response is changed so that
+//! it works from outside. Upgraded connections become a tunnel.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use super::{body::Body, forwarding, handler::Exchange};
 use crate::registry::ApiCall;
 use crate::upstream::Upstream;
 
-/// Answers `…/NAME/proxy` and all paths below it. `asked` is the path after `proxy` in the URL, and `path`
-/// the one that the server gets, which admission may have changed.
+/// Handles `…/NAME/proxy` and all paths below it. `asked` is the path after `proxy` in the URL, and `path` the one that
+/// the server gets, which admission may have changed.
 pub async fn answer(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,

@@ -34,7 +34,7 @@ pub fn object(record: Option<&Record>, served: &Served, object: &dyn AnyObject) 
     });
 }
 
-/// Records the answer, or the start of a long one, and tells the client the record's id.
+/// Records the response, or the start of a long-running one, and tells the client the record's id.
 pub async fn answered(
     record: Record,
     mut response: Response<Body>,
@@ -53,7 +53,7 @@ pub async fn answered(
             record.answered(Answer { code, body: body.as_ref() }, has_failed).await;
             response
         }
-        // Answers that are sent in pieces are too large to be recorded.
+        // Streamed responses are too large to be recorded.
         _ => {
             record.answered(Answer { code, body: None }, has_failed).await;
             response

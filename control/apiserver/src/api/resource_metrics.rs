@@ -26,7 +26,7 @@ use crate::{
     resource_metrics::{ContainerMetrics, NodeMetrics, PodMetrics, Usage, Window},
 };
 
-/// Answers a get or a list.
+/// Handles a get or a list.
 pub async fn answer(
     exchange: Exchange<'_>,
     served: &Arc<Served>,

@@ -15,8 +15,8 @@ pub struct ResourcePath {
     pub namespace: String,
     pub name: String,
     pub subresource: String,
-    /// Whether the path itself asks for a watch, as `/api/v1/watch/pods` does. Deprecated, but still served
-    /// by Kubernetes.
+    /// Whether the path itself requests a watch, as `/api/v1/watch/pods` does. Deprecated, but still served by
+    /// Kubernetes.
     pub is_watch: bool,
     /// The path after the subresource `proxy`, as in the URL, with its leading slash.
     pub rest: String,

@@ -32,7 +32,7 @@ use crate::{
     registry::{ApiCall, Deleted, Outcome, check_name},
 };
 
-/// Answers a request below `/api/v1/` or `/apis/GROUP/VERSION/`.
+/// Handles a request below `/api/v1/` or `/apis/GROUP/VERSION/`.
 pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     let path = match ResourcePath::parse(&exchange) {
         Ok(path) => path,
@@ -46,11 +46,11 @@ pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
     let served = &*path.served;
     let verb = path.verb(&exchange)?;
     if exchange.parts.method != Method::GET {
-        // A client may have read what it builds on from another member.
+        // The request may depend on state that the client read from another member.
         exchange.state.registry.store().catch_up().await?;
     }
     *exchange.label = path.label(&exchange.query, verb);
-    // If no encoding is acceptable, the refusal is JSON.
+    // If no encoding is acceptable, the error is JSON.
     *exchange.encoding = negotiate(&exchange, served).map_or(Encoding::Json, |(_, encoding)| encoding);
     let user = exchange.user.clone();
     // Query parameters of connections are for the other server, not options of a write.
@@ -87,7 +87,7 @@ pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
         call.warn([text]);
         call.annotate(Level::Metadata, || ("k8s.io/deprecated".into(), "true".into()));
     }
-    // The most frequent request is handled here, so that its future need not have room for all the others.
+    // The most frequent request is handled here, so that its future is not as large as those of all the others.
     if path.subresource.is_empty() && verb == "get" && !served.is_virtual {
         return get(&exchange, &call).await;
     }
@@ -210,7 +210,7 @@ async fn whole(
                 let (namespace, name) = (entry.meta.namespace.as_str(), entry.meta.name.as_str());
                 let call = ApiCall { namespace, name, dry_run, ..*call };
                 match registry.delete(&call, &options).await {
-                    // An object that was deleted in the meantime is what the client wants.
+                    // An object that was deleted in the meantime counts as a success.
                     Ok(_) | Err(ApiError::NotFound { .. }) => (),
                     Err(error) => return Err(error),
                 }
@@ -223,7 +223,7 @@ async fn whole(
     }
 }
 
-/// The answer to a list. A `body` in protobuf is already encoded; YAML is made from JSON later.
+/// The response to a list. A `body` in protobuf is already encoded; YAML is made from JSON later.
 pub(super) fn list_response(encoding: Encoding, body: Body) -> Response<Body> {
     match encoding {
         Encoding::Protobuf => encoded_response(encoding.content_type(), body),
@@ -250,7 +250,7 @@ async fn watch_collection(
     websocket::carry(exchange.parts, answer, Content::Events(encoding), &state.shutdown)
 }
 
-/// Gets, updates or patches the whole object, or a part that has the same type.
+/// Gets, updates or patches the whole object, or a subresource that has the same type.
 async fn part(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,
@@ -330,7 +330,7 @@ pub(super) fn decode_as<T: serde::de::DeserializeOwned>(kind: &str, json: &[u8])
     })
 }
 
-/// The answer to a write: the object in the requested form.
+/// The response to a write: the object in the requested form.
 fn write_response(call: &ApiCall<'_>, form: Form, outcome: Outcome) -> Result<Response<Body>, ApiError> {
     let status = if outcome.is_created { StatusCode::CREATED } else { StatusCode::OK };
     let bytes = match (&outcome.entry, call.served.conversion) {
@@ -349,8 +349,8 @@ fn write_response(call: &ApiCall<'_>, form: Form, outcome: Outcome) -> Result<Re
     Ok(json_response(status, bytes))
 }
 
-/// The answer to a delete. It is the object if that still exists, and for some kinds its last state;
-/// otherwise a `Status`, which is the same in every form.
+/// The response to a delete. It is the object if that still exists, and for some kinds its last state; otherwise a
+/// `Status`, which is the same in every form.
 fn delete_response(call: &ApiCall<'_>, form: Form, deleted: Deleted) -> Result<Response<Body>, ApiError> {
     match deleted {
         Deleted::Pending(outcome) => write_response(call, form, Outcome { is_created: false, ..outcome }),

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::registry::ApiCall;
 
-/// Answers a review that the user is authorized to send.
+/// Handles a review that the user is authorized to send.
 pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state.clone();
     let form = Form::negotiate_without_tables(exchange.accept())?;
@@ -57,7 +57,7 @@ async fn fill(state: &State, call: &ApiCall<'_>, review: &mut dyn AnyObject, err
         }
         review.status = Some(token_status(state, review).await);
     } else if let Some(review) = review.get_mut::<SelfSubjectReview>() {
-        // The answer has its own metadata: the time at which it is true.
+        // The response has its own metadata: the time at which it is true.
         review.metadata =
             ObjectMeta { creation_timestamp: Some(Time(Timestamp::now())), ..ObjectMeta::default() };
         review.status = Some(SelfSubjectReviewStatus { user_info: Some(user_info(call.user)) });

@@ -24,8 +24,8 @@ pub struct RequestSeats {
 }
 
 impl RequestSeats {
-    /// Finds the request's FlowSchema, so that the answer names it even if the request is refused before it
-    /// takes a seat.
+    /// Finds the request's FlowSchema, so that the response names it even if the request is refused before it takes a
+    /// seat.
     pub fn classify(&mut self, state: &State, user: &User, attributes: &Attributes<'_>) {
         self.schema = Some(state.fairness.classify(user, attributes));
     }
@@ -56,7 +56,7 @@ impl RequestSeats {
         Ok(())
     }
 
-    /// Adds the headers to the answer and gives back the seats; for a list, only when it has been sent.
+    /// Adds the headers to the response and gives back the seats; for a list, only when it has been sent.
     pub fn end(self, mut response: Response<Body>, is_list: bool) -> Response<Body> {
         if let Some(schema) = &self.schema {
             let headers = response.headers_mut();

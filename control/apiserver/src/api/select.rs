@@ -1,4 +1,4 @@
-//! Selects the objects of a collection that a request asks for.
+//! Selects the objects of a collection that match a request.
 
 use std::sync::Arc;
 

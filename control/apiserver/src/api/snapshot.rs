@@ -16,7 +16,7 @@ use super::{
 use crate::backup::Backup;
 
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces that wait for the client.
+/// The capacity of the queue to the client, in chunks.
 const QUEUE: usize = 4;
 
 pub async fn answer(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError> {
@@ -26,7 +26,7 @@ pub async fn answer(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError>
     let backup = backup.map_err(ApiError::Internal)?;
     let size = backup.size();
     let (sender, mut receiver) = mpsc::channel(QUEUE);
-    // Ends when the client does.
+    // The task stops when the client disconnects.
     tokio::task::spawn_blocking(move || {
         if let Err(error) = backup.write(BufWriter::with_capacity(PIECE_BYTES, Pieces(sender))) {
             tracing::warn!(%error, "a snapshot was not completed");
@@ -42,7 +42,7 @@ pub async fn answer(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError>
     Ok(response)
 }
 
-/// Sends what is written.
+/// A writer that sends its bytes to a channel, in chunks.
 struct Pieces(mpsc::Sender<Bytes>);
 
 impl Write for Pieces {

@@ -1,4 +1,4 @@
-//! Passes calls of controllers on to storage drivers, through the agents of their nodes.
+//! Forwards calls of controllers to storage drivers, through the agents of their nodes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::node_client::{NodeClient, send};
 const MAX_ANSWER: usize = 4 << 20;
 const DEADLINE_EXCEEDED: i32 = 4;
 const UNAVAILABLE: i32 = 14;
-/// The time that an agent has for its part of a call, after the driver's.
+/// The extra time that the agent gets for a call, on top of the driver's timeout.
 const AGENT_TIME: Duration = Duration::from_secs(5);
 
 /// The storage drivers of all nodes.
@@ -27,7 +27,7 @@ pub struct NodeStorageDrivers {
 }
 
 impl NodeStorageDrivers {
-    /// The driver's answer. The outer error says why there is none.
+    /// The driver's response. The outer error says why there is none.
     async fn forward(&self, call: DriverCall<'_>) -> Result<Result<Bytes, DriverFailure>, String> {
         let DriverCall { node, driver, method, request, limit } = call;
         let agent = self.nodes.agent(&self.store, node).map_err(|error| error.to_string())?;

@@ -33,7 +33,7 @@ const NEGOTIATION: [HeaderName; 7] = [
     HeaderName::from_static("x-stream-protocol-version"),
 ];
 
-/// Answers `…/pods/NAME/SUBRESOURCE`.
+/// Handles `…/pods/NAME/SUBRESOURCE`.
 pub async fn answer(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,

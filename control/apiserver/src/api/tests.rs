@@ -1,4 +1,4 @@
-//! The API as clients see it: requests over a socket, and their JSON answers.
+//! The API as clients see it: requests over a socket, and their JSON responses.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -51,7 +51,7 @@ struct Cluster {
     _folder: Folder,
 }
 
-/// A temporary folder for certificates and images.
+/// A temporary directory for certificates and images.
 struct Folder(std::path::PathBuf);
 
 impl Folder {
@@ -72,7 +72,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A complete answer.
+/// A complete response.
 struct Answer {
     status: u16,
     headers: http::HeaderMap,
@@ -83,7 +83,7 @@ impl Answer {
     fn message(&self) -> &str {
         self.body["message"].as_str().unwrap_or_default()
     }
-    /// The body, after checking that the answer has this status.
+    /// The body, after checking that the response has this status.
     fn expect(self, status: u16) -> Value {
         assert_eq!(self.status, status, "{}", self.body);
         self.body

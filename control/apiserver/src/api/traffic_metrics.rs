@@ -3,8 +3,8 @@
 //! The metrics are those of [`METRICS`]. Custom ones exist for pods, for every object whose selector finds pods (Services,
 //! Deployments, …), and for namespaces. The external ones are those of Services, with the label `service`.
 //!
-//! Where no node knows of the requests, there is no metric. An autoscaler then keeps the size, while it would shrink its target if
-//! the answer were zero.
+//! Where no node knows of the requests, there is no metric. An autoscaler then keeps the size, while it would shrink
+//! its target if the value were zero.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,7 +30,7 @@ pub const EXTERNAL: &str = "external.metrics.k8s.io";
 /// The groups with their versions, the preferred one first.
 pub const GROUPS: [(&str, &[&str]); 2] = [(CUSTOM, &["v1beta2", "v1beta1"]), (EXTERNAL, &["v1beta1"])];
 
-/// Answers a request below `/apis/custom.metrics.k8s.io/` or `/apis/external.metrics.k8s.io/`.
+/// Handles a request below `/apis/custom.metrics.k8s.io/` or `/apis/external.metrics.k8s.io/`.
 pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     aggregation::enter(&mut exchange).await?;
     exchange.get_only()?;
@@ -128,8 +128,8 @@ struct Readings<'a> {
 }
 
 impl Readings<'_> {
-    /// The objects of a resource with this name, or for `*` the pods with these labels, as references with their rates. Those of
-    /// which nothing is known are left out.
+    /// The objects of a resource with this name, or for `*` the pods with these labels, as references with their rates.
+    /// Objects without known rates are left out.
     fn objects(
         &self,
         resource: &str,
@@ -191,7 +191,8 @@ impl Readings<'_> {
             .collect()
     }
 
-    /// All requests of the pods with these labels. `None` if there are such pods, and nothing is known of any.
+    /// The total request rates of the pods with these labels. `None` if there are such pods, and nothing is known of
+    /// any.
     fn rates(&self, namespace: &str, selector: &Selector) -> Option<TrafficRates> {
         let scope = Scope::namespace("pods", namespace);
         let view = self.registry.store().snapshot();
@@ -199,7 +200,7 @@ impl Readings<'_> {
         TrafficRates::sum_of_known(pods.map(|pod| self.of_pod(&pod)))
     }
 
-    /// `None` if nothing is known of the pod's requests. One that is ending gets no new ones.
+    /// The pod's request rates; `None` if they are unknown. A terminating pod gets no new requests.
     fn of_pod(&self, pod: &Entry) -> Option<TrafficRates> {
         let (newest, oldest) = &self.window;
         let rates = newest.rates(oldest, &pod.meta.namespace, &pod.meta.name);

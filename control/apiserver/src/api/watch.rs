@@ -29,14 +29,14 @@ use naru_store::{Entry, Event, EventKind, Lagged, Revision, StoreError, Watch};
 use crate::registry::{ApiCall, Registry};
 
 const BOOKMARK_EVERY: Duration = Duration::from_mins(1);
-/// Events are sent in pieces of about this size, in bytes.
+/// Events are sent in chunks of about this size, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 /// Number of events that are taken from the store at once.
 const EVENTS_AT_ONCE: usize = 64;
 /// Least duration of a watch without a timeout of its own; the longest is twice that.
 const LIFETIME: Duration = Duration::from_mins(30);
 
-/// Answers a WATCH. The stream ends with the client, at its timeout, or at `shutdown`.
+/// Handles a WATCH. The stream ends when the client disconnects, at its timeout, or at `shutdown`.
 pub async fn watch(
     registry: &Registry,
     served: &Arc<Served>,
@@ -108,8 +108,8 @@ pub async fn watch(
     })))
 }
 
-/// A watch that ends with its first event. It is a stream, too, because complete answers may be formatted
-/// over several lines.
+/// A watch that ends with its first event. It is a stream, too, because complete responses may be formatted over
+/// several lines.
 fn single(frame: Bytes) -> Body {
     Body::stream(stream::once(std::future::ready(frame)))
 }
@@ -121,7 +121,7 @@ struct Watcher {
     form: Form,
     encoding: Encoding,
     events: Watch,
-    /// Events that wait until the previous piece has been sent.
+    /// Events that wait until the previous chunk has been sent.
     taken: VecDeque<Arc<Event>>,
     initial: VecDeque<Arc<Entry>>,
     /// The revision for the bookmark after the initial events, until it has been sent.
@@ -133,7 +133,7 @@ struct Watcher {
     is_over: bool,
 }
 
-/// Why a watcher continues.
+/// Why a watcher wakes up.
 enum WakeReason {
     Events(Result<Vec<Arc<Event>>, Lagged>),
     Bookmark,
@@ -141,7 +141,7 @@ enum WakeReason {
 }
 
 impl Watcher {
-    /// The next piece of the stream; `None` at its end.
+    /// The next chunk of the stream; `None` at its end.
     async fn next(&mut self) -> Option<Bytes> {
         if self.is_over {
             return None;

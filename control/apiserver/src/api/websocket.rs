@@ -1,7 +1,7 @@
 //! Watches and logs over a WebSocket, for dashboards in browsers.
 //!
-//! Each message is one event of a watch or one piece of a log. Messages from the client are ignored, except
-//! for its close frame.
+//! Each message is one event of a watch or one chunk of a log. Messages from the client are ignored, except for its
+//! close frame.
 
 use std::{pin::pin, time::Duration};
 
@@ -32,14 +32,14 @@ const MAX_MESSAGE: usize = 64 << 10;
 /// How long to wait for the client's close frame, so that it can still read everything that was sent.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The content of an answer.
+/// The content of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
     Events(Encoding),
     Text,
 }
 
-/// Sends a long answer over a WebSocket if the client asks for one, and otherwise unchanged.
+/// Sends a long-running response over a WebSocket if the client requests one, and otherwise unchanged.
 pub fn carry(
     parts: &Parts,
     answer: Response<Body>,
@@ -99,7 +99,7 @@ fn agree(headers: &HeaderMap, content: Content) -> Result<(String, HeaderMap), A
     Ok((protocol.to_owned(), answer))
 }
 
-/// Sends all of `body`; stops when the client leaves.
+/// Sends all of `body`; stops when the client disconnects.
 async fn serve(client: OnUpgrade, body: Body, format: Format) {
     let connection = match client.await {
         Ok(connection) => TokioIo::new(connection),
@@ -117,7 +117,7 @@ async fn serve(client: OnUpgrade, body: Body, format: Format) {
     let messages = pieces.flat_map(|piece| stream::iter(format.messages(piece)));
     let mut messages = pin!(stream::iter(format.greeting()).chain(messages).map(Ok));
     let sending = async {
-        // If the client has left, no close frame is needed.
+        // If the client has disconnected, no close frame is needed.
         if sink.send_all(&mut messages).await.is_ok() {
             let farewell = CloseFrame { code: CloseCode::Normal, reason: "".into() };
             let _ = sink.send(Message::Close(Some(farewell))).await;

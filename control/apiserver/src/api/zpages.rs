@@ -74,7 +74,7 @@ impl ProcessInfo {
     }
 }
 
-/// Answers in the first format of `accept` that the page has.
+/// Responds in the first format of `accept` that the page has.
 fn page(
     accept: &str,
     kind: &str,

@@ -1,9 +1,9 @@
-//! Snapshots of the whole cluster, made while it runs: a file from which another data folder is made.
+//! Snapshots of the whole cluster, made while it runs: a file from which another data directory is made.
 //!
 //! The file is a tar archive, so that other tools can look into it. Its members, in this order:
 //!
 //! - `naru-snapshot.json`: the version of the format, and what was saved when
-//! - `files/PATH`: files of the cluster's data folder, such as keys, addresses and images
+//! - `files/PATH`: files of the cluster's data directory, such as keys, addresses and images
 //! - `objects`: all objects, as [`naru_store::Export`] has them
 //! - `sha256`: the checksum of all bytes before this member
 //!

@@ -1,4 +1,4 @@
-//! Checks snapshots, and makes data folders from them.
+//! Checks snapshots, and makes data directories from them.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{ABOUT, About, CHECKSUM, ENCRYPTION, FILES, FORMAT, OBJECTS, TAIL_BYTES};
 
-/// The folder below the data folder in which everything is made first.
+/// The staging directory below the data directory, in which everything is restored first.
 const DRAFT: &str = "restoring";
 const PIECE_BYTES: usize = 256 << 10;
 
@@ -40,7 +40,7 @@ pub enum RestoreError {
     Encryption(String),
 }
 
-/// Called with the number of bytes that were read; an error ends the work.
+/// Called with the number of bytes that were read; an error aborts the work.
 pub type OnProgress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
 /// A snapshot whose checksum is right.
@@ -79,8 +79,8 @@ impl SnapshotFile {
         Ok(Self { path: path.into(), file, about, size })
     }
 
-    /// Makes the data folder `dir`, which must be empty or new. If that fails, `dir` has no cluster. Returns the file with
-    /// the keys for encryption at rest, if the cluster had one.
+    /// Makes the data directory `dir`, which must be empty or new. If that fails, `dir` has no cluster. Returns the
+    /// file with the keys for encryption at rest, if the cluster had one.
     pub fn restore(&self, dir: &Path, on_progress: OnProgress) -> Result<Option<PathBuf>, RestoreError> {
         let unwritable = |source| RestoreError::Unwritable { path: dir.into(), source };
         let is_new = match fs::read_dir(dir) {
@@ -176,7 +176,7 @@ fn write(path: &Path, content: &mut impl Read) -> Result<(), RestoreError> {
     written.map_err(|source| RestoreError::Unwritable { path: path.into(), source })
 }
 
-/// Moves everything from the draft to `dir`: the control plane's folder last, because a cluster without it is a new
+/// Moves everything from the draft to `dir`: the control plane's directory last, because a cluster without it is a new
 /// one.
 fn publish(draft: &Path, dir: &Path) -> io::Result<()> {
     let mut names =
@@ -189,7 +189,7 @@ fn publish(draft: &Path, dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Reports what is read.
+/// A reader that reports its progress.
 struct Counted<'a> {
     file: &'a File,
     on_progress: OnProgress<'a>,

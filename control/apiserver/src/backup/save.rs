@@ -17,16 +17,16 @@ use crate::images::{FrozenImages, ImageLibrary};
 /// The files that a snapshot has beside objects and images.
 #[derive(Debug, Clone, Default)]
 pub struct BackupSources {
-    /// The cluster's data folder.
+    /// The cluster's data directory.
     pub root: PathBuf,
-    /// Files and folders of files below `root`.
+    /// Files and directories of files below `root`.
     pub paths: Vec<&'static str>,
     /// The file with the keys for encryption at rest, if there is one.
     pub encryption: Option<PathBuf>,
 }
 
 impl BackupSources {
-    /// The files that all members of a control plane share, by path below the data folder.
+    /// The files that all members of a control plane share, by path below the data directory.
     ///
     /// # Errors
     /// A sentence that names the file that cannot be read.
@@ -86,7 +86,7 @@ impl Backup {
             }
         }
         if let Some(path) = &sources.encryption {
-            // The server goes on with the old keys if the file is broken, but a restored cluster could not.
+            // The server keeps using the old keys if the file is broken, but a restored cluster could not.
             Encryptor::open(path)?;
             let text = fs::read(path).map_err(|error| unreadable(path, &error))?;
             members.push(Member::of_bytes(format!("{FILES}/{ENCRYPTION}"), text));
@@ -133,7 +133,7 @@ fn append(archive: &mut tar::Builder<impl Write>, created: Timestamp, member: Me
     archive.append_data(&mut header, member.name, &mut content)
 }
 
-/// A file that is opened when its turn comes: there may be more images than a process can have files open.
+/// A file that is opened lazily: there may be more images than a process can have files open.
 struct Unopened {
     path: PathBuf,
     file: Option<File>,
@@ -167,7 +167,7 @@ impl Read for Exactly {
     }
 }
 
-/// Hashes what it passes on.
+/// A writer that hashes the bytes that it forwards.
 struct Hashed<W> {
     to: W,
     hash: Sha256,
@@ -185,7 +185,7 @@ impl<W: Write> Write for Hashed<W> {
     }
 }
 
-/// The file `path`, or the files in the folder `path`. None if it does not exist.
+/// The file `path`, or the files in the directory `path`. Empty if it does not exist.
 fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(path.exists().then(|| path.to_owned()).into_iter().collect());

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::images::ImageLibrary;
 
-/// A data folder with a key, an object and an image, and a snapshot of it.
+/// A data directory with a key, an object and an image, and a snapshot of it.
 struct Saved {
     dir: TempDir,
     bytes: Vec<u8>,
@@ -44,7 +44,7 @@ impl Saved {
         Self { dir, bytes }
     }
 
-    /// Restores these bytes into the folder `name`.
+    /// Restores these bytes into the directory `name`.
     fn restore(&self, bytes: &[u8], name: &str) -> Result<(), String> {
         let file = self.dir.path().join("snapshot");
         fs::write(&file, bytes).unwrap();

@@ -1,5 +1,5 @@
-//! Finds the FlowSchema of a request. Schemas are indexed by subject, so that only rules that may name the
-//! request's user are looked at.
+//! Finds the FlowSchema of a request. Schemas are indexed by subject, so that only rules that may name the request's
+//! user are checked.
 
 use std::{collections::HashMap, sync::Arc};
 

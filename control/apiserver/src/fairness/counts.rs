@@ -12,7 +12,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Counts one request by the outcome of asking for seats.
+    /// Counts one request as dispatched or rejected.
     pub(super) fn note<T>(&self, outcome: &Result<T, Refused>) {
         let count = match outcome {
             Ok(_) => &self.dispatched,
@@ -26,7 +26,7 @@ impl Counts {
         self.dispatched.load(Ordering::Relaxed)
     }
 
-    /// Number of requests that got none, by the `reason` label of Kubernetes' metrics.
+    /// Number of requests that got no seat, by the `reason` label of Kubernetes' metrics.
     pub fn rejected(&self) -> [(&'static str, u64); 3] {
         [Refused::NoSeat, Refused::QueueFull, Refused::TimedOut]
             .map(|why| (why.reason(), self.refused[why as usize].load(Ordering::Relaxed)))

@@ -26,7 +26,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const LEND_EVERY: Duration = Duration::from_millis(100);
 
 impl Fairness {
-    /// Does both, and lends seats between levels, until `shutdown`. Objects are written as `client`.
+    /// Recompiles the plan, maintains the objects and lends seats between levels, until `shutdown`. Objects are written
+    /// as `client`.
     pub async fn follow(&self, client: &ApiClient, shutdown: CancellationToken) {
         let work = async { tokio::join!(self.keep_up(client), self.keep_lending()) };
         shutdown.run_until_cancelled(work).await;
@@ -42,7 +43,7 @@ impl Fairness {
                 continue;
             }
             let seen = view.revision();
-            drop(view); // It would keep outdated objects in memory.
+            drop(view); // The snapshot would keep outdated objects in memory.
             if let Err(error) = changed(client.store(), seen).await {
                 tracing::warn!(%error, "the objects of priority and fairness cannot be watched; trying again");
                 tokio::time::sleep(RETRY).await;
@@ -68,14 +69,14 @@ impl Fairness {
 async fn changed(store: &Store, seen: Revision) -> Result<(), StoreError> {
     let mut schemas = store.watch(Scope::all(SCHEMAS), seen)?;
     let mut levels = store.watch(Scope::all(LEVELS), seen)?;
-    // A watch that lagged behind has missed changes, so it counts as one.
+    // A watch that lagged behind has missed changes, so lagging counts as a change.
     tokio::select! {
         _ = schemas.next() => Ok(()),
         _ = levels.next() => Ok(()),
     }
 }
 
-/// Creates and updates the built-in objects, and writes the condition of schemas whose level came or went.
+/// Creates and updates the built-in objects, and writes the condition of schemas whose level was created or deleted.
 async fn maintain(client: &ApiClient, view: &Snapshot) -> Result<(), ApiError> {
     for level in flow_control::priority_levels() {
         match view.get(&Key::new(LEVELS, "", level.name())) {
@@ -187,7 +188,7 @@ mod tests {
         let task = tokio::spawn(async move { follower.follow(&of, ends).await });
         reported(&client, "global-default", "False").await;
 
-        // An object that Naru maintains is put right; one that a user took over is left alone.
+        // An object that Naru maintains is corrected; one that a user took over is left alone.
         let shares = |shares: i32| json!({ "limited": { "nominalConcurrencyShares": shares } });
         let patch = Patch::Merge(json!({ "spec": shares(7) }));
         client.patch::<PriorityLevelConfiguration>("", "system", "", patch).await.expect("patched");

@@ -31,7 +31,7 @@ pub enum Refused {
     NoSeat,
     /// The flow's queues are full.
     QueueFull,
-    /// The request waited for as long as it may.
+    /// The request timed out in its queue.
     TimedOut,
 }
 
@@ -143,7 +143,8 @@ impl Level {
     /// Sets the number of seats, and seats waiting requests that fit now.
     pub fn set_limit(&self, limit: u32) {
         if self.limit.swap(limit, Ordering::AcqRel) < limit {
-            // Under the lock, so that a request which has just found the level full is seen, or sees this.
+            // Under the lock, so that a request which has just found the level full is either seen here, or sees the
+            // new limit.
             self.dispatch(&mut self.waiting());
         }
     }

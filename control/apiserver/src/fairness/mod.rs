@@ -5,16 +5,16 @@
 //! look-ups and one atomic exchange while seats are free. `queues` decides the order of waiting requests,
 //! `seats` which level lends to which; both are pure.
 //!
-//! **How many seats.** A request holds a seat from the arrival of its last byte until its answer is ready to
-//! be sent. A read needs microseconds of CPU and never waits, so reads hardly use more seats than there are
-//! cores. A write waits for its group commit to reach the disk, and groups get better the more writes wait
-//! together, so what seats bound is the memory of bodies and objects. The server therefore has as many seats
-//! as kube-apiserver by default, 400 + 200, which also keeps the numbers that people know. LISTs do cost CPU:
-//! they take more seats the larger they are, and let other requests run before they begin.
+//! **How many seats.** A request holds a seat from the arrival of its last byte until its response is ready to be sent.
+//! A read needs microseconds of CPU and never waits, so reads hardly use more seats than there are cores. A write waits
+//! for its group commit to reach the disk, and groups get better the more writes wait together, so what seats bound is
+//! the memory of bodies and objects. The server therefore has as many seats as kube-apiserver by default, 400 + 200,
+//! which also keeps the numbers that people know. LISTs do cost CPU: they take more seats the larger they are, and let
+//! other requests run before they begin.
 //!
-//! A slow upload holds no seat. Kubernetes reads bodies within the handler, where a slow client only uses up
-//! its own deadline; here it would block a seat for up to a minute. Requests that are passed on to another
-//! API server are seated like others, as in Kubernetes.
+//! A slow upload holds no seat. Kubernetes reads bodies within the handler, where a slow client only uses up its own
+//! deadline; here it would block a seat for up to a minute. Requests that are forwarded to another API server are
+//! seated like others, as in Kubernetes.
 //!
 //! The control plane's own controllers take no seats. In Kubernetes they are HTTP clients with levels of
 //! their own (`workload-high`, `leader-election`), so that nobody can crowd them out. Here they are a few

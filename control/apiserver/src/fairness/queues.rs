@@ -17,7 +17,7 @@ use std::{
 /// The queues of a level, as in `QueuingConfiguration`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
-    /// At least one.
+    /// The number of queues; at least one.
     pub queues: u32,
     pub hand_size: u32,
     /// Longest queue, in requests.
@@ -139,7 +139,7 @@ impl<T> Queues<T> {
         Some(waiter.item)
     }
 
-    /// Notes that a request from [`Queues::start`] has ended after `elapsed`.
+    /// Records that a request from [`Queues::start`] has finished after `elapsed`.
     pub fn finish(&mut self, queue: u32, width: u32, elapsed: Duration) {
         if let Some(active) = self.active.get_mut(&queue) {
             active.seats_in_use = active.seats_in_use.saturating_sub(width);

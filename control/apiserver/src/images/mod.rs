@@ -2,9 +2,9 @@
 //! every node to fetch.
 //!
 //! A name and the digest that it points at are an entry of the replicated store. The content is a file,
-//! `blobs/sha256/HEX` in this member's folder: the WebAssembly file, or an archive with one container image. It
-//! is written before a name points at it, and removed when no name does any more. Other members copy it from there.
-//! Not here: the images that a node keeps and reading archives (`oci-fallback`), and the connections to other members.
+//! `blobs/sha256/HEX` in this member's directory: the WebAssembly file, or an archive with one container image. It is
+//! written before a name points at it, and removed when no name does any more. Other members copy it from there. Not
+//! here: the images that a node keeps and reading archives (`oci-fallback`), and the connections to other members.
 
 use std::{
     collections::BTreeSet,
@@ -30,9 +30,9 @@ use tokio::io::AsyncWriteExt as _;
 
 /// Largest WebAssembly file that can be imported, in bytes.
 const MAX_WASM_BYTES: u64 = 512 << 20;
-/// Largest archive, likewise.
+/// Largest archive that can be imported, in bytes.
 const MAX_ARCHIVE_BYTES: u64 = 16 << 30;
-/// The time that a node waits for content which this member still copies.
+/// How long a node waits for content that this member is still copying.
 const COPY_PATIENCE: Duration = Duration::from_mins(1);
 const COPY_POLL: Duration = Duration::from_millis(50);
 /// The least and the most time that an import waits for other members to copy its content.
@@ -42,7 +42,7 @@ const COPY_SPEED: u64 = 10 << 20;
 /// The internal resource under which names are stored; the API does not serve it.
 const IMAGES: &str = "~images";
 
-/// One name and what it points at.
+/// An image name and the content that it points at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LibraryImage {
     pub name: String,
@@ -103,7 +103,7 @@ pub trait ImageCopies: Send + Sync {
     fn others(&self) -> Vec<MemberStatus>;
     /// Whether the member at `address` says within seconds that it has the content.
     fn is_at<'a>(&'a self, address: &'a str, digest: &'a str) -> BoxFuture<'a, bool>;
-    /// Waits until most members with a vote have the content that this one has. May wait for ever.
+    /// Waits until a majority of the voters have the content that this member has. May wait for ever.
     fn reach_majority<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, ()>;
 }
 
@@ -122,7 +122,7 @@ pub struct ImageLibrary {
 
 /// The files with the content of all images at one moment. None is removed while this value lives.
 pub struct FrozenImages {
-    /// With their sizes in bytes.
+    /// The files' paths, with their sizes in bytes.
     pub files: Vec<(PathBuf, u64)>,
     _frozen: Arc<()>,
 }
@@ -150,12 +150,13 @@ impl ImageLibrary {
         library
     }
 
-    /// The library of a member that may have others.
+    /// Sets the access to other members' copies, for a control plane that may have several members.
     pub fn with_copies(self, copies: Arc<dyn ImageCopies>) -> Self {
         Self { copies: Some(copies), ..self }
     }
 
-    /// Waits until an imported image would outlive this member, as its name does. Answers whether that happened in time.
+    /// Waits until an imported image would outlive this member, as its name does. Returns whether that happened in
+    /// time.
     pub async fn wait_for_copies(&self, image: &LibraryImage) -> bool {
         let Some(copies) = &self.copies else { return true };
         let (least, most) = MAJORITY_PATIENCE;
@@ -170,7 +171,7 @@ impl ImageLibrary {
             others.into_iter().partition(|other| other.name == leaving);
         let is_listed = self.store.members().iter().any(|member| member.name == leaving);
         let is_this_one = is_listed && other_leaving.is_empty();
-        // Without a leader, nobody is removed.
+        // An error can be ignored: without a leader, no member is removed.
         let _ = self.store.read_index().await;
         for image in self.list().items? {
             let is_here = self.blob(image.blob()).is_some();
@@ -218,7 +219,7 @@ impl ImageLibrary {
         // The history no longer reaches back to `since`, so the images may have changed.
         let Ok(mut changes) = self.store.watch(Scope::all(IMAGES), since) else { return Ok(self.list()) };
         let change = if patience.is_zero() {
-            // No timer, as the shortest one takes a millisecond, and each new pod waits for this answer.
+            // No timer, as the shortest one takes a millisecond, and each new pod waits for this response.
             changes.try_next().transpose()
         } else {
             tokio::time::timeout(patience, changes.next()).await.ok()
@@ -299,7 +300,7 @@ impl ImageLibrary {
                 }
             }
         }
-        // No image can be removed between the two.
+        // The lock keeps images from being removed between taking the snapshot and freezing the files.
         let _turn = self.turn.lock().await;
         let view = self.store.snapshot();
         let blobs: BTreeSet<_> = images(&view).map(|image| self.blob_path(image.blob())).collect();
@@ -436,14 +437,14 @@ impl ImageLibrary {
         Ok((format!("sha256:{}", hex::encode(hash.finalize())), size))
     }
 
-    /// Moves an upload to the path of its digest and syncs the folder: a name in the store must not outlive
-    /// its content in a power failure.
+    /// Moves an upload to the path of its digest and syncs the directory: a name in the store must not outlive its
+    /// content in a power failure.
     fn store_blob(&self, upload: &Path, digest: &str) -> io::Result<()> {
         std::fs::rename(upload, self.blob_path(digest))?;
         std::fs::File::open(self.blobs_dir())?.sync_all()
     }
 
-    /// Files that a snapshot needs stay until the next start.
+    /// Removes a blob unless a name points at it. Files that a snapshot needs stay until the next start.
     fn remove_unless_named(&self, digest: &str) {
         let is_frozen = Arc::strong_count(&self.frozen) > 1;
         if !is_frozen && !images(&self.store.snapshot()).any(|image| image.blob() == digest) {
@@ -451,8 +452,7 @@ impl ImageLibrary {
         }
     }
 
-    /// Removes blobs without a name, which an earlier process left when it ended during an import or a
-    /// removal.
+    /// Removes blobs without a name, which an earlier process left when it exited during an import or a removal.
     fn remove_unnamed_blobs(&self) {
         for blob in std::fs::read_dir(self.blobs_dir()).into_iter().flatten().flatten() {
             self.remove_unless_named(&format!("sha256:{}", blob.file_name().to_string_lossy()));
@@ -531,7 +531,7 @@ fn check_name(name: &str) -> Result<(), LibraryError> {
         _ if !name.bytes().all(is_allowed) => "only letters, digits and ./:_-@ may stand in it",
         _ if !name.as_bytes()[0].is_ascii_alphanumeric() => "it must start with a letter or digit",
         _ if name.contains("..") || name.contains("//") => "it has an empty part",
-        // Nodes ask for images by their digests, and would get this one in place of another.
+        // Nodes request images by their digests, and would get this one in place of another.
         _ if is_digest(name) || is_digest(&format!("sha256:{name}")) => "it is a digest",
         _ => match image_name::check(name) {
             Ok(()) => return Ok(()),

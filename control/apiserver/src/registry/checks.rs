@@ -91,7 +91,7 @@ pub(super) fn annotation_warnings(
     call.served.kind.annotation_warnings(object).into_iter().chain(idle_timeout)
 }
 
-/// Validates an update, by the rules for the part of the object that it changes.
+/// Validates an update, by the rules for the whole object or for the subresource that it changes.
 pub(super) fn check_update(
     preparation: &Preparation<'_>,
     object: &dyn AnyObject,

@@ -145,7 +145,7 @@ enum Grace {
     Seconds(i64),
 }
 
-/// The new grace period. That of a deletion in progress can only be shortened.
+/// The new grace period. If a deletion is in progress, it can only be shortened.
 fn grace_period(meta: &ObjectMeta, options: &Delete, fresh: impl FnOnce() -> Option<i64>) -> Grace {
     if meta.deletion_timestamp.is_none() {
         return Grace::Seconds(fresh().unwrap_or(0).max(0));

@@ -18,12 +18,12 @@ use super::{AnyObject, ApiCall, Kinds, Part, Served, managed_fields_cache::Cache
 
 /// How a write changes `metadata.managedFields`.
 pub(super) enum Owners {
-    /// Not at all, as for the server's own changes.
+    /// Unchanged, as for the server's own writes.
     Keep,
     /// The writer becomes the owner of all fields that it changes. `sent` are the managers that the client
     /// sent.
     Update { part: Part, sent: Option<Vec<ManagedFieldsEntry>> },
-    /// Replaced by these, which the caller computed.
+    /// Replaced by managers that the caller computed.
     Replace(ManagedFields),
     /// Replaced by this JSON.
     ReplaceJson(Option<String>),
@@ -230,8 +230,8 @@ fn as_served<T>(call: &ApiCall<'_>, json: &[u8], see: impl FnOnce(&Tree<'_>) -> 
     }
 }
 
-/// Whether a stored custom resource has this version. Objects may be stored in different versions. If
-/// `apiVersion` is not the first field the answer is `false`, which only costs a conversion.
+/// Whether a stored custom resource has this version. Objects may be stored in different versions. If `apiVersion` is
+/// not the first field the result is `false`, which only costs a conversion.
 fn begins_with_version(json: &[u8], version: &str) -> bool {
     let rest =
         json.strip_prefix(br#"{"apiVersion":""#).and_then(|rest| rest.strip_prefix(version.as_bytes()));

@@ -11,7 +11,7 @@ use naru_store;
 
 use super::ApiCall;
 
-/// Results that each thread remembers. Objects longer than `LONGEST` bytes are not remembered.
+/// Number of results that each thread caches. Objects longer than `LONGEST` bytes are not cached.
 const REMEMBERED: usize = 4;
 const LONGEST: usize = 32 << 10;
 

@@ -1,6 +1,6 @@
 //! The one path that every request for an object takes: decode, default, admit, validate, allocate, store.
 //!
-//! HTTP handlers and the control plane's own code use it alike. **Invariant:** it never asks which kind it serves.
+//! HTTP handlers and the control plane's own code use it alike. **Invariant:** it never checks which kind it serves.
 
 mod api_call; // The context of a request.
 mod apply;

@@ -16,7 +16,7 @@ use super::{
 };
 
 impl Registry {
-    /// Patches a part of the object. If another writer changes it meanwhile, the patch is applied to the new
+    /// Patches the object or a subresource. If another writer changes it meanwhile, the patch is applied to the new
     /// state. `problems` are the warnings that [`decode::patch_problems`] found in the patch.
     pub async fn patch(
         &self,
@@ -57,8 +57,8 @@ impl Registry {
     }
 }
 
-/// A fast way for patches of nothing but metadata, which are most: the rest of the object is not parsed.
-/// `None` if the patch changes more, or needs a closer look for warnings.
+/// A fast path for metadata-only patches, the most common kind: the rest of the object is not parsed. `None` if the
+/// patch changes more, or needs further checks for warnings.
 fn with_patched_metadata(served: &Served, entry: &Entry, patch: &Patch) -> Option<NewState> {
     let (Patch::Merge(changes) | Patch::Strategic(changes)) = patch else { return None };
     let is_metadata = changes.as_object()?.keys().eq(["metadata"]);

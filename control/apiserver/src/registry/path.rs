@@ -46,7 +46,7 @@ use crate::admission::{
 
 /// Attempts to write an object that others keep changing, before the client gets a conflict.
 pub(super) const MAX_ATTEMPTS: usize = 64;
-/// Attempts that wait for writes in progress, because those may leave too little of a quota.
+/// Maximum number of attempts that wait for in-flight writes, which may leave too little of a quota.
 const MAX_STEPS_BACK: usize = 16;
 /// Generated names that are tried before giving up.
 const MAX_NAMES: usize = 8;
@@ -98,7 +98,7 @@ impl Registry {
     pub fn store(&self) -> &Store {
         &self.1
     }
-    /// The same, with writes that fail as soon as this member no longer leads in `term`.
+    /// A registry whose writes fail as soon as this member is no longer the leader in `term`.
     #[must_use]
     pub fn while_leading(&self, term: Term) -> Self {
         Self(self.0.clone(), self.1.while_leading(term))
@@ -277,7 +277,7 @@ impl Registry {
         }
         let charges = match (quota::charge(view, turn.as_ref(), call, object, None, now), turn) {
             (Ok(charges), turn) => charges.in_turn(turn),
-            // The quota may have room after all, because writes in progress that it counts may still fail.
+            // The quota may have capacity after all, because the in-flight writes that it counts may still fail.
             (Err(_), Some(turn)) if turn.would_step_back() => {
                 turn.step_back().await;
                 return Err(WriteError::Conflict);
@@ -351,8 +351,8 @@ impl Registry {
         allocated
     }
 
-    /// Updates a part of the object. `make` gets the current state and returns the new one; it is called
-    /// again if another writer was faster.
+    /// Updates the object or a subresource. `make` gets the current state and returns the new one; it is called again
+    /// if another writer was faster.
     ///
     /// If the new state has a `resourceVersion`, only that version is replaced.
     pub async fn update<N: Into<NewState>>(
@@ -574,8 +574,8 @@ pub(super) fn release(reservation: Reservation) -> Op {
     Op { key: reservation.key(), precondition: Precondition::Any, change: Change::Delete }
 }
 
-/// Replaces a generated name in a refusal by its prefix. With a new name each time, the repeated attempts of
-/// a controller would each get a different message, and cause a new event.
+/// Replaces a generated name in a rejection by its prefix. With a new name each time, the repeated attempts of a
+/// controller would each get a different message, and cause a new event.
 fn with_prefix(mut error: ApiError, meta: &ObjectMeta) -> ApiError {
     if let ApiError::Refused { name, .. } = &mut error {
         *name = meta.generate_name.clone().unwrap_or_default();

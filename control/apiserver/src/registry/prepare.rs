@@ -175,8 +175,7 @@ fn clear_server_metadata(meta: &mut ObjectMeta) {
 }
 
 pub(super) fn new_uid() -> String {
-    // Uses the thread's generator, because asking the system costs more than all other metadata of a new
-    // object.
+    // Uses the thread's generator, because a system call costs more than all other metadata of a new object.
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 

@@ -26,7 +26,7 @@ fn fill(schema: &Value, definitions: &Value, within: &mut Vec<String>) -> Option
         ("boolean", _) => true.into(),
         ("integer" | "number", _) | (_, "int-or-string") => 1.into(),
         ("string", "date-time") => format!("{TIME}Z").into(),
-        // The same as `stringData` stores under this key.
+        // The same value as `stringData` stores under this key.
         ("string", "byte") => "MQ==".into(),
         ("string", _) => "1".into(),
         ("array", _) => fill(&schema["items"], definitions, within).into_iter().collect(),

@@ -67,7 +67,7 @@ impl Registry {
         self.change_scale(call, |_| Ok(scale.clone())).await
     }
 
-    /// The same, with a patch of the `Scale` object.
+    /// Sets the number of replicas with a patch of the `Scale` object.
     pub async fn patch_scale(&self, call: &ApiCall<'_>, patch: &Patch) -> Result<Value, ApiError> {
         self.change_scale(call, |entry| {
             let mut value = scale_of(call, entry)?;
@@ -94,7 +94,7 @@ impl Registry {
                 let mut object = kind.load(entry).map_err(|error| damaged(entry, &error))?.boxed();
                 let replicas = scale.spec.and_then(|spec| spec.replicas).unwrap_or(0);
                 let meta = object.meta_mut();
-                // Without a version, the update applies to any.
+                // Without a version, the update is unconditional.
                 let version = scale.metadata.resource_version.filter(|version| !version.is_empty());
                 meta.resource_version = version.or_else(|| meta.resource_version.take());
                 meta.uid = scale.metadata.uid;

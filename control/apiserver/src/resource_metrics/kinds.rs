@@ -1,5 +1,5 @@
-//! Resource usage of nodes and pods: `metrics.k8s.io/v1beta1`, as metrics-server serves it. Nothing is
-//! stored: `crate::resource_metrics` collects the values, and `api::resource_metrics` answers requests.
+//! Resource usage of nodes and pods: `metrics.k8s.io/v1beta1`, as metrics-server serves it. Nothing is stored:
+//! `crate::resource_metrics` collects the values, and `api::resource_metrics` handles requests.
 //!
 //! k8s-openapi has no types for this group, because it is not a part of Kubernetes' API server.
 
@@ -66,7 +66,7 @@ macro_rules! metrics {
             pub metadata: ObjectMeta,
             /// The end of the window in which the usage was measured.
             pub timestamp: Time,
-            /// The length of that window.
+            /// The length of the measurement window.
             pub window: String,
             $(#[$field_doc])*
             pub $field: $content,
@@ -143,7 +143,7 @@ metrics! {
     /// Resource usage metrics of a pod.
     PodMetrics as "io.k8s.metrics.pkg.apis.metrics.v1beta1.PodMetrics",
     of PodUsages: "pods", NamespaceResourceScope, namespaced true;
-    /// Metrics for all containers that ran within it.
+    /// Metrics for all containers that ran within the window.
     containers: Vec<ContainerMetrics>
 }
 

@@ -1,12 +1,12 @@
-//! CPU and memory use of nodes and pods, for `metrics.k8s.io`. Read from the nodes' agents, and only while
-//! clients ask.
+//! CPU and memory use of nodes and pods, for `metrics.k8s.io`. Scraped from the nodes' agents, and only while clients
+//! request it.
 //!
-//! As in metrics-server, every ready node's `/metrics/resource` is read about every 15 seconds, and CPU use
-//! is the difference between the last two readings. Unlike there, nothing is read while nobody asks. The
-//! first request starts the reading, with two readings one second apart so that the answer comes soon; five
-//! minutes after the last request the reading ends and its figures are dropped. An idle cluster pays nothing;
-//! one of 10,000 pods pays some MB of traffic per node and round, and about 1 kB of memory per pod, only
-//! while dashboards or autoscalers ask.
+//! As in metrics-server, every ready node's `/metrics/resource` is scraped about every 15 seconds, and CPU use is the
+//! difference between the last two readings. Unlike there, nothing is scraped without requests. The first request
+//! starts the scraping, with two readings one second apart so that the response comes soon; five minutes after the last
+//! request the scraping stops and its figures are dropped. An idle cluster pays nothing; one of 10,000 pods pays some
+//! MB of traffic per node and round, and about 1 kB of memory per pod, only while dashboards or autoscalers request
+//! metrics.
 //!
 //! **Invariant:** nothing is written to the store. Each member of the control plane that gets such requests
 //! reads for itself.
@@ -52,7 +52,7 @@ struct ReadingSchedule {
     resolution: Duration,
     /// Time between the first two readings.
     first_window: Duration,
-    /// How long reading goes on after the last request.
+    /// How long scraping continues after the last request.
     interest: Duration,
 }
 
@@ -61,23 +61,23 @@ const SCHEDULE: ReadingSchedule = ReadingSchedule {
     first_window: Duration::from_secs(1),
     interest: Duration::from_mins(5),
 };
-/// Timeout for one agent's answer.
+/// Timeout for one agent's response.
 const AGENT_PATIENCE: Duration = Duration::from_secs(4);
 /// How long a request waits for the first figures.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Greatest age of a reading that is compared with a new one; a node may miss a round or two.
 const MAX_WINDOW: SignedDuration = SignedDuration::from_secs(60);
-/// Number of agents that are asked at the same time.
+/// Number of agents that are scraped concurrently.
 const CONCURRENT_READINGS: usize = 16;
 const MAX_READING_BYTES: usize = 64 << 20;
 const PATH: &str = "/metrics/resource";
 
-/// The use of all nodes and pods, kept current while clients ask for it.
+/// The resource usage of all nodes and pods, kept current while clients request it.
 pub struct ResourceMetrics {
     store: Store,
     nodes: NodeClient,
     schedule: ReadingSchedule,
-    /// When a client last asked. Locked for one statement.
+    /// The time of the last client request. Locked for one statement.
     asked_at: Mutex<Option<Instant>>,
     wanted: Notify,
     /// `None` while no nodes are read.
@@ -97,8 +97,8 @@ impl ResourceMetrics {
         }
     }
 
-    /// The newest figures. They are there at once if somebody asked in the last minutes, else after about a
-    /// second; empty if no node answers in time.
+    /// The newest figures. They are available at once if there was a request in the last minutes, else after about a
+    /// second; empty if no node responds in time.
     pub async fn usages(&self) -> Arc<Usages> {
         *self.asked_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         let mut usages = self.usages.subscribe();
@@ -109,7 +109,7 @@ impl ResourceMetrics {
         known.ok().and_then(Result::ok).and_then(|usages| usages.clone()).unwrap_or_default()
     }
 
-    /// Reads the nodes while clients ask for figures, until `shutdown`.
+    /// Scrapes the nodes while clients request figures, until `shutdown`.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         let rounds = async {
             loop {
@@ -141,7 +141,7 @@ impl ResourceMetrics {
         asked_at.is_some_and(|asked_at| asked_at.elapsed() < self.schedule.interest)
     }
 
-    /// Reads all ready nodes; returns the readings by node name. A node that does not answer is left out.
+    /// Scrapes all ready nodes; returns the readings by node name. A node that does not respond is left out.
     async fn read(&self, shutdown: &CancellationToken) -> HashMap<String, Reading> {
         let nodes = self.store.snapshot().list::<Node>(&Scope::all("nodes"));
         let ready = nodes.into_iter().filter(|node| is_node_ready(node));
@@ -172,7 +172,7 @@ impl ResourceMetrics {
         let body = Limited::new(answer.into_body(), MAX_READING_BYTES).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         let now = Timestamp::now();
-        // A full node's answer is large: parsing it here would block a thread that serves other requests.
+        // A full node's response is large: parsing it here would block a thread that serves other requests.
         let parsed =
             tokio::task::spawn_blocking(move || Reading::parse(&String::from_utf8_lossy(&body), now)).await;
         parsed.map_err(|error| error.to_string())
@@ -207,7 +207,7 @@ mod tests {
 
         for _ in 0..2 {
             assert_eq!(*metrics.usages().await, Usages::default());
-            // Reading ends by itself, and begins again with the next request.
+            // Scraping stops by itself, and starts again with the next request.
             let ended = tokio::time::timeout(PATIENCE, seen.wait_for(Option::is_none)).await;
             ended.expect("in time").expect("it runs");
         }

@@ -27,8 +27,8 @@ use crate::framework::{Cache, Member, Note, resource_of};
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
 const SCALING_LIMITED: &str = "ScalingLimited";
-/// Marks a size of zero that was set by an autoscaler, which may then scale up again. A zero set by somebody
-/// else stays.
+/// Marks a size of zero that was set by an autoscaler, which may then scale up again. A zero set by another client is
+/// left alone.
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// The input for one decision about an autoscaler.
@@ -38,7 +38,7 @@ pub struct Look<'a> {
     pub kinds: &'a Kinds,
     pub now: Timestamp,
     pub values: &'a MetricValues,
-    /// The memories of all autoscalers.
+    /// The state of all autoscalers.
     pub others: &'a Memories,
     /// The API's error if it refused to scale the target a moment ago.
     pub refusal: Option<&'a str>,
@@ -64,7 +64,7 @@ pub struct Rescale {
     pub reason: String,
 }
 
-/// The largest number of replicas that any metric asks for.
+/// The largest number of replicas that any metric proposes.
 struct LargestProposal {
     replicas: i32,
     metric: String,
@@ -208,7 +208,7 @@ impl Look<'_> {
                 }
             }
         }
-        // A failed metric might ask for more replicas, so the others must not shrink the target.
+        // A failed metric might propose more replicas, so the others must not shrink the target.
         let wanted = wanted.filter(|most| failures.is_empty() || most.replicas >= target.scale.spec_replicas);
         match (&wanted, failures.first()) {
             (None, Some(Failure { reason, why, in_full })) => {

@@ -164,7 +164,7 @@ mod tests {
         Timestamp::from_second(1_000_000).expect("in range")
     }
 
-    /// A memory with recommendations and changes of size, each with its age in seconds.
+    /// An autoscaler's state with recommendations and changes of size, each with its age in seconds.
     fn memory(recommended: &[(i64, i32)], rescaled: &[(i64, i32)]) -> Memory {
         let (mut memory, hour) = (Memory::default(), SignedDuration::from_hours(1));
         let ago = |seconds: i64| now() - SignedDuration::from_secs(seconds);

@@ -1,5 +1,4 @@
-//! The memory of autoscalers between decisions: recommendations, changes of size, and the labels of their
-//! pods.
+//! The state that autoscalers keep between decisions: recommendations, changes of size, and the labels of their pods.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,12 +17,12 @@ use crate::{common::until, framework::Errand};
 /// The interval between two decisions.
 const PERIOD: SignedDuration = SignedDuration::from_secs(15);
 
-/// The memory of one autoscaler.
+/// The state of one autoscaler.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Memory {
     /// The time of the last decision, and the generation that it was for.
     decided: Option<(Timestamp, i64)>,
-    /// The replicas that the metrics asked for, before any limit.
+    /// The replicas that the metrics proposed, before any limit.
     recommendations: Vec<(Timestamp, i32)>,
     /// The changes of the target's size; negative when it shrank.
     rescales: Vec<(Timestamp, i32)>,
@@ -74,7 +73,7 @@ impl Memory {
     }
 }
 
-/// The memories of all autoscalers by uid, with the values fetched for their next decisions.
+/// The state of each autoscaler by uid, with the values fetched for its next decision.
 #[derive(Default)]
 pub struct Memories {
     /// The lock is held for single statements only.
@@ -90,7 +89,7 @@ impl Memories {
         self.with(|of| of.remove(uid));
     }
 
-    /// Saves an autoscaler's memory. `values` are kept until a decision has used them.
+    /// Saves an autoscaler's state. `values` are kept until a decision has used them.
     pub fn keep(&self, uid: &str, memory: Memory, values: Option<MetricValues>) {
         self.with(|of| of.insert(uid.into(), (memory, values)));
     }
@@ -108,7 +107,7 @@ impl Memories {
     }
 }
 
-/// The errand that saves the memory after a decision was carried out.
+/// The effect that saves an autoscaler's state after a decision was carried out.
 pub struct Remembering {
     pub memories: Arc<Memories>,
     pub uid: String,

@@ -1,6 +1,6 @@
 //! Metric values that are not in the cache: the pods' resource usage, and metrics from other API servers.
 //!
-//! They are fetched by an errand in the controller's plan, and used when the autoscaler is looked at again.
+//! They are fetched by an effect in the controller's plan, and used in the autoscaler's next reconcile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +49,7 @@ impl MetricValues {
     }
 }
 
-/// The errand that fetches the values for an autoscaler.
+/// The effect that fetches the values for an autoscaler.
 pub struct FetchMetricValues {
     pub apis: Arc<dyn MetricsApis>,
     pub memories: Arc<Memories>,

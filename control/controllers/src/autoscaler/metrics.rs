@@ -1,4 +1,4 @@
-//! Evaluates each metric of an autoscaler: the replicas that it asks for, and its status.
+//! Evaluates each metric of an autoscaler: the replicas that it proposes, and its status.
 //!
 //! The messages are those of Kubernetes, because people search for them.
 
@@ -27,7 +27,7 @@ pub struct MetricContext<'a> {
     pub now: Timestamp,
 }
 
-/// The replicas that one metric asks for.
+/// The replicas that one metric proposes.
 pub struct Proposal {
     pub replicas: i32,
     /// A description of the metric.
@@ -43,7 +43,7 @@ pub struct Failure {
     pub in_full: String,
 }
 
-/// A result that does not depend on the type of metric.
+/// The result of evaluating a metric of any type.
 pub(super) struct Found {
     pub replicas: i32,
     pub value: MetricValueStatus,

@@ -74,7 +74,7 @@ impl Autoscalers {
             let success = Note::normal("SuccessfulRescale", message);
             plan.then([Write::from(scale).reported(about(Some(success), Some(failure)))]);
         }
-        // Save the memory only after the plan was carried out.
+        // Save the autoscaler's state only after the plan was carried out.
         plan.then([Write::errand(Remembering {
             memories: self.memories.clone(),
             uid: autoscaler.uid().into(),

@@ -23,7 +23,7 @@ use crate::{
     testing::{SimulatedCluster, labels, pod},
 };
 
-/// Metrics servers whose answers the test sets.
+/// Metrics servers whose responses the test sets.
 #[derive(Default)]
 struct Meters {
     usages: Mutex<Arc<Usages>>,

@@ -55,8 +55,8 @@ impl Reconciler for CronJobs {
         let outdated = history::outdated(cron_job, &jobs);
         plan.then(outdated.iter().map(|job| delete(cron_job, job)).chain(job));
         if let Some(moment) = moment {
-            // Write the time at once: the job may have finished and been deleted before the next look, and
-            // must not start again.
+            // Write the time at once: the job may have finished and been deleted before the next reconcile, and must
+            // not start again.
             let key = key_of::<CronJob>(cron_job.namespace(), cron_job.name());
             let patch = json!({"status": {"lastScheduleTime": Time(moment)}});
             plan.then([Write::merge_patch(key, "status", patch)]);

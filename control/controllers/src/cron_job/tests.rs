@@ -50,7 +50,7 @@ fn pass(cluster: &mut SimulatedCluster, minutes: i64) {
     }
 }
 
-/// Ends the job and runs the controller.
+/// Finishes the job and runs the controller.
 fn end(cluster: &mut SimulatedCluster, job: &str, kind: &str) {
     finish(cluster, job, kind);
     for _ in 0..3 {

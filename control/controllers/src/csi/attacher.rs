@@ -30,7 +30,8 @@ use crate::{
     framework::{Cache, Change, ClusterView, Plan, Reconciler, Write, key_of},
 };
 
-/// On a VolumeAttachment: the driver's names for the node and the volume, for detaching when their objects have gone.
+/// Annotations on a VolumeAttachment: the driver's ids for the node and the volume, for detaching after their objects
+/// were deleted.
 const NODE_ID: &str = "csi.alpha.kubernetes.io/node-id";
 const VOLUME_HANDLE: &str = "naru.dev/csi-volume-handle";
 
@@ -97,7 +98,7 @@ impl Reconciler for Attacher {
 }
 
 impl Attacher {
-    /// The driver's answer about the attached volume; `None` while it is asked.
+    /// The driver's response about the attached volume; `None` while the call is pending.
     fn attach(
         &self,
         attachment: &VolumeAttachment,
@@ -197,7 +198,7 @@ fn node_id(cache: &Cache, node: &str, driver: &str) -> Option<String> {
     node.spec.drivers.iter().find(|entry| entry.name == driver).map(|entry| entry.node_id.clone())
 }
 
-/// Writes the error to the status, unless it is there already: each change leads to another look.
+/// Writes the error to the status, unless it is there already: each change triggers another reconcile.
 fn report(
     attachment: &VolumeAttachment,
     field: &str,

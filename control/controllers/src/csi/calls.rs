@@ -1,5 +1,4 @@
-//! Calls to drivers. An errand of a plan makes the call, and its answer is kept here for the next look at the
-//! same object.
+//! Calls to drivers. An effect in a plan makes the call, and the response is kept here for the object's next reconcile.
 
 use std::{
     collections::HashMap,
@@ -23,29 +22,30 @@ use crate::{
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_mins(5);
-/// The greatest number of calls of one method that a driver gets at the same time. A driver that hangs leaves the other workers
-/// of a duty to other drivers.
+/// The maximum number of concurrent calls per method and driver, so that a driver that hangs cannot occupy all workers
+/// of a controller.
 const CALLS_PER_DRIVER: usize = 16;
 const LOOK_FOR_SLOT: Duration = Duration::from_secs(1);
-/// Answers for which nobody came, because their object has gone.
+/// The age at which a response is dropped if it was never collected, because its object was deleted.
 const FORGET_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
 /// The state of a call.
 pub enum Progress<T> {
-    /// The plan has the call now, or waits until it may be repeated.
+    /// The call was added to the plan, or the plan waits until it may be retried.
     Waiting,
     Done(T),
-    /// It has just failed, and will be repeated. The plan is to say so.
+    /// The call has just failed, and will be retried. The plan should report the error.
     Failed(CallError),
 }
 
-/// The last answer to each call, by its method and the uid of the object that it is for.
+/// The last response to each call, by its method and the uid of the object that it is for.
 pub struct Calls {
     drivers: Arc<dyn StorageDrivers>,
     clock: fn() -> Timestamp,
     /// The lock is held for a few lines.
     answers: Mutex<HashMap<String, LastAnswer>>,
-    /// By method and driver, with a reference for each call that is planned or under way. Held for a few lines.
+    /// Concurrency slots by method and driver, with a reference for each call that is planned or in flight. Locked
+    /// briefly.
     slots: Mutex<HashMap<String, Arc<()>>>,
 }
 
@@ -70,10 +70,10 @@ impl Calls {
         Arc::new(Self { drivers, clock, answers: Mutex::default(), slots: Mutex::default() })
     }
 
-    /// The right to call the driver. `None` if too many calls are under way.
+    /// A permit to call the driver. `None` if too many calls are in flight.
     fn slot(&self, path: &str, driver: &str) -> Option<Arc<()>> {
         if path == GetCapacityRequest::PATH {
-            return Some(Arc::default()); // A single worker asks for all places at once.
+            return Some(Arc::default()); // A single worker queries all topologies at once.
         }
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|_, slot| Arc::strong_count(slot) > 1);
@@ -85,8 +85,8 @@ impl Calls {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the answer to this request, or adds the call to the plan if there is none. An answer is returned
-    /// once: whoever could not use it asks the driver again.
+    /// Returns the response to this request, or adds the call to the plan if there is none. A response is returned only
+    /// once: a caller that could not use it calls the driver again.
     pub fn ask<C: Call>(
         self: &Arc<Self>,
         uid: &str,
@@ -139,7 +139,7 @@ impl Calls {
     }
 }
 
-/// Turns an answer that cannot be read into a failure, which has the same growing pauses as any other.
+/// Turns a response that cannot be decoded into a failure, which gets the same back-off as any other.
 fn check<C: Call>(answer: Bytes) -> Result<Bytes, CallError> {
     match C::Answer::decode(answer.clone()) {
         Ok(_) => Ok(answer),
@@ -154,12 +154,12 @@ struct CallDriver {
     method: &'static str,
     request: Vec<u8>,
     check: fn(Bytes) -> Result<Bytes, CallError>,
-    /// Given back when the plan is carried out or dropped.
+    /// The call's permit, released when the plan is carried out or dropped.
     _slot: Arc<()>,
 }
 
 impl fmt::Debug for CallDriver {
-    /// Without the request, which may have secrets.
+    /// Omits the request, which may contain secrets.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("CallDriver").field("id", &self.id).finish_non_exhaustive()
     }

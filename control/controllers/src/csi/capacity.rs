@@ -1,5 +1,5 @@
-//! Reports the free space of drivers, as `external-provisioner` does, for the scheduler: a CSIStorageCapacity for each class and each
-//! place where the driver has nodes.
+//! Reports the free space of drivers, as `external-provisioner` does, for the scheduler: a CSIStorageCapacity for each
+//! class and each topology in which the driver has nodes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -107,7 +107,7 @@ fn is_owned(capacity: &CSIStorageCapacity, class: &StorageClass) -> bool {
     capacity.metadata.owner_references.iter().flatten().any(|owner| owner.uid == class.uid())
 }
 
-/// `None` if the object says so already.
+/// Creates or updates the CSIStorageCapacity. `None` if it is up to date.
 fn write(
     cache: &Cache,
     class: &StorageClass,

@@ -1,20 +1,20 @@
 //! Does what the sidecars of storage drivers do, for drivers that come without them (`naru_model::csi`).
 //!
-//! Each sidecar's duty is a controller of its own. It decides here, from the cache, and has the driver called
-//! through the agent of a node on which the driver's controller service answers. So nodes need no rights for it,
-//! and a driver gets only the secrets of its own calls, if the administrator trusts the node.
+//! Each sidecar's job is a separate controller. It decides from the cache, and calls the driver through the agent of a
+//! node that runs the driver's controller service. So nodes need no permissions for this, and a driver gets only the
+//! secrets of its own calls, if the administrator trusts the node.
 //!
-//! **Invariant:** before a driver is called, an object with a finalizer says so, and all calls may be repeated. So a
-//! volume neither leaks nor gets lost, whichever process ends at whichever time.
+//! **Invariant:** before a driver is called, an object with a finalizer records the intent, and all calls are
+//! idempotent. So a volume neither leaks nor gets lost, no matter which process exits when.
 
 mod attacher; // Attaches volumes to nodes.
-mod calls; // Calls to drivers, and their answers.
+mod calls; // Calls to drivers, and their responses.
 mod capacity; // Reports free space.
 mod provisioner; // Creates volumes for claims.
 mod reclaimer; // Deletes volumes.
 mod requests; // The parts of requests that come from a class and a claim.
-mod resizer; // Makes volumes larger.
-mod service; // Which driver, on which node.
+mod resizer; // Expands volumes.
+mod service; // Finds a driver's controller service.
 mod snapshot_kinds; // The API of snapshots.
 mod snapshotter; // Makes and deletes snapshots.
 mod sources; // Snapshots and claims that new volumes are copied from.
@@ -47,13 +47,13 @@ use super::{
     framework::{Change, Plan, Write, decoded, key_of},
 };
 
-/// The number of calls that each duty makes at the same time.
+/// The number of concurrent calls per CSI controller.
 const CONCURRENCY: usize = 64;
 
-/// The time after which a call is tried again that could not even be made, because a Secret is missing, say.
+/// The delay before retrying a call that could not even be made, for example because a Secret is missing.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// Whether this change may decide who serves a driver, and where.
+/// Whether this change may affect whose sidecars serve a driver, or on which node.
 fn concerns_services(change: &Change<'_>) -> bool {
     let is_ready = |entry| decoded::<Node>(entry).is_some_and(|node| is_node_ready(&node));
     change.is::<CSINode>()
@@ -79,14 +79,14 @@ fn set_finalizer<T: Object>(object: &T, finalizer: &str, is_wanted: bool) -> Wri
     Write::merge_patch(key_of::<T>(object.namespace(), object.name()), "", patch)
 }
 
-/// Makes sure that the object is looked at again after a failure.
+/// Makes sure that the object is requeued after a failure.
 fn try_again(plan: &mut Plan) {
     if plan.again.is_none() {
         plan.look_again(LOOK_AGAIN);
     }
 }
 
-/// An answer that no honest driver gives.
+/// The error for a response that no correct driver returns.
 fn nonsense(what: &str) -> CallError {
     CallError::new(naru_csi::Code::Internal, what)
 }

@@ -1,7 +1,7 @@
 //! Creates volumes for claims, as `external-provisioner` does.
 //!
-//! A claim gets a finalizer before the driver is asked, and keeps it until the PersistentVolume is there. So a
-//! claim that is deleted in the meantime gets its volume all the same, which is then reclaimed like any other.
+//! A claim gets a finalizer before the driver is called, and keeps it until the PersistentVolume exists. So a claim
+//! that is deleted in the meantime still gets its volume, which is then reclaimed like any other.
 
 use std::sync::Arc;
 
@@ -105,9 +105,9 @@ impl Reconciler for Provisioner {
             return plan;
         }
         if is_deleting(claim) && !is_begun {
-            return plan; // The driver was never asked.
+            return plan; // The driver was never called.
         }
-        // Without the class, nobody knows what to ask for.
+        // The request cannot be built without the class.
         let Some(class) = class_of(claim).and_then(|class| view.cache.get::<StorageClass>("", class)) else {
             return plan;
         };
@@ -142,7 +142,7 @@ impl Reconciler for Provisioner {
                     claim.name()
                 );
                 let note = tell(claim, Note::normal("Provisioning", message));
-                // The call comes with the next look: not before the finalizer is there.
+                // The driver is called in the next reconcile, once the finalizer is stored.
                 plan = Plan::nothing();
                 plan.then([set_finalizer(claim, FINALIZER, true), note]);
             }
@@ -174,7 +174,7 @@ fn driver_of(claim: &PersistentVolumeClaim) -> Option<&str> {
 }
 
 impl Order<'_> {
-    /// The PersistentVolume of a volume that the driver has created; `None` while it is asked.
+    /// The PersistentVolume of a volume that the driver has created; `None` while the call is pending.
     fn volume(
         &self,
         provisioner: &Provisioner,

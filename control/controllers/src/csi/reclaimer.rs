@@ -1,6 +1,6 @@
-//! Deletes volumes whose claim has gone, if their policy is `Delete`.
+//! Deletes volumes whose claim was deleted, if their policy is `Delete`.
 //!
-//! A finalizer keeps the PersistentVolume until the driver has deleted what it stands for.
+//! A finalizer keeps the PersistentVolume until the driver has deleted the backing volume.
 
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl Reconciler for Reclaimer {
         let spec = volume.spec.as_ref();
         let Some(csi) = spec.and_then(|spec| spec.csi.as_ref()) else { return plan };
         if annotation(&volume.metadata, PROVISIONED_BY) != Some(&csi.driver) {
-            return plan; // Somebody made it by hand.
+            return plan; // The volume was provisioned statically.
         }
         let served = sidecar(view.cache, &csi.driver, Duty::Provisioner);
         if served == Sidecar::External || !is_released(view.cache, volume) {
@@ -91,7 +91,7 @@ impl Reconciler for Reclaimer {
         };
         let mut attachments = view.cache.list::<VolumeAttachment>(None);
         if attachments.any(|of| of.spec.source.persistent_volume_name.as_deref() == Some(volume.name())) {
-            return plan; // It is looked at again when the attachment goes.
+            return plan; // Deleting the attachment requeues the volume.
         }
         let service = match served {
             Sidecar::Naru(service) => service,
@@ -122,7 +122,7 @@ impl Reconciler for Reclaimer {
     }
 }
 
-/// If only the first write happens, the driver is asked again, and has nothing left to delete.
+/// If only the first write happens, the driver is called again, and has nothing left to delete.
 fn plan_removal(volume: &PersistentVolume, plan: &mut Plan) {
     if has_finalizer(&volume.metadata, DELETION_FINALIZER) {
         plan.then([set_finalizer(volume, DELETION_FINALIZER, false)]);
@@ -132,8 +132,8 @@ fn plan_removal(volume: &PersistentVolume, plan: &mut Plan) {
     }
 }
 
-/// Whether the claim that the volume was made for has gone, or has taken another one. A volume that never had a claim is free for
-/// others.
+/// Whether the claim that the volume was provisioned for was deleted, or is bound to another volume. A volume that
+/// never had a claim is available to others.
 fn is_released(cache: &Cache, volume: &PersistentVolume) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     let claim = claim_ref(volume).and_then(|reference| {

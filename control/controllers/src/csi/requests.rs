@@ -1,5 +1,5 @@
-//! The part of a StorageClass and a claim that a driver gets: parameters, secrets, capabilities, and where the volume
-//! should be. The parameters that begin with `csi.storage.k8s.io/` are for whoever calls the driver.
+//! The data from a StorageClass and a claim that a driver gets: parameters, secrets, capabilities and topology. The
+//! parameters that begin with `csi.storage.k8s.io/` are for the driver's caller.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +133,7 @@ pub fn topology(
     let requisite = distinct.clone();
     let first = match &selected {
         Some(place) => distinct.iter().position(|other| other == place).unwrap_or_default(),
-        // Claims that anybody may choose a place for are spread.
+        // Claims without a selected node are spread over the topologies.
         None => claim.bytes().map(usize::from).sum::<usize>() % distinct.len(),
     };
     distinct.rotate_left(first);
@@ -151,7 +151,7 @@ pub fn place(cache: &Cache, node: &CSINode, driver: &str) -> Option<BTreeMap<Str
     keys.iter().map(segment).collect()
 }
 
-/// The nodes that reach one of these places.
+/// A selector for the nodes in any of these topologies.
 pub fn affinity(places: &[Topology]) -> Option<NodeSelector> {
     let requirement = |(key, value): (&String, &String)| NodeSelectorRequirement {
         key: key.clone(),

@@ -1,4 +1,4 @@
-//! Makes volumes larger when their claims ask for more, as `external-resizer` does. Where the file system has to grow, too, the
+//! Expands volumes when their claims request more, as `external-resizer` does. If the file system has to grow, too, the
 //! claim gets the condition `FileSystemResizePending`, and the node's agent does the rest.
 
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Reconciler for Resizer {
         let Sidecar::Naru(service) = sidecar(view.cache, &csi.driver, Duty::Resizer) else { return plan };
         let is_grown = capacity(&volume) >= requested(claim);
         if is_grown && is_pending(claim) {
-            return plan; // It is the node's turn.
+            return plan; // The node's agent does the rest.
         }
         match self.grow(claim, &volume, &service, view, &mut plan) {
             Ok(Some((size, needs_node))) => {
@@ -93,7 +93,7 @@ impl Reconciler for Resizer {
 }
 
 impl Resizer {
-    /// The volume's new size, and whether its file system has to grow, too. `None` while the driver is asked.
+    /// The volume's new size, and whether its file system has to grow, too. `None` while the call is pending.
     fn grow(
         &self,
         claim: &PersistentVolumeClaim,
@@ -104,7 +104,7 @@ impl Resizer {
     ) -> Result<Option<(Quantity, bool)>, CallError> {
         let wanted = requested(claim);
         if !service.can(ControllerRpc::ExpandVolume) {
-            return Ok(Some((wanted, true))); // Only nodes can do it.
+            return Ok(Some((wanted, true))); // Only nodes can expand the volume.
         }
         let spec = volume.spec.clone().unwrap_or_default();
         let csi = spec.csi.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Finds the node that calls a driver's controller service.
 //!
-//! Nodes say themselves which drivers they have, so one that was taken over may claim to have any. Secrets therefore only go to
-//! nodes that the administrator has named.
+//! Nodes report their own drivers, so a compromised node may claim to have any driver. Secrets are therefore only sent
+//! to nodes that the administrator has named.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use crate::framework::Cache;
 pub struct Service {
     pub driver: String,
     pub node: String,
-    /// The time that the driver has for a call.
+    /// The timeout for a call to the driver.
     pub timeout: Duration,
     /// Whether the administrator lets this node have the driver's secrets.
     pub is_trusted: bool,
@@ -45,7 +45,7 @@ impl Service {
 pub enum Sidecar {
     /// The driver's own sidecars. It may have none, and then nobody does the work.
     External,
-    /// Naru, but the driver's controller service answers on no node now. Has the reason, for an event.
+    /// Naru, but the driver's controller service is not available on any node now. Contains the reason, for an event.
     Unavailable(String),
     /// Naru, through this service.
     Naru(Service),

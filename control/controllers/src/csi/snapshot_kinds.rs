@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-/// On a definition in a group of Kubernetes: who approved it.
+/// The annotation that records the approval of a definition in a Kubernetes API group.
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
 pub const KINDS: [fn() -> Value; 3] = [classes, snapshots, contents];

@@ -1,7 +1,7 @@
 //! Makes and deletes snapshots of volumes, as `snapshot-controller` and `external-snapshotter` do.
 //!
-//! A VolumeSnapshot is a user's wish; its VolumeSnapshotContent stands for what the driver has. The content is written first, with a
-//! finalizer, so that every snapshot of a driver is on record.
+//! A VolumeSnapshot is a user's request; its VolumeSnapshotContent represents the driver's snapshot. The content is
+//! written first, with a finalizer, so that every snapshot of a driver is on record.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,12 +34,12 @@ use crate::framework::{Action, Cache, Change, ClusterView, Controller, Note, Pla
 
 const CLASSES: &str = "volumesnapshotclasses.snapshot.storage.k8s.io";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
-/// The content that a snapshot names if it was not made for the snapshot.
+/// The JSON pointer to the name of a snapshot's pre-provisioned content.
 const GIVEN_CONTENT: &str = "/spec/source/volumeSnapshotContentName";
 const IS_DEFAULT: &str = "/metadata/annotations/snapshot.storage.kubernetes.io~1is-default-class";
 /// The finalizer that `external-snapshotter` uses.
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
-/// The time after which a driver is asked whether a snapshot is ready.
+/// The interval for polling a driver until a snapshot is ready.
 const LOOK_WHILE_UNREADY: Duration = Duration::from_secs(2);
 
 pub struct Snapshotter {
@@ -159,7 +159,7 @@ fn snapshot(key: &Key, view: &ClusterView<'_>) -> Plan {
     plan
 }
 
-/// The content for a snapshot of a claim. `None` if somebody else makes it.
+/// The content for a snapshot of a claim. `None` if another controller creates it.
 fn new_content(snapshot: &Value, name: &str, cache: &Cache) -> Result<Option<Value>, String> {
     let of = |path: &str| text(snapshot, path).unwrap_or_default();
     let namespace = of("/metadata/namespace");
@@ -241,7 +241,7 @@ impl Snapshotter {
         plan
     }
 
-    /// Asks for the snapshot, and notes its handle and state.
+    /// Requests the snapshot from the driver, and records its handle and state.
     fn make(
         &self,
         key: &Key,
@@ -288,7 +288,7 @@ impl Snapshotter {
         Ok(())
     }
 
-    /// Whether the driver's snapshot has gone.
+    /// Returns whether the driver's snapshot is deleted.
     fn delete(
         &self,
         content: &Value,
@@ -298,7 +298,7 @@ impl Snapshotter {
     ) -> Result<bool, CallError> {
         let handle = text(content, "/status/snapshotHandle").or(text(content, "/spec/source/snapshotHandle"));
         let Some(snapshot_id) = handle else {
-            // The driver may have made it without an answer: it says so if it is asked once more.
+            // The driver may have created the snapshot without responding. Repeating the call returns its handle.
             let key = Key::new(CONTENTS, "", &text(content, "/metadata/name").unwrap_or_default());
             return match self.make(&key, content, service, view, plan) {
                 Err(error) if !error.may_go_on() => Ok(true),
@@ -319,7 +319,7 @@ impl Snapshotter {
 
 type Texts = std::collections::BTreeMap<String, String>;
 
-/// The parameters and secrets of the content's class, which may have gone.
+/// The parameters and secrets of the content's class, which may have been deleted.
 fn parameters(content: &Value, service: &Service, cache: &Cache) -> Result<(Texts, Texts), String> {
     let class =
         text(content, "/spec/volumeSnapshotClassName").and_then(|name| custom(cache, CLASSES, "", &name));
@@ -341,11 +341,11 @@ fn status_of(snapshot: &Snapshot) -> Value {
     })
 }
 
-/// Whether the snapshot has gone that the content was made for.
+/// Whether the snapshot that the content was created for was deleted.
 fn is_released(content: &Value, cache: &Cache) -> bool {
     let part = |name: &str| text(content, &format!("/spec/volumeSnapshotRef/{name}")).unwrap_or_default();
     let (namespace, name, uid) = (part("namespace"), part("name"), part("uid"));
-    // One without a uid was made by hand, and waits for its snapshot.
+    // A content without a snapshot uid was pre-provisioned, and waits for its snapshot.
     !uid.is_empty()
         && cache.entry(&Key::new(SNAPSHOTS, &namespace, &name)).is_none_or(|entry| entry.meta.uid != uid)
 }
@@ -366,7 +366,7 @@ fn plan_removal(key: &Key, content: &Value, is_deleting: bool, plan: &mut Plan) 
     }
 }
 
-/// Writes an event, and the error to the status, unless it is there already: each change leads to another look.
+/// Writes an event, and the error to the status, unless it is there already: each change triggers another reconcile.
 fn report(key: &Key, object: &Value, reason: &str, view: &ClusterView<'_>, plan: &mut Plan) {
     try_again(plan);
     if text(object, "/status/error/message").as_deref() == Some(reason) {

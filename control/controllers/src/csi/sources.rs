@@ -21,7 +21,7 @@ pub const CONTENTS: &str = "volumesnapshotcontents.snapshot.storage.k8s.io";
 /// The source that the claim names, if any.
 ///
 /// # Errors
-/// It is not there (yet), or cannot be used.
+/// The source does not exist (yet), or cannot be used.
 pub fn content(
     cache: &Cache,
     claim: &PersistentVolumeClaim,

@@ -35,7 +35,7 @@ const DRIVER: &str = "disks.example";
 struct FakeDriver {
     calls: Mutex<Vec<String>>,
     fails: Mutex<Option<naru_csi::Code>>,
-    /// Answers with bytes that are no message.
+    /// Whether the driver responds with bytes that are not a valid message.
     is_garbling: AtomicBool,
     created: Mutex<Option<v1::CreateVolumeRequest>>,
 }
@@ -165,7 +165,7 @@ impl Scene {
         Typed(Provisioner { calls: self.calls.clone() })
     }
 
-    /// Looks at the key as long as that is due at once. Fails if it never ends.
+    /// Reconciles the key as long as it is requeued without delay. Fails if it never settles.
     fn settle(&mut self, controller: &dyn Controller, key: &Key) {
         for _ in 0..20 {
             let plan = self.cluster.look(controller, key);
@@ -233,7 +233,7 @@ fn a_driver_that_fails_is_asked_again_with_growing_pauses() {
     assert_eq!(scene.driver.calls(), ["CreateVolume"]);
     assert!(scene.cluster.find::<PersistentVolumeClaim>("shop", "data").is_some());
 
-    // When the driver answers, the volume is recorded, to be reclaimed.
+    // When the driver responds, the volume is recorded, to be reclaimed.
     scene.driver.fail(None);
     scene.cluster.advance(10);
     scene.settle(&scene.provisioner(), &claim);

@@ -31,7 +31,7 @@ use crate::{
 
 /// The label with the template's hash, on pods and revisions.
 pub const HASH_LABEL: &str = "controller-revision-hash";
-/// The maximum number of pods to create, and to delete, before the next look.
+/// The maximum number of pods to create, and to delete, per reconcile.
 const BURST: usize = 250;
 
 /// Keeps the pods of DaemonSets running.
@@ -150,7 +150,7 @@ fn hash_of(revision: &ControllerRevision) -> &str {
     labels.and_then(|labels| labels.get(HASH_LABEL)).map_or(revision.name(), String::as_str)
 }
 
-/// Looks at all sets for which a changed node matters.
+/// Enqueues all sets that a node's change affects.
 fn node_changed(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
     let before = if change.is_deleted { Some(change.entry) } else { change.previous };
     let (before, after) = (

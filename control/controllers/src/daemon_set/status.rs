@@ -8,7 +8,7 @@ use crate::{
     framework::{Plan, Write},
 };
 
-/// Writes the status if it has changed, and schedules the next look if it will change with time.
+/// Writes the status if it has changed, and schedules the next reconcile if it will change with time.
 pub fn report(look: &Look<'_>, collisions: Option<i32>, plan: &mut Plan) {
     let pods = look.sites.iter().flat_map(|site| &site.pods);
     if let Some(soonest) = pods.filter_map(|pod| look.available_in(pod)).filter(|wait| !wait.is_zero()).min()

@@ -160,8 +160,9 @@ impl Look<'_> {
         plan
     }
 
-    /// Whether no ReplicaSet had pods, and one gets some now. The changed ReplicaSet leads to another look, which reports
-    /// them. A status before that would only hold the pods up, as the store writes one batch after the other.
+    /// Whether no ReplicaSet had pods, and one gets some now. The changed ReplicaSet triggers another reconcile, which
+    /// reports them. Writing a status before that would only delay the pods, as the store writes one batch after the
+    /// other.
     fn gets_first_pods(&self) -> bool {
         let is_known_and_empty = |set: &WorkingSet| set.original.is_some() && set.before() == 0;
         self.view.last_failure.is_none()

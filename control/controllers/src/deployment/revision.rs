@@ -63,7 +63,7 @@ impl Look<'_> {
                 self.progress.status.collision_count = Some(collisions.unwrap_or(0) + 1);
                 self.progress.look_again = Some(std::time::Duration::ZERO);
             }
-            return; // It is ours, but not adopted yet or being deleted. Wait for the next change.
+            return; // The set is ours, but not adopted yet or being deleted. Wait for the next change.
         }
         let revision = self.next_revision();
         let mut new = WorkingSet { set: self.blank_set(name, &hash), original: None };

@@ -153,7 +153,7 @@ impl Look<'_> {
             let message = format!("{subject} has successfully progressed.");
             self.set_progressing("True", NEW_SET_AVAILABLE, message);
         } else if is_progressing(old, &self.progress.status) {
-            // Remove it first, so that the update time changes, from which the deadline is computed.
+            // Remove the condition first, so that its update time changes. The deadline is computed from that time.
             let since = self.progress.condition(PROGRESSING).filter(|old| is_true(old)).cloned();
             self.progress.remove(PROGRESSING);
             let mut condition =

@@ -50,7 +50,7 @@ impl Reconciler for Budgets {
         NAME
     }
 
-    /// Looks at pods only, because scaling a workload also changes its pods.
+    /// Watches pods only, because scaling a workload also changes its pods.
     fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
         if !cache.has_budgets() || !change.is::<Pod>() || !affects_counts(change) {
             return;

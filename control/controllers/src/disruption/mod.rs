@@ -15,5 +15,5 @@ mod tests;
 pub use budgets::Budgets;
 pub use stale::StaleTargets;
 
-/// The controller's name. Both parts write as this user, which has the same rights as in Kubernetes.
+/// The controller's name. Both reconcilers write as this user, which has the same permissions as in Kubernetes.
 const NAME: &str = "disruption-controller";

@@ -209,7 +209,7 @@ fn pods_without_a_controller_do_not_count_as_expected_and_write_an_event() {
     let [(reason, message)] = &cluster.events[..] else { panic!("{:?}", cluster.events) };
     assert_eq!(reason, "UnmanagedPods");
     assert!(message.contains("(selector: app=web)") && message.contains(".spec.minAvailable"), "{message}");
-    // With an absolute number, they are counted.
+    // With an absolute number, unmanaged pods are counted.
     cluster.edit::<PodDisruptionBudget>("default", "web", |web| {
         web.spec = budget("minAvailable", json!(1)).spec;
     });

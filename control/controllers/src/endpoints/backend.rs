@@ -58,9 +58,10 @@ pub fn backends(service: &Service, spec: &ServiceSpec, is_ipv6: bool, cache: &Ca
         .collect()
 }
 
-/// Looks at the Services whose selector matches the pod, before or after its change.
+/// Enqueues the Services whose selector matches the pod, before or after its change.
 pub fn concerned_services(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
-    // A pod without an address is no endpoint yet. Looking at it now would delay the look when it is one.
+    // A pod without an address is not an endpoint yet. A reconcile now would delay the one that is needed when it gets
+    // an address.
     let has_address = |pod: &Arc<Entry>| brief(pod).is_some_and(|brief| !brief.addresses.is_empty());
     if !change.is::<Pod>() || !change.states().any(has_address) {
         return;
@@ -77,7 +78,7 @@ pub fn concerned_services(change: &Change<'_>, cache: &Cache, look: &mut dyn FnM
     }
 }
 
-/// Looks at the Services of a workload that begins or ceases to sleep when it is idle.
+/// Enqueues the Services of a workload for which sleeping when idle is turned on or off.
 pub fn services_of_sleepers(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
     let Some(served) = cache.scaled(change.entry) else { return };
     let old = change.previous.and_then(|previous| Sleeper::of(previous, served));

@@ -68,8 +68,8 @@ impl Controller for LegacyEndpoints {
     }
 
     fn lag(&self, key: &Key) -> Duration {
-        // Nodes wait for the EndpointSlices, which are due for the same reasons. But Endpoints of a deleted Service go at once:
-        // it may come again in a moment, with others.
+        // The same changes update the EndpointSlices, which nodes wait for, so those go first. But the Endpoints of a
+        // deleted Service are deleted at once: it may be recreated in a moment, with other endpoints.
         if key.resource() == "endpoints" { Duration::ZERO } else { Duration::from_millis(20) }
     }
 }

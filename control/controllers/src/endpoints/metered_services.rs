@@ -1,7 +1,8 @@
-//! Services whose requests an autoscaler needs to know.
+//! Services whose requests must be counted for an autoscaler.
 //!
-//! Where the kernel forwards connections, nobody counts the requests to Linux containers. So the slices of these Services get the
-//! label [`COUNTS_REQUESTS`](naru_model::sleep::COUNTS_REQUESTS), and nodes pass their connections on themselves.
+//! When the kernel forwards connections, requests to Linux containers are not counted. So the slices of these Services
+//! get the label [`COUNTS_REQUESTS`](naru_model::sleep::COUNTS_REQUESTS), and nodes proxy their connections in user
+//! space.
 
 use k8s_openapi::api::{
     autoscaling::v2::{CrossVersionObjectReference, HorizontalPodAutoscaler, MetricSpec},
@@ -16,7 +17,7 @@ use crate::{
     framework::{Cache, Change, decoded, key_of, leads_to_pods_of},
 };
 
-/// Whether an autoscaler needs to know the requests to the Service.
+/// Whether an autoscaler needs the Service's request count.
 pub fn has_counted_requests(service: &Service, cache: &Cache) -> bool {
     let mut autoscalers = cache.list::<HorizontalPodAutoscaler>(Some(service.namespace()));
     autoscalers.any(|autoscaler| {
@@ -24,8 +25,8 @@ pub fn has_counted_requests(service: &Service, cache: &Cache) -> bool {
     })
 }
 
-/// Looks at the Services whose requests an autoscaler begins or ceases to need. If its target comes later, the first pod of that
-/// leads to a look.
+/// Enqueues the Services whose request count an autoscaler starts or stops needing. If its target is created later, the
+/// target's first pod triggers a reconcile.
 pub fn services_of_autoscalers(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
     if !change.is::<HorizontalPodAutoscaler>() {
         return;
@@ -63,7 +64,7 @@ fn counted_objects(autoscaler: &HorizontalPodAutoscaler) -> Vec<&CrossVersionObj
     objects
 }
 
-/// Whether the Service is this object, or leads to its pods.
+/// Whether the Service is this object, or selects its pods.
 fn leads_to(service: &Service, object: &CrossVersionObjectReference, cache: &Cache) -> bool {
     let group = group_of(object);
     if group.is_empty() && object.kind == "Service" {

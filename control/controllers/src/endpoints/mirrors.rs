@@ -1,7 +1,6 @@
 //! Creates EndpointSlices from Endpoints written by users, for Services without a selector.
 //!
-//! This is necessary because nodes only read slices. Endpoints with an annotation against it, and those used
-//! as locks, are skipped.
+//! This is necessary because nodes only read slices. Endpoints that opt out, and those used as locks, are skipped.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -68,7 +68,7 @@ impl Reconciler for EndpointSlices {
             existing = others;
             reconcile_type(service, spec, address_type, of_type, view.cache, &mut writes);
         }
-        writes.delete.extend(existing); // From an IP family that the Service no longer has.
+        writes.delete.extend(existing); // The remaining slices are of an IP family that the Service no longer has.
         let mut plan = Plan::nothing();
         // Create first and delete later, so that no endpoint is missing for a moment.
         let creates = writes.create.into_iter().map(Write::create);
@@ -139,8 +139,8 @@ fn reconcile_type(
     writes.delete.extend(existing_groups.into_values().flatten());
 }
 
-/// Updates the slices of one list of ports. Endpoints stay in their slices where possible. New ones go to
-/// slices that change anyway, then to the fullest slices with enough room, and only then to new slices.
+/// Updates the slices of one list of ports. Endpoints stay in their slices where possible. New ones go to slices that
+/// change anyway, then to the fullest slices with enough capacity, and only then to new slices.
 fn reconcile_group(
     template: &EndpointSlice,
     backends: Vec<Backend>,

@@ -153,10 +153,10 @@ pub struct Cache {
     budgets: HashMap<String, Entries>,
     /// Workloads that sleep while they are idle, by namespace.
     sleepers: HashMap<String, BTreeMap<Key, Sleeper>>,
-    /// When a node's heartbeat (its Lease or its Ready condition) last changed, by this process's clock. The
-    /// timestamps in those objects come from another machine, and may be older than this process.
+    /// When a node's heartbeat (its Lease or its Ready condition) last changed, by this process's clock. The timestamps
+    /// in those objects come from another host, and may be older than this process.
     heartbeats: HashMap<String, Timestamp>,
-    /// Nodes that are considered when all nodes are silent, and those of them that are ready.
+    /// The nodes that count in deciding whether all nodes are lost, and those of them that are ready.
     counted_nodes: HashSet<String>,
     ready_nodes: HashSet<String>,
     /// The time at which a node's deletion was seen.

@@ -1,7 +1,7 @@
 //! Writes `Event` objects about the controllers' actions, and limits their number.
 //!
-//! Events are written a moment after what they tell of. Other controllers react to that at once, and their writes would
-//! otherwise wait for the disk behind an event, which nobody waits for.
+//! Events are written shortly after the action that they report. Other controllers react to that action at once, and
+//! their writes would otherwise queue for the disk behind an event, which is not urgent.
 //!
 //! A repeated event only increases the count of the first one. Many similar ones are combined into one. Each
 //! object has a budget of events that refills slowly. If the queue is full, events are dropped.
@@ -25,7 +25,7 @@ use tokio::{
 use super::Note;
 
 const QUEUE: usize = 1024;
-/// The least age of an event when it is written. In this time, a pod can be made, scheduled and started.
+/// The minimum delay before an event is written. In this time, a pod can be created, scheduled and started.
 const DELAY: Duration = Duration::from_millis(30);
 /// The number of different messages with the same reason and object after which they are combined.
 const SIMILAR: usize = 10;
@@ -43,7 +43,7 @@ struct EventRequest {
     reason: Cow<'static, str>,
     message: String,
     at: Timestamp,
-    /// When it may be written.
+    /// The earliest time at which the event may be written.
     due: Instant,
 }
 

@@ -1,5 +1,5 @@
-//! Watches all resources once for all controllers, updates the cache, and queues the keys that controllers
-//! must look at.
+//! Watches all resources once for all controllers, updates the cache, and queues the keys that controllers must
+//! reconcile.
 //!
 //! **Invariant:** the cache goes from one revision of the whole store to a later one. There is one watch per
 //! resource, so events are sorted into the store's order before they are applied. A Pod is never seen before
@@ -63,8 +63,8 @@ pub struct Hub {
     /// inconsistent.
     is_half_done: AtomicBool,
     progress: watch::Sender<Revision>,
-    /// Notified by those who wait for a revision, because a watch without events learns of new revisions only
-    /// when it is asked.
+    /// Notified by tasks that wait for a revision, because a watch without events learns of new revisions only when it
+    /// is polled.
     nudge: Notify,
     subscribers: Vec<Subscriber>,
     parts: Supervisor,
@@ -91,7 +91,7 @@ impl Hub {
         &self.parts
     }
 
-    /// Registers a controller, which will be shown every change. Must be called before `run`.
+    /// Registers a controller, which will be notified of every change. Must be called before `run`.
     pub(super) fn subscribe(&mut self, controller: Arc<dyn Controller>) -> Arc<Inbox> {
         let queue = Mutex::new(Queue::paced(controller.pace()));
         let inbox = Arc::new(Inbox { queue, wakeup: Notify::new() });
@@ -115,7 +115,7 @@ impl Hub {
         if Arc::strong_count(&self.long_reads) > 1 { on_extra_thread(lock) } else { lock() }
     }
 
-    /// Has a controller look at a key for a reason that is no change of an object.
+    /// Enqueues a key for a controller, for a reason other than a change of an object.
     pub fn look(&self, controller: &str, key: Key) {
         let subscribers = self.subscribers.iter().filter(|of| of.controller.name() == controller);
         for Subscriber { inbox, .. } in subscribers {
@@ -138,8 +138,8 @@ impl Hub {
         let mut progress = self.progress.subscribe();
         while *progress.borrow_and_update() < revision {
             self.nudge.notify_one();
-            // After the timeout, notify again. If the hub has ended, this process is shutting down, and the
-            // caller ends, too.
+            // After the timeout, notify again. If the hub has stopped, this process is shutting down, and the caller
+            // stops, too.
             let _ = tokio::time::timeout(Duration::from_millis(50), progress.changed()).await;
         }
     }
@@ -171,7 +171,7 @@ impl Hub {
         let mut watches = names.iter().map(watch).collect::<Result<Vec<_>, _>>()?;
         self.relist(&snapshot, &kinds, &names);
         self.progress.send_replace(snapshot.revision());
-        // It would keep all these objects in memory, even those that are deleted or replaced later.
+        // The snapshot would keep all its objects in memory, even those that are deleted or replaced later.
         drop(snapshot);
         drop(kinds);
         if watches.is_empty() {
@@ -204,9 +204,9 @@ impl Hub {
         }
     }
 
-    /// Updates the cache to `snapshot` and shows all differences to the controllers. This happens in one
-    /// step, because with half of a list, pods would seem to have lost their owners. An inconsistent cache is
-    /// replaced, and all its objects are shown again.
+    /// Updates the cache to `snapshot` and notifies the controllers of all differences. This happens in one step,
+    /// because with half of a list, pods would seem to have lost their owners. An inconsistent cache is replaced, and
+    /// all its objects are delivered again.
     fn relist(&self, snapshot: &naru_store::Snapshot, kinds: &Kinds, names: &[String]) {
         let is_half_done = self.is_half_done.load(Relaxed);
         let mut seen = HashSet::new();
@@ -237,7 +237,7 @@ impl Hub {
         });
     }
 
-    /// Calls `prepare`, applies `updates` in one step, and shows the changes to the controllers.
+    /// Calls `prepare`, applies `updates` in one step, and notifies the controllers of the changes.
     fn apply(&self, updates: &[CacheUpdate], prepare: impl FnOnce(&mut Cache)) {
         let now = Timestamp::now();
         self.is_half_done.store(true, Relaxed);

@@ -4,10 +4,9 @@
 //! has a runner, which takes keys from its queue, gets a plan from the controller, and carries it out through
 //! the API.
 //!
-//! **Invariant:** each key has one worker at a time, and is looked at again only when the cache has the
-//! worker's own writes. So a decision never uses a state from before them, and expected changes need not be
-//! tracked. **Deliberately absent:** retries within a plan. A failed write ends the plan, and the key is
-//! queued again.
+//! **Invariant:** each key has one worker at a time, and is reconciled again only when the cache has the worker's own
+//! writes. So a decision never uses a state from before them, and expected changes need not be tracked. **Deliberately
+//! absent:** retries within a plan. A failed write aborts the plan, and the key is requeued.
 
 mod cache;
 mod events;
@@ -37,11 +36,11 @@ use naru_store::{Entry, Key};
 pub struct ClusterView<'a> {
     pub cache: &'a Cache,
     pub now: Timestamp,
-    /// The API's error if a write of the last plan for this key failed, and the plan asked for this report.
+    /// The API's error if a write of the last plan for this key failed, and the plan requested this report.
     pub last_failure: Option<&'a str>,
 }
 
-/// A controller as its runner sees it: decides which keys to look at, and what to do for each.
+/// A controller as its runner sees it: decides which keys to reconcile, and what to do for each.
 ///
 /// Most controllers are a [`Reconciler`] for one kind, wrapped in [`Typed`].
 pub trait Controller: Send + Sync + 'static {
@@ -53,20 +52,19 @@ pub trait Controller: Send + Sync + 'static {
         self.name()
     }
 
-    /// Calls `look` for each key that must be looked at because of `change`. Called for every change of every
-    /// object.
+    /// Calls `look` for each key that must be reconciled because of `change`. Called for every change of every object.
     fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key));
 
     /// Decides what to do for a key. Pure: the same view gives the same plan.
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan;
 
-    /// The shortest time between two looks at a key. The first look is never delayed, and many changes are
-    /// handled together.
+    /// The minimum interval between two reconciles of a key. The first is never delayed, and many changes are handled
+    /// together.
     fn pace(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// The time by which looks at a key are delayed, so that the writes of other controllers come first.
+    /// The delay before a key is reconciled, so that the writes of other controllers come first.
     fn lag(&self, _key: &Key) -> Duration {
         Duration::ZERO
     }
@@ -92,7 +90,7 @@ pub trait Reconciler: Send + Sync + 'static {
 
     fn reconcile(&self, object: &Self::Object, view: &ClusterView<'_>) -> Plan;
 
-    /// Calls `look` for each object of this kind that must be looked at because another object has changed.
+    /// Calls `look` for each object of this kind that must be reconciled because another object has changed.
     fn concerns(&self, _change: &Change<'_>, _cache: &Cache, _look: &mut dyn FnMut(Key)) {}
 
     fn pace(&self) -> Duration {
@@ -105,7 +103,7 @@ pub trait Reconciler: Send + Sync + 'static {
     }
 }
 
-/// Makes a [`Controller`] from a [`Reconciler`]. Every change of an object of its kind leads to a look at it.
+/// Makes a [`Controller`] from a [`Reconciler`]. Every change of an object of its kind enqueues that object.
 pub struct Typed<R>(pub R);
 
 impl<R: Reconciler> Controller for Typed<R> {

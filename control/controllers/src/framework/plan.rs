@@ -1,4 +1,4 @@
-//! The result of a reconciler: the writes in their order, and the time of the next look.
+//! The result of a reconciler: the writes in their order, and the time of the next reconcile.
 
 use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 
@@ -122,12 +122,12 @@ pub enum Action {
     },
     /// Only writes the events in its report.
     Tell,
-    /// Runs an errand instead of a request.
+    /// Runs a side effect instead of a request.
     Errand(Arc<dyn Errand>),
 }
 
-/// Work beyond the API, such as a request to another server. The controller must save the result, including
-/// failures, for its next look, and schedule that look itself.
+/// A side effect outside the API, such as a request to another server. The controller must save the result, including
+/// failures, for its next reconcile, and schedule that reconcile itself.
 pub trait Errand: fmt::Debug + Send + Sync {
     fn run(&self) -> BoxFuture<'_, ()>;
 }
@@ -155,8 +155,7 @@ impl Note {
 pub struct Report {
     pub about: ObjectReference,
     pub success: Option<Note>,
-    /// With this event, the failure is also passed to the next look at the key, as `last_failure` of the
-    /// view.
+    /// With this event, the failure is also passed to the key's next reconcile, as `last_failure` of the view.
     pub failure: Option<Note>,
 }
 
@@ -165,8 +164,7 @@ pub struct Report {
 pub struct Write {
     pub action: Action,
     pub report: Option<Report>,
-    /// Whether a failure is passed to the next look at the key, as `last_failure` of the view, even without
-    /// an event.
+    /// Whether a failure is passed to the key's next reconcile, as `last_failure` of the view, even without an event.
     pub is_remembered: bool,
 }
 
@@ -226,7 +224,7 @@ impl Stage {
     }
 }
 
-/// Writes in stages, and the time of the next look. If a write fails, later stages are skipped.
+/// Writes in stages, and the time of the next reconcile. If a write fails, later stages are skipped.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     pub stages: Vec<Stage>,
@@ -263,7 +261,7 @@ impl Plan {
         }
     }
 
-    /// Schedules another look after `delay`, unless an earlier one is already scheduled.
+    /// Schedules another reconcile after `delay`, unless an earlier one is already scheduled.
     pub fn look_again(&mut self, delay: Duration) {
         self.again = Some(self.again.map_or(delay, |again| again.min(delay)));
     }

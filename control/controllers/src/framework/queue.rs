@@ -1,4 +1,4 @@
-//! The queue of keys that a controller must look at.
+//! The queue of keys that a controller must reconcile.
 //!
 //! A plain data structure: the caller passes the time in and does the waiting. A key is in the queue at most
 //! once, and is not handed out while a worker has it.
@@ -15,7 +15,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(5);
 /// The maximum delay of a key that changed while a worker failed to process it.
 const DIRTY_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_secs(1000);
-/// With a pace, the pause after a look is at least this many times as long as the look.
+/// In a rate-limited queue, the delay after a reconcile is at least this many times its duration.
 const PAUSE_PER_LOOK: u32 = 8;
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -30,7 +30,7 @@ struct State {
     due: Option<Instant>,
     failures: u32,
     not_before: Option<Instant>,
-    /// The time that the last look took to decide.
+    /// The time that the last reconcile took to decide.
     took: Duration,
 }
 
@@ -44,17 +44,17 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// A queue with at least the time `pace` between two looks at the same key.
+    /// A queue with at least the interval `pace` between two reconciles of the same key.
     pub fn paced(pace: Duration) -> Self {
         Self { pace, ..Self::default() }
     }
 
-    /// Adds a key, because there is a reason to look at it.
+    /// Adds a key that must be reconciled.
     pub fn add(&mut self, key: Key, now: Instant) {
         self.add_for(now, key, now);
     }
 
-    /// The same, for a look at `due` at the earliest.
+    /// Adds a key that must be reconciled, but not before `due`.
     pub fn add_for(&mut self, due: Instant, key: Key, now: Instant) {
         let state = self.states.entry(key.clone()).or_default();
         if state.is_active {
@@ -77,15 +77,15 @@ impl Queue {
         Some(key)
     }
 
-    /// Returns a key after a successful look. `again` is the delay until another look, if one is needed.
+    /// Returns a key after a successful reconcile. `again` is the delay until another reconcile, if one is needed.
     pub fn done(&mut self, key: &Key, again: Option<Duration>, now: Instant) {
         let Some(state) = self.states.get_mut(key) else { return };
         state.failures = 0;
         self.release(key, again.map(|delay| now + delay), now);
     }
 
-    /// Returns a key after a failed look. It is delayed longer each time, but at most by `again`, so that
-    /// deadlines are met. An `again` of zero does not skip the delay.
+    /// Returns a key after a failed reconcile. Its back-off grows each time, but is at most `again`, so that deadlines
+    /// are met. An `again` of zero does not skip the back-off.
     pub fn failed(&mut self, key: &Key, again: Option<Duration>, now: Instant) {
         let Some(state) = self.states.get_mut(key) else { return };
         let delay = FIRST_DELAY.saturating_mul(2_u32.saturating_pow(state.failures)).min(LONGEST_DELAY);
@@ -94,8 +94,8 @@ impl Queue {
         self.release(key, Some(now + again.map_or(delay, |again| again.min(delay))), now);
     }
 
-    /// Records how long the decision about a key took. Expensive looks are followed by longer pauses, so that
-    /// a set of ten thousand pods with constant changes does not take up a whole core.
+    /// Records how long the decision about a key took. Expensive reconciles are followed by longer delays, so that a
+    /// set of ten thousand pods with constant changes does not take up a whole core.
     pub fn decided(&mut self, key: &Key, took: Duration) {
         if let Some(state) = self.states.get_mut(key) {
             state.took = took;
@@ -140,7 +140,7 @@ impl Queue {
         let state = &self.states[key];
         if !state.is_ready && state.due.is_none() {
             match state.not_before {
-                Some(not_before) if not_before > now => (), // Needed for the pace. Removed below later.
+                Some(not_before) if not_before > now => (), // Kept for the rate limit; pruned below later.
                 _ => drop(self.states.remove(key)),
             }
         }

@@ -22,7 +22,7 @@ use super::{
     plan::Stage,
 };
 
-/// After a decision that took so long, the next one about the same key gets an extra thread.
+/// If a decision takes this long, the next one about the same key gets an extra thread.
 const LONG_DECISION: Duration = Duration::from_millis(10);
 
 /// The limits of a runner.
@@ -46,17 +46,17 @@ pub struct Runner {
     inbox: Arc<Inbox>,
     settings: Settings,
     parts: Supervisor,
-    /// The errors that are passed to the next look at a key. The lock is held for single statements only.
+    /// The errors that are passed to each key's next reconcile. The lock is held for single statements only.
     failures: Mutex<HashMap<Key, String>>,
 }
 
 /// The result of carrying out a plan.
 #[derive(Default)]
 struct Outcome {
-    /// The revision that the cache must have before the next look at the key.
+    /// The revision that the cache must have before the key's next reconcile.
     written_at: Revision,
     is_failed: bool,
-    /// The error of a failed write, if the plan asked for a report.
+    /// The error of a failed write, if the plan requested a report.
     failure: Option<String>,
 }
 
@@ -104,7 +104,7 @@ impl Runner {
         }
     }
 
-    /// Looks at a key. A panic only affects this key.
+    /// Reconciles a key. A panic only affects this key.
     async fn look_or_fail(&self, key: &Key, hub: &Hub) {
         if AssertUnwindSafe(self.look_at(key, hub)).catch_unwind().await.is_err() {
             self.parts.count(self.name());
@@ -182,7 +182,7 @@ impl Runner {
             let result = send(&self.client, &write.action).await;
             return self.record_result(write, result, outcome);
         }
-        writes.reverse(); // They are taken from the end, so this keeps their order.
+        writes.reverse(); // Writes are popped from the end, so this keeps their order.
         let mut jobs = JoinSet::new();
         loop {
             while jobs.len() < self.settings.writes_at_once
@@ -246,7 +246,7 @@ impl Runner {
     fn explain(&self, action: &Action, error: &ApiError) {
         let controller = self.controller.name();
         match error {
-            // This is normal: somebody else was faster, and the next look sees their change.
+            // This is normal: another client was faster, and the next reconcile sees its change.
             ApiError::Conflict { .. } | ApiError::NotFound { .. } | ApiError::AlreadyExists { .. } => {
                 tracing::debug!(controller, %error, "a write came too late");
             }

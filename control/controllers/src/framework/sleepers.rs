@@ -1,4 +1,4 @@
-//! Workloads that sleep while nobody needs them, as the cache knows them, and the Services that lead to workloads.
+//! The cache's view of workloads that sleep while idle, and of the Services that select workloads.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use super::controller_of;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sleeper {
     pub key: Key,
-    /// The time without requests after which it goes to zero replicas.
+    /// The time without requests after which the workload is scaled to zero.
     pub idle_timeout: Duration,
     /// The labels of its pods, also while it has none.
     pub pod_labels: BTreeMap<String, String>,
@@ -67,13 +67,14 @@ impl Sleeper {
         Some(Self { key: entry.key.clone(), idle_timeout, pod_labels })
     }
 
-    /// Whether the Service leads to the workload's pods.
+    /// Whether the Service selects the workload's pods.
     pub fn is_behind(&self, service: &Service) -> bool {
         selects(service, &self.pod_labels)
     }
 }
 
-/// Whether the Service leads to the pods of this workload, which need not sleep. It may have none now.
+/// Whether the Service selects the pods of this workload. The workload need not be one that sleeps, and may have no
+/// pods now.
 pub fn leads_to_pods_of(service: &Service, workload: &Entry, served: &Served) -> bool {
     let Ok(known) = workload.brief::<Workload>() else { return false };
     let pod_labels = &known.spec.template.metadata.labels;

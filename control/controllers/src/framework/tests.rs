@@ -140,7 +140,7 @@ async fn a_key_is_reconciled_again_only_after_the_cache_has_its_last_write() {
     }
     let count = || client.store().snapshot().count(&Scope::all("configmaps"));
     until("five maps for each", || count() == 120).await;
-    // Each new ConfigMap causes another look, and none of them may see fewer than were created.
+    // Each new ConfigMap triggers another reconcile, and no reconcile may see fewer than were created.
     until("rest", || controller.created.lock().unwrap().values().sum::<usize>() >= 100).await;
     assert_eq!(controller.created.lock().unwrap().values().sum::<usize>(), 100);
     assert_eq!(count(), 120);
@@ -246,7 +246,7 @@ async fn controllers_start_only_after_the_cache_has_all_objects() {
     shutdown.cancel();
 }
 
-/// Records the changes that it is shown.
+/// Records the changes that it is notified of.
 #[derive(Default)]
 struct Diary(Mutex<Vec<(String, bool)>>);
 
@@ -355,7 +355,7 @@ async fn the_cache_follows_the_store_in_its_order_under_load() {
     assert!(order.is_sorted(), "events of different resources keep the store's order");
 }
 
-/// Records the revisions that it is shown.
+/// Records the revisions that it is notified of.
 #[derive(Default)]
 struct Order(Mutex<Vec<u64>>);
 
@@ -373,7 +373,7 @@ impl Controller for Order {
     }
 }
 
-/// Panics when it is shown a ConfigMap named `poison`.
+/// Panics when it is notified of a ConfigMap named `poison`.
 #[derive(Default)]
 struct Squeamish {
     shown: Mutex<Vec<String>>,
@@ -460,7 +460,7 @@ async fn a_long_decision_stops_no_other_task() {
         })
     });
     begun.await.unwrap();
-    // The hub has to wait with the first of these changes.
+    // The hub blocks on the first of these changes.
     let writing = tokio::spawn(async move {
         for name in ["a", "b", "c"] {
             client.create(&map(name, "1")).await.unwrap();

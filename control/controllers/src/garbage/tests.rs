@@ -214,7 +214,7 @@ fn a_cycle_of_owners_is_deleted() {
     assert_eq!(names(&cluster), Vec::<String>::new());
 }
 
-/// The keys that the collector looks at because of a change.
+/// Checks which keys the collector enqueues because of a change.
 #[test]
 fn status_changes_do_not_wake_the_garbage_collector() {
     let mut cluster = family();

@@ -1,4 +1,5 @@
-//! The definitions of the Gateway API, which every cluster has. Whoever installs those of the API's authors replaces them.
+//! The CustomResourceDefinitions of the Gateway API, which every cluster has. Installing the upstream ones replaces
+//! them.
 
 use naru_store::Key;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ const NAMES: [&str; 8] = [
     "referencegrants",
     "backendtlspolicies",
 ];
-/// Other software looks there for the version of the API.
+/// The definitions' annotations, from which other software reads the version of the API.
 const ANNOTATIONS: [(&str, &str); 3] = [
     ("gateway.networking.k8s.io/bundle-version", "v1.5.0"),
     ("gateway.networking.k8s.io/channel", "standard"),

@@ -1,14 +1,14 @@
 //! Serves the Gateway API and Ingresses, as far as the control plane has to: their kinds, statuses and addresses.
 //!
-//! Which route has an effect is decided by `naru-routing`, for the statuses here and for the gateways on the nodes. Each
-//! Gateway, and all Ingresses together, have a Service of type `LoadBalancer`. Its endpoints are the nodes, on the node ports
-//! of that Service: they are reserved in the whole cluster, so no program has them.
-//! Not here: the requests (`node/gateway`).
-//! Unlike most controllers, this one has a state: it remembers for which problems of Ingresses there were events.
+//! `naru-routing` decides which routes take effect, for the statuses here and for the gateways on the nodes. Each
+//! Gateway, and all Ingresses together, have a Service of type `LoadBalancer`. Its endpoints are the nodes, on the node
+//! ports of that Service: these are reserved cluster-wide, so no other program uses them. Not here: the requests
+//! (`node/gateway`). Unlike most controllers, this one has state: it remembers which problems of Ingresses it has
+//! reported in events.
 
 mod kinds; // The definitions of the Gateway API.
-mod objects; // What decides about routes, from the cache.
-mod services; // The way to the gateways.
+mod objects; // The inputs for routing, from the cache.
+mod services; // The Services that expose the gateways.
 mod statuses;
 #[cfg(test)]
 mod tests;
@@ -43,15 +43,15 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// The time that users have to create the Services and Secrets of a new Ingress.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Looks at everything at once, because one object can change what many others do.
+/// Reconciles all Gateways, routes and Ingresses at once, because one object can affect many others.
 #[derive(Default)]
 pub struct Gateways {
-    /// The uids of Ingresses with their problems at the last look. Ingresses have no conditions, so an event tells of each
-    /// problem when it begins. Locked for a few lines.
+    /// The uids of Ingresses with their problems at the last reconcile. Ingresses have no conditions, so an event
+    /// reports each problem when it first appears. Locked briefly.
     told: Mutex<BTreeSet<(String, String)>>,
 }
 
-/// The key for all looks: the GatewayClass that every cluster has.
+/// The key for all reconciles: the GatewayClass that every cluster has.
 fn everything() -> Key {
     Key::new(GATEWAY_CLASSES, "", "naru")
 }
@@ -64,7 +64,7 @@ impl Controller for Gateways {
     fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         let is_of_group = key.resource().ends_with(GATEWAY_GROUP);
-        // The first namespace stands for the start of a cluster.
+        // The first namespace triggers a reconcile when a cluster starts.
         let is_start = change.is::<Namespace>() && key.name() == "kube-system";
         let is_definition = key.resource() == DEFINITIONS && key.name().ends_with(GATEWAY_GROUP);
         let may_matter = change.is::<Service>()

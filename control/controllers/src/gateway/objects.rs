@@ -33,7 +33,7 @@ fn all<T: DeserializeOwned + Send + Sync + 'static>(cache: &Cache, plural: &str)
     decoded.collect()
 }
 
-/// The rest of the cluster.
+/// Looks up the objects that routes refer to in the cache.
 pub struct CachedCluster<'a>(pub &'a Cache);
 
 impl Cluster for CachedCluster<'_> {
@@ -61,7 +61,7 @@ impl Cluster for CachedCluster<'_> {
     }
 }
 
-/// Why a Secret is no certificate. It is found out once for each change of the Secret.
+/// Why a Secret is not a valid certificate. Computed once for each change of the Secret.
 struct Checked {
     problem: Option<String>,
 }

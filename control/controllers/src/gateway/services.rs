@@ -1,4 +1,4 @@
-//! The way to the gateways: a Service for each Gateway and one for all Ingresses, with the nodes as endpoints.
+//! The Services that expose the gateways: one for each Gateway and one for all Ingresses, with the nodes as endpoints.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -22,7 +22,7 @@ const SLICES: &str = "endpointslices.discovery.k8s.io";
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_LABEL: usize = 63;
 
-/// Whether a slice was written here.
+/// Whether this controller manages the slice.
 pub fn is_own(slice: &Entry) -> bool {
     slice.meta.labels.get(SLICE_MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
@@ -82,7 +82,8 @@ fn new_service(service: &GatewayService) -> Value {
         "spec": {
             "type": "LoadBalancer",
             "loadBalancerIP": address,
-            // Every node has the gateway. So the first one keeps the connection, and sees the client's address.
+            // Every node runs the gateway. So the node that receives a connection serves it, and sees the client's
+            // address.
             "externalTrafficPolicy": "Local",
             "internalTrafficPolicy": "Local",
             "ports": service.ports.iter().map(|port| new_port(*port)).collect::<Vec<_>>(),
@@ -118,7 +119,8 @@ fn update(wanted: &GatewayService, existing: &Service) -> Option<Write> {
     (patch != json!({})).then(|| Write::merge_patch(key, "", patch))
 }
 
-/// Ports that stay keep their node port, by which open connections are known.
+/// The Service's new ports, if they have changed. Remaining ports keep their node port, which identifies open
+/// connections.
 fn changed_ports(wanted: &GatewayService, existing: &Service) -> Option<Value> {
     let known = existing.spec.as_ref().and_then(|spec| spec.ports.clone()).unwrap_or_default();
     let numbers = known.iter().map(|port| port.port as u16).collect();
@@ -132,7 +134,7 @@ fn changed_ports(wanted: &GatewayService, existing: &Service) -> Option<Value> {
     Some(wanted.ports.iter().map(port).collect())
 }
 
-/// The nodes, on the node ports of the Service.
+/// Writes the Service's EndpointSlices: the nodes, on its node ports.
 fn slices(service: &Service, cache: &Cache) -> Vec<Write> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let ports: Vec<_> = ports

@@ -1,4 +1,4 @@
-//! Writes what was decided about Gateways, routes and Ingresses into their statuses, where it is new.
+//! Writes the statuses of Gateways, routes and Ingresses, if they have changed.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub fn writes(objects: &Objects, statuses: Statuses, view: &ClusterView<'_>) -> 
 
 struct Writer<'a> {
     cache: &'a Cache,
-    /// In RFC 3339, as conditions have it.
+    /// The current time in RFC 3339, the format of conditions.
     now: String,
     writes: Vec<Write>,
 }
@@ -62,7 +62,8 @@ impl Writer<'_> {
     fn write_if(&mut self, is_new: bool, plural: &str, key: &ObjectKey, status: &impl Serialize) {
         if is_new {
             let key = Key::new(&format!("{plural}.{GATEWAY_GROUP}"), &key.namespace, &key.name);
-            // Lists are written whole. If another controller has changed its part in the meantime, this fails and is decided anew.
+            // Lists are written whole. If another controller has changed its entries in the meantime, this fails and
+            // the reconcile is retried.
             let version = self.cache.entry(&key).map(|entry| entry.revision.0.to_string());
             let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
             self.writes.push(Write::merge_patch(key, "status", patch));
@@ -80,7 +81,7 @@ impl Writer<'_> {
         self.write_if(new != *old, plural, key, &new);
     }
 
-    /// Other controllers' parents stay.
+    /// Updates a route's status, keeping the parents of other controllers.
     fn route(&mut self, plural: &str, key: &ObjectKey, old: &[RouteParentStatus], new: &[RouteParentStatus]) {
         let (own, others): (Vec<_>, Vec<_>) =
             old.iter().cloned().partition(|of| of.controller_name == GATEWAY_CONTROLLER);

@@ -1,4 +1,4 @@
-//! Removes the job finalizer from pods whose job was deleted or has ended, so that it no longer counts them.
+//! Removes the job finalizer from pods whose job was deleted or has finished, and so no longer counts them.
 
 use std::sync::Arc;
 

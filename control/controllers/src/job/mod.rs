@@ -7,17 +7,17 @@
 //! 2. The pod's finalizer is removed.
 //! 3. The uid in the status is replaced by an increased count.
 //!
-//! After an interruption, the next look continues, so nothing is lost or counted twice. Successful pods of an
+//! After an interruption, the next reconcile continues, so nothing is lost or counted twice. Successful pods of an
 //! indexed job need no uids, because the status lists the completed indexes.
 //!
-//! A job also ends in steps. First, a condition announces the end (`SuccessCriteriaMet`, `FailureTarget`),
-//! and running pods are deleted. When the last one is gone, the job is `Complete` or `Failed`.
+//! A job also finishes in steps. First, a condition announces the result (`SuccessCriteriaMet`, `FailureTarget`), and
+//! running pods are deleted. When the last one is gone, the job is `Complete` or `Failed`.
 
 mod backoff; // The delay after failures.
 mod failures; // `podFailurePolicy`: the effect of failed pods.
 mod finalizer_cleanup; // Removes finalizers that no job will remove.
 mod indexes;
-mod outcome; // Decides whether the job has ended.
+mod outcome; // Decides whether the job has finished.
 mod pod_changes; // Creates and deletes pods.
 mod pods;
 mod reconcile; // The decisions.
@@ -32,7 +32,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition};
 pub use finalizer_cleanup::FinalizerCleanup;
 pub use reconcile::Jobs;
 
-/// The condition `Complete` or `Failed`, if the job has ended.
+/// The condition `Complete` or `Failed`, if the job has finished.
 pub fn end_of(job: &Job) -> Option<&JobCondition> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let is_end = |condition: &&JobCondition| {

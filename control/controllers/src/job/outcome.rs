@@ -64,7 +64,7 @@ pub fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
     status.start_time.as_ref()?.0.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// The result that an earlier look has announced in the status.
+/// The result that an earlier reconcile has announced in the status.
 fn announced(status: &JobStatus) -> Option<JobOutcome> {
     let find = |kind: &str| {
         condition::find(status.conditions.as_ref(), kind).filter(|condition| condition.status == "True")

@@ -27,8 +27,7 @@ use crate::{
     replica_set::least_useful,
 };
 
-/// The maximum number of pods to create or delete in one look, so that a large job does not need too much
-/// memory.
+/// The maximum number of pods to create or delete per reconcile, so that a large job does not need too much memory.
 const BURST: usize = 500;
 
 /// The pods to create or to delete. Never both at once.
@@ -94,7 +93,7 @@ impl<'a> RunningJob<'a> {
         usize::try_from(wanted).unwrap_or(0)
     }
 
-    /// Whether the pod is replaced only after it has ended.
+    /// Whether the pod is replaced only after it has terminated.
     fn is_waited_for(&self, pod: &JobPod) -> bool {
         replaces_only_failed(self.spec) && pod.is_terminating()
     }

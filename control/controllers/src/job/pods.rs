@@ -90,7 +90,7 @@ impl JobPod {
         self.failure.is_some() || (was_loss && brief.is_terminal && !brief.has_succeeded)
     }
 
-    /// The approximate time at which the pod ended.
+    /// The approximate time at which the pod terminated.
     pub fn ended(&self) -> Option<Timestamp> {
         let (meta, brief) = (&self.member.entry.meta, &self.member.brief);
         let asked_to_end = || {
@@ -125,7 +125,7 @@ pub fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.as_deref() == Some("Indexed")
 }
 
-/// Whether a pod is replaced only after it has ended, and not when its deletion begins.
+/// Whether a pod is replaced only after it has terminated, and not when its deletion begins.
 pub fn replaces_only_failed(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }

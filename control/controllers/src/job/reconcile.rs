@@ -65,7 +65,7 @@ impl Reconciler for Jobs {
         }
         let pods = claim(job, spec, view.cache, &mut plan);
         if !plan.is_nothing() {
-            return plan; // The next look sees the adopted pods.
+            return plan; // The next reconcile sees the adopted pods.
         }
         let mut status = job.status.clone().unwrap_or(empty.1);
         if status.start_time.is_none() && spec.suspend != Some(true) {
@@ -93,7 +93,7 @@ pub fn is_managed_elsewhere(spec: &JobSpec) -> bool {
     spec.managed_by.as_deref().is_some_and(|controller| controller != CONTROLLER)
 }
 
-/// The data for one decision about a job that has not ended.
+/// The data for one decision about an unfinished job.
 struct Look<'a> {
     job: &'a Job,
     spec: &'a JobSpec,
@@ -110,7 +110,7 @@ struct StatusUpdate<'a> {
     /// Pods whose finalizers can be removed once the status is written.
     released: Vec<&'a JobPod>,
     told: Option<Note>,
-    /// How the job has ended, if nothing is left to wait for.
+    /// The job's outcome, if nothing is left to wait for.
     end: Option<JobOutcome>,
 }
 
@@ -210,16 +210,16 @@ impl Look<'_> {
         StatusUpdate { status, released, told, end }
     }
 
-    /// Writes the status, then removes the finalizers of the pods recorded in it, and finally ends the job if
-    /// it is over. `deletes` are for pods that still run after the job's end was decided. They come after the
-    /// status, which explains why they are deleted.
+    /// Writes the status, then removes the finalizers of the pods recorded in it, and finally marks the job as finished
+    /// if it is. `deletes` are for pods that still run after the job's outcome was decided. They come after the status,
+    /// which explains why they are deleted.
     fn report(&self, update: StatusUpdate<'_>, deletes: Vec<Write>, plan: &mut Plan) {
         let StatusUpdate { status, released, told, end } = update;
         let Some(outcome) = end else {
             self.write(status, told, plan);
             plan.then(deletes);
             if !released.is_empty() {
-                plan.then(self.memory.note(self.job.uid(), self.past.clone())); // Before they are deleted.
+                plan.then(self.memory.note(self.job.uid(), self.past.clone())); // Before the pods are deleted.
             }
             return plan.then(released.into_iter().map(JobPod::release));
         };

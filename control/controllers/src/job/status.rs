@@ -138,7 +138,7 @@ pub fn suspend(status: &mut JobStatus, spec: &JobSpec, now: Timestamp) -> Option
     Some(Note::normal(if is_suspended { "Suspended" } else { "Resumed" }, message))
 }
 
-/// The patch that ends a job, relative to the status `last` that was written just before.
+/// The patch that marks a job as finished, relative to the status `last` that was written just before.
 pub fn closing(job: &Job, last: &JobStatus) -> Value {
     json!({
         "metadata": { "uid": job.uid() },

@@ -84,8 +84,8 @@ impl IndexTally {
     fn new(spec: &JobSpec, status: &JobStatus, pods: &[JobPod]) -> Self {
         let completions = spec.completions.unwrap_or(0);
         let known = |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), completions);
-        // The first result of an index counts. A second pod may end differently, but the API does not allow
-        // an index in both lists.
+        // The first result of an index counts. A second pod may have another result, but the API does not allow an
+        // index in both lists.
         let of = |ended: &Indexes, is_meant: &dyn Fn(&JobPod) -> bool| {
             let pods = pods.iter().filter(|pod| pod.is_tracked && is_meant(pod));
             let indexes = pods.filter_map(|pod| pod.index).filter(|index| *index < completions);

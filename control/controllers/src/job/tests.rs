@@ -77,7 +77,7 @@ fn active(cluster: &SimulatedCluster) -> Vec<Arc<Pod>> {
     cluster.list::<Pod>().into_iter().filter(|pod| naru_model::pod::is_active(pod)).collect()
 }
 
-/// Simulates the kubelet: the pod's container ends now with this exit code.
+/// Simulates the kubelet: the pod's container exits now with this code.
 fn end(cluster: &mut SimulatedCluster, pod: &str, code: i32) {
     let now = cluster.now;
     cluster.report::<Pod>("default", pod, |pod| {

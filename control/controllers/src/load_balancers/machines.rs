@@ -1,4 +1,4 @@
-//! The addresses of nodes as those of load balancers, where the nodes are machines that others reach.
+//! Uses node addresses as load balancer addresses, if the nodes are hosts that are reachable from outside.
 //!
 //! A port of these addresses belongs to one Service, also on nodes that its status does not name at the moment. So a node that fails
 //! or comes back moves no port from one Service to another.
@@ -29,7 +29,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
 
-/// A node with an address outside the cluster's own.
+/// A node with an address outside the cluster's address block.
 #[derive(PartialEq, Eq)]
 struct Machine {
     name: String,
@@ -79,7 +79,7 @@ pub fn are_changed(change: &Change<'_>, cluster: Block, cache: &Cache) -> bool {
     service.is_some_and(|service| is_local(&service) && has_address(&service, cluster))
 }
 
-/// Whether the Service's status names an address outside the cluster's own.
+/// Whether the Service's status has an address outside the cluster's address block.
 pub fn has_address(service: &Service, cluster: Block) -> bool {
     addresses(service)
         .into_iter()
@@ -118,7 +118,7 @@ pub fn share(
     shares
 }
 
-/// Gives the Service all of its ports on these machines, or none.
+/// Gives the Service all of its ports on these nodes, or none.
 fn claim(
     service: &Service,
     machines: &[&Machine],
@@ -128,7 +128,7 @@ fn claim(
     let mut claims = Vec::new();
     for (protocol, port) in ports(service) {
         let refusal = |owner: &str| format!("port {port}/{protocol} of the nodes belongs to {owner}");
-        // A Service must not lock administrators out, or cut the cluster apart.
+        // A Service must not lock administrators out, or partition the cluster.
         match (protocol.as_str(), port) {
             ("TCP", 22) => return Err(refusal("SSH")),
             ("TCP", _) if api_ports.contains(&port) => return Err(refusal("the API server")),
@@ -152,7 +152,7 @@ fn claim(
     Ok(())
 }
 
-/// The addresses of the machines that can serve clients now. If none can, they all stay: the Service may only sleep.
+/// The addresses of the nodes that can serve clients now. If none can, all are kept: the Service may just be asleep.
 fn serving(service: &Service, mut machines: Vec<&Machine>, cache: &Cache) -> Vec<IpAddr> {
     let mut prefer = |is_better: &dyn Fn(&Machine) -> bool| {
         if machines.iter().any(|machine| is_better(machine)) {
@@ -181,7 +181,7 @@ fn nodes_with_endpoints(service: &Service, cache: &Cache) -> BTreeSet<String> {
     nodes
 }
 
-/// Whether nodes lead clients from outside to their own endpoints only.
+/// Whether nodes route external traffic to local endpoints only.
 fn is_local(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }

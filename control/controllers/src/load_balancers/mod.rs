@@ -1,12 +1,13 @@
-//! Gives each Service of the type `LoadBalancer` an address of its own, and takes it back when the Service or its type goes.
+//! Assigns each Service of the type `LoadBalancer` its own address, and releases it when the Service is deleted or
+//! changes its type.
 //!
-//! The data plane of every node serves these addresses like those of Services, so there is no balancer to set up. Events are
-//! those of Kubernetes' service controller. Services with another controller's `loadBalancerClass` are left alone.
-//! In clusters of several machines, Services get the addresses of the nodes instead, as far as their ports are free there.
+//! The data plane of every node serves these addresses like those of Services, so there is no balancer to set up.
+//! Events are those of Kubernetes' service controller. Services with another controller's `loadBalancerClass` are left
+//! alone. In multi-host clusters, Services get the addresses of the nodes instead, if their ports are free there.
 //!
-//! **Invariant:** no two Services have the same port of an address. They share an address only when none is left, or when they ask
-//! for it. There is a single key for all Services, so addresses are given one after another, and the cache always has the
-//! previous ones.
+//! **Invariant:** no two Services have the same port of an address. They share an address only when none is left, or
+//! when they request it. There is a single key for all Services, so addresses are assigned one after another, and the
+//! cache always has the previous ones.
 
 mod machines; // The nodes' own addresses.
 
@@ -29,12 +30,12 @@ use super::{
     framework::{Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, decoded, key_of},
 };
 
-/// The class of Services that ask for these addresses by name.
+/// The load balancer class with which Services select this controller explicitly.
 const CLASS: &str = "naru.dev/load-balancer";
 
 /// Sets `status.loadBalancer` of Services.
 pub struct LoadBalancers {
-    /// The addresses to give.
+    /// The range from which addresses are assigned.
     pub range: Ipv4Net,
 }
 
@@ -44,7 +45,7 @@ impl Controller for LoadBalancers {
     }
 
     fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
-        // A deleted Service may free an address that another one asks for.
+        // A deleted Service may free an address that another one requests.
         let is_balanced = |service: &Service| wants_balancer(service) || !addresses(service).is_empty();
         if change.is::<Service>()
             && change.states().filter_map(decoded::<Service>).any(|service| is_balanced(&service))
@@ -118,7 +119,8 @@ impl Controller for LoadBalancers {
 const TYPE: &str = "LoadBalancer";
 
 impl LoadBalancers {
-    /// The cluster's addresses, if it can have several machines and its user has chosen no range.
+    /// The cluster's address block, if the cluster can span several hosts and the user has not chosen a load balancer
+    /// range.
     fn cluster(&self) -> Option<Block> {
         Block::of(self.range.network())
             .filter(|block| block.is_on_host() && block.load_balancer_range() == self.range)
@@ -158,11 +160,11 @@ impl LoadBalancers {
     }
 }
 
-/// The ports of Services, by address and the Service's uid. An IPv6 address counts as the IPv4 address that it goes with.
+/// The ports of Services, by address and the Service's uid. An IPv6 address counts as its corresponding IPv4 address.
 #[derive(Default)]
 struct Taken(HashMap<Ipv4Addr, Vec<(String, Ports)>>);
 
-/// Protocols and numbers.
+/// Ports as protocol and number.
 type Ports = BTreeSet<(String, i32)>;
 
 impl Taken {
@@ -176,7 +178,7 @@ impl Taken {
         !self.0.contains_key(&address)
     }
 
-    /// Whether no other Service has a port of this one there.
+    /// Whether no other Service uses any of this Service's ports on the address.
     fn has_room(&self, address: Ipv4Addr, service: &Service) -> bool {
         let own = ports(service);
         let mut others = self.0.get(&address).into_iter().flatten();
@@ -193,7 +195,7 @@ fn asked_address(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|asked| !asked.is_empty())
 }
 
-/// Whether the Service needs an address from here.
+/// Whether the Service needs an address from this controller.
 fn wants_balancer(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| {
         let class = spec.load_balancer_class.as_deref();

@@ -1,7 +1,7 @@
 //! The objects of a namespace in aggregated API servers.
 //!
-//! They can only be listed and deleted through requests to these servers. An errand in the controller's plan
-//! does that, and the result is kept here for the next look at the namespace.
+//! They can only be listed and deleted through requests to these servers. An effect in the controller's plan does that,
+//! and the result is kept here for the namespace's next reconcile.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -71,7 +71,7 @@ impl AggregatedContents {
     }
 }
 
-/// The errand that deletes a namespace's objects on other servers.
+/// The effect that deletes a namespace's objects on other servers.
 pub(super) struct DeleteAggregatedContents {
     pub aggregated: Arc<AggregatedContents>,
     pub namespace: String,

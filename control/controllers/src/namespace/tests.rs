@@ -23,7 +23,7 @@ fn controller() -> Typed<Namespaces> {
     Typed(Namespaces { aggregated: None })
 }
 
-/// A simulated API server for carts, with the number of requests so far and its answer.
+/// A simulated API server for carts, with the number of requests so far and its response.
 #[derive(Default)]
 struct Shop {
     asked: Mutex<Vec<Vec<String>>>,

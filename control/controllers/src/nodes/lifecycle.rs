@@ -31,8 +31,8 @@ const WATCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPress
 /// The time that a new node has for its first heartbeat.
 const STARTUP_GRACE: Duration = Duration::from_mins(1);
 
-/// Marks nodes without heartbeats as lost. A renewed Lease does not cause a look. It only moves the deadline,
-/// for which a look is already scheduled.
+/// Marks nodes without heartbeats as lost. A renewed Lease does not trigger a reconcile. It only moves the deadline,
+/// for which a reconcile is already scheduled.
 pub struct NodeLifecycle {
     /// The time without a heartbeat after which a node counts as lost.
     pub grace: Duration,
@@ -57,7 +57,7 @@ impl Reconciler for NodeLifecycle {
         if view.now < deadline {
             plan.look_again(until(deadline, view.now));
         } else if let Some(write) = mark_unknown(node, view.now) {
-            // The taints depend on the conditions, so they follow in the next look.
+            // The taints depend on the conditions, so they follow in the next reconcile.
             plan.then([write]);
             return plan;
         }
@@ -167,7 +167,7 @@ fn pods<'a>(node: &'a Node, cache: &'a Cache) -> impl Iterator<Item = Arc<Pod>> 
     cache.pods_on_node(node.name()).filter_map(decoded::<Pod>)
 }
 
-/// Only for silent nodes. Otherwise, the kubelet updates its pods itself.
+/// Marks a pod on an unresponsive node as not ready. On other nodes, the kubelet updates its pods itself.
 fn mark_not_ready(pod: &Pod, now: Timestamp) -> Write {
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": Time(now)});
     let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}});

@@ -90,8 +90,8 @@ fn bound_since(pod: &Pod) -> Option<Timestamp> {
     bound.or(pod.metadata.creation_timestamp.as_ref()).map(|time| time.0)
 }
 
-/// Whether the pod's end is still awaited. A finished pod without remaining grace period only waits for its
-/// finalizers, whose owners may need to see the result.
+/// Whether the pod has yet to terminate. A finished pod without remaining grace period only waits for its finalizers,
+/// whose owners may need to see the result.
 fn is_unfinished(pod: &Pod) -> bool {
     pod.metadata.deletion_grace_period_seconds != Some(0) || !is_terminal(pod)
 }

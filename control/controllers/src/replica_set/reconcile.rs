@@ -20,8 +20,7 @@ use crate::{
     members::{claim, concerned},
 };
 
-/// The maximum number of pods to create before the next look, so that a large set does not need too much
-/// memory.
+/// The maximum number of pods to create per reconcile, so that a large set does not need too much memory.
 const BURST: usize = 1000;
 
 /// Keeps the desired number of pods for ReplicaSets or ReplicationControllers.

@@ -13,10 +13,10 @@ use crate::{
 
 const FAILURE: &str = "ReplicaFailure";
 
-/// Writes the status if it has changed, and schedules the next look if it will change with time.
+/// Writes the status if it has changed, and schedules the next reconcile if it will change with time.
 ///
-/// New pods do not wait for a status that has no news but the observed generation: they lead to another look, whose
-/// status has them, too.
+/// New pods do not wait for a status update that only changes the observed generation: they trigger another reconcile,
+/// whose status counts them, too.
 pub fn report<T: Replicated>(
     set: &T,
     spec: &ReplicaSetSpec,
@@ -35,7 +35,7 @@ pub fn report<T: Replicated>(
     // Compare after the conversion, which drops fields that the kind does not have.
     let new_status = new.status();
     let creates_pods = plan.stages.iter().any(|stage| stage.slow_start);
-    // After a failure, there may be no new pods, and so no other look that reports.
+    // After a failure, there may be no new pods, and so no further reconcile that writes the status.
     let can_wait = creates_pods && view.last_failure.is_none() && has_same_pods(&new_status, &old);
     if new_status != old && !can_wait {
         plan.at_once(Write::update_status(new));

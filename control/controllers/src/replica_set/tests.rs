@@ -172,7 +172,7 @@ fn new_pods_do_not_wait_for_the_observed_generation() {
     let actions: Vec<_> = plan.writes().map(|write| &write.action).collect();
     assert!(matches!(&actions[..], [Action::Create(_)]), "{actions:?}");
 
-    // Lost pods are news, which come before their replacement.
+    // Lost pods are reported in the status before they are replaced.
     cluster.settle(&CONTROLLER, &key());
     cluster.delete(&key_of::<Pod>("default", cluster.list::<Pod>()[0].name()), &Default::default());
     let plan = cluster.look(&CONTROLLER, &key());

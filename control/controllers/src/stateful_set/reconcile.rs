@@ -25,7 +25,7 @@ use crate::{
     revisions::{History, Revised, template_of},
 };
 
-/// The maximum number of pods to create before the next look, if their order does not matter.
+/// The maximum number of pods to create per reconcile, if their order does not matter.
 const BURST: usize = 500;
 /// The minimum age at which a finished pod is deleted, so that a pod that cannot run is created once per
 /// second, not continuously.
@@ -71,7 +71,7 @@ impl Revised for StatefulSet {
         &self.spec.template
     }
 
-    /// 0 if there is no count, as the status will have it, so that a revision's name is always the same.
+    /// The collision count. Defaults to 0, as the status will, so that a revision's name is always the same.
     fn collisions(&self) -> Option<i32> {
         Some(self.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0))
     }

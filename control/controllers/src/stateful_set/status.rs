@@ -20,7 +20,7 @@ pub fn revisions(look: &Look<'_>, collisions: Option<i32>) -> StatefulSetStatus 
     }
 }
 
-/// Writes the status if it has changed, and schedules the next look if it will change with time.
+/// Writes the status if it has changed, and schedules the next reconcile if it will change with time.
 pub fn report(
     set: &StatefulSet,
     pods: &[Member],

@@ -81,7 +81,7 @@ fn the_status_of_a_migration_shows_its_progress() {
     let begun = look(Walk::default());
     assert_eq!(begun.status.as_ref().and_then(|status| status.resource_version.as_deref()), Some("0"));
 
-    // The migration is in a pause, so only its progress is reported.
+    // The migration is waiting between batches, so only its progress is reported.
     let rests_until = Timestamp::MAX;
     let troubled = look(Walk { rests_until, ..walk(State::Troubled("too busy".into())) });
     let text = "The migration is running, 3/7 objects not yet migrated; transient error: too busy";

@@ -1,4 +1,4 @@
-//! Migrates the objects of a resource in small batches, with pauses as long as the work.
+//! Migrates the objects of a resource in small batches, each followed by a delay as long as the batch took.
 
 use std::{
     collections::HashMap,
@@ -77,7 +77,7 @@ impl Walks {
     }
 }
 
-/// The errand that processes the next batch.
+/// The effect that processes the next batch.
 pub struct Steps {
     pub client: ApiClient,
     pub walks: Arc<Walks>,

@@ -128,7 +128,7 @@ impl Controller for Attachments {
 }
 
 impl NeededVolume {
-    /// Creates the attachment, unless another node has the volume for itself.
+    /// Creates the attachment, unless the volume is attached exclusively to another node.
     fn attach(&self, id: &str, node: &str, cache: &Cache, plan: &mut Plan) -> Option<Write> {
         let volume = self.volume.name();
         let modes = self.volume.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();
@@ -168,7 +168,7 @@ impl NeededVolume {
     }
 }
 
-/// Updates `volumesAttached` of the node, and tells the pods of new and failed attachments.
+/// Updates `volumesAttached` of the node, and writes events for the pods about new and failed attachments.
 fn report(
     node: &Node,
     wanted: &BTreeMap<String, NeededVolume>,
@@ -181,7 +181,7 @@ fn report(
     for (id, attachment) in present {
         let status = attachment.status.clone().unwrap_or_default();
         let Some(wanted) = wanted.get(id) else {
-            // The node may still use it, which its name in the status says.
+            // The node may still use the volume, in which case it stays listed in the status.
             let kept = known.iter().filter(|_| !unneeded.iter().any(|other| other.name() == id));
             attached.extend(
                 kept.filter(|volume| attachment_of(&volume.name, node.name()).as_ref() == Some(id)).cloned(),

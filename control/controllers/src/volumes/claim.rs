@@ -84,11 +84,11 @@ fn bind_to(claim: &PersistentVolumeClaim, name: &str, cache: &Cache) -> Plan {
     }
 }
 
-/// Finds a volume for a claim that takes any, or asks for a new one.
+/// Finds a volume for a claim that names none, or requests a new one.
 fn find_volume(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
     let class_name = class_of(claim);
     let class = class_name.and_then(|name| class(view.cache, name));
-    // The scheduler chooses volumes for these claims, together with the node. It has to look at them all.
+    // The scheduler chooses volumes for these claims, together with the node. It has to consider them all.
     let is_scheduled = class.as_deref().is_some_and(waits_for_consumer);
     let volumes = view.cache.list::<PersistentVolume>(None);
     if let Some(volume) = best_match(claim, volumes, |_| !is_scheduled) {

@@ -1,5 +1,5 @@
-//! Reports that a claim waits for its volume to grow, until a resizer begins: the node agent for folders, or a
-//! CSI driver's.
+//! Reports that a claim waits for its volume to grow, until a resizer begins: the node agent for directories, or a CSI
+//! driver's.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_model::{

@@ -1,8 +1,8 @@
-//! Persistent storage: binds claims to volumes, asks for new volumes, and reclaims those of deleted claims.
+//! Persistent storage: binds claims to volumes, requests new volumes, and reclaims those of deleted claims.
 //!
-//! A binding has two sides: `claimRef` of the volume, then `volumeName` of the claim. The volume's side is
-//! written first and only if the volume is unchanged, so a volume never gets two claims. Whatever was cut off
-//! in between is completed from either side.
+//! A binding has two sides: `claimRef` of the volume, then `volumeName` of the claim. The volume's side is written
+//! first and only if the volume is unchanged, so a volume never gets two claims. An interrupted binding is completed
+//! from either side.
 //!
 //! Volumes are created and deleted by provisioners, such as the node agent (`naru.dev/directory`) or a CSI
 //! driver's. They work with the same annotations and phases as in Kubernetes. Not here: choosing a node for
@@ -15,7 +15,7 @@ mod ephemeral; // Claims that belong to a pod.
 mod expansion; // Claims that grow.
 mod provisioning; // Requests for new volumes.
 mod recycling; // Volumes that are emptied for the next claim.
-mod volume; // Phases of volumes, and the end of their claims.
+mod volume; // Phases of volumes, and their release.
 
 #[cfg(test)]
 mod tests;
@@ -110,8 +110,7 @@ fn claim_key(volume: &PersistentVolume) -> Option<Key> {
     Some(key_of::<PersistentVolumeClaim>(reference.namespace.as_deref()?, reference.name.as_deref()?))
 }
 
-/// The volumes that may have to change with the claim: its own, and, when the claim goes, others that refer to
-/// it.
+/// The volumes that may have to change with the claim: its own and, when the claim is deleted, others that refer to it.
 fn volumes_of<'a>(
     claim: &'a PersistentVolumeClaim,
     is_deleted: bool,

@@ -1,4 +1,4 @@
-//! Asks a provisioner for the volume of a claim, by annotations on the claim.
+//! Requests a claim's volume from a provisioner, through annotations on the claim.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use super::{REMIND, binding::patch_claim, claim::wait, tell};
 use crate::framework::{Cache, ClusterView, Note, Plan};
 
-/// Asks for a volume of the class. The result is a new volume for this claim, which the binder then finds.
+/// Requests a volume of the class. The result is a new volume for this claim, which the binder then finds.
 pub fn ask(
     claim: &PersistentVolumeClaim,
     class_name: &str,
@@ -42,7 +42,7 @@ pub fn ask(
     if provisioner == DIRECTORY_PROVISIONER {
         match (annotation(&claim.metadata, SELECTED_NODE), emptiest_node(class, view.cache)) {
             (Some(node), _) if view.cache.get::<Node>("", node).is_some() => (),
-            // The node is gone, and with it whatever it had begun.
+            // The selected node was deleted, and with it any provisioning in progress.
             (Some(_), _) if naru_model::storage::waits_for_consumer(class) => {
                 missing.insert(SELECTED_NODE.into(), Value::Null);
             }

@@ -1,8 +1,9 @@
 //! Empties released volumes with the policy `Recycle`, so that other claims can have them.
 //!
-//! A pod does it that runs a small WebAssembly program, so every node can. `scrub.wasm` is made from `scrub.wat`.
+//! The recycler is a pod with a small WebAssembly program, so it can run on every node. `scrub.wasm` is built from
+//! `scrub.wat`.
 //!
-//! A pod that has failed stays until the next try is due, as a note of the last one. So nobody else has to remember it.
+//! A failed pod is kept until the next attempt is due, as the record of the last one. So no other state is needed.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -32,7 +33,7 @@ const FAILED: &str = "VolumeFailedRecycle";
 const PREFIX: &str = "recycler-for-";
 const IMAGE: &str = "naru.dev/scrub:v1";
 const SCRUB: &[u8] = include_bytes!("scrub.wasm");
-/// A pod that takes longer has failed.
+/// The deadline of a recycler pod, after which it has failed.
 const DEADLINE_SECONDS: i64 = 300;
 const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(10);
 const LONGEST_PAUSE: SignedDuration = SignedDuration::from_mins(30);
@@ -93,9 +94,9 @@ pub fn recycle(
         return plan;
     };
     match phase(&pod) {
-        // It emptied an earlier volume of this name. The garbage collector removes it.
+        // The pod emptied an earlier volume of this name. The garbage collector removes it.
         _ if !is_controlled_by(&pod.metadata, volume) => (),
-        // The pod goes first: if this ends in between, the volume is emptied again.
+        // Delete the pod first: if this process exits in between, the volume is just emptied again.
         "Succeeded" => {
             plan.then([Write::delete(&*pod)]);
             plan.then([tell(volume, Note::normal("VolumeRecycled", "Volume recycled"))]);
@@ -127,7 +128,7 @@ fn next_try(volume: &PersistentVolume, pod: &Pod) -> Option<Timestamp> {
     Some(created + created.duration_since(failed).clamp(FIRST_PAUSE, LONGEST_PAUSE))
 }
 
-/// Marks the volume, unless it is already.
+/// Marks the volume as failed, unless it already is.
 fn fail(volume: &PersistentVolume, why: &str, plan: &mut Plan) {
     if let Some(write) = set_volume_phase(volume, "Failed", why) {
         plan.then([write]);
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn the_program_is_made_from_its_text() {
         let made = wat::parse_str(include_str!("scrub.wat")).expect("it is valid");
-        // The names in the text are an additional section at the end.
+        // The names in the WAT source become an additional section at the end.
         assert!(made.starts_with(SCRUB), "make it again: wat2wasm scrub.wat");
     }
 }

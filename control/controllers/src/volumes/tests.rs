@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::VolumeBinder;
 use crate::{framework::key_of, testing::SimulatedCluster};
 
-/// A cluster in which the binder looks at every claim and volume.
+/// A cluster in which the binder reconciles every claim and volume.
 #[derive(Default)]
 struct Binding(SimulatedCluster);
 
@@ -47,7 +47,7 @@ impl Binding {
         self.add::<Node>(json!({"metadata": {"name": name}, "status": {"conditions": ready}}));
     }
 
-    /// Looks at all volumes, then at all claims, until the last claim's event comes again.
+    /// Reconciles all volumes, then all claims, until the last claim's event repeats.
     fn settle(&mut self) {
         for _ in 0..5 {
             let volumes = self.0.list::<PersistentVolume>().into_iter();
@@ -73,7 +73,7 @@ impl Binding {
         self.0.delete(&key_of::<T>(namespace, name), &Default::default());
     }
 
-    /// The claim waits, and its last event is this one.
+    /// Checks that the claim is waiting, and that this is its last event.
     fn check_event(&mut self, reason: &str, message: &str) {
         self.settle();
         assert_eq!(self.phase::<PersistentVolumeClaim>("default", "data"), "Pending");
@@ -106,7 +106,7 @@ fn a_half_written_binding_is_completed() {
     cluster.claim(json!({}));
     cluster.0.look(&VolumeBinder::default(), &key_of::<PersistentVolume>("", "disk"));
     let key = key_of::<PersistentVolumeClaim>("default", "data");
-    // The process ends after each stage, and the next one sees what was written.
+    // The process exits after each stage, and the next one sees what was written.
     for _ in 0..3 {
         let mut plan = cluster.0.plan(&VolumeBinder::default(), &key);
         plan.stages.truncate(1);
@@ -256,7 +256,7 @@ fn a_superfluous_volume_is_freed_or_deleted() {
     assert_eq!(cluster.phase::<PersistentVolume>("", "made"), "Released");
 }
 
-/// A provisioner as outside of the cluster: makes volumes for claims that ask for one, and deletes released ones.
+/// Simulates an external provisioner: creates volumes for claims that request one, and deletes released ones.
 fn provision(cluster: &mut Binding) {
     let volumes = cluster.0.list::<PersistentVolume>();
     for volume in &volumes {
@@ -383,7 +383,7 @@ fn a_volume_that_cannot_be_emptied_is_tried_again_with_growing_pauses() {
                 pod.status.get_or_insert_default().phase = Some("Failed".into());
             });
         }
-        // The API server notes when the phase has changed.
+        // The API server records when the phase has changed.
         if cluster.phase::<PersistentVolume>("", "disk") == "Failed" {
             let now = Time(cluster.0.now);
             cluster.0.report::<PersistentVolume>("", "disk", |volume| {

@@ -29,10 +29,10 @@ pub fn reconcile(
         entry.filter(|entry| entry.meta.uid == uid).and_then(decoded);
     let Some(claim) = claim else { return release(volume) };
     match volume_name(&claim) {
-        // The claim's side of the binding is missing. The claim is looked at, too, and gets it.
+        // The claim's side of the binding is missing. The claim's own reconcile writes it.
         None => Plan::nothing(),
         Some(name) if name == volume.name() => set_phase(volume, "Bound"),
-        // It was made for the claim, which took another one.
+        // The volume was provisioned for the claim, but the claim is bound to another volume.
         Some(_) if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             release(volume)
         }

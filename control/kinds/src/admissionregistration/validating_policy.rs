@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies: expressions that refuse objects when they are written.
+//! ValidatingAdmissionPolicies: expressions that reject objects when they are written.
 
 use k8s_openapi::{
     api::admissionregistration::v1::{

@@ -1,4 +1,4 @@
-//! Webhook configurations: external servers that change or refuse objects when they are written.
+//! Webhook configurations: external servers that mutate or reject objects when they are written.
 
 use k8s_openapi::{
     api::admissionregistration::v1::{

@@ -1,4 +1,4 @@
-//! Autoscalers by tables.
+//! Table tests for autoscalers.
 
 use serde_json::json;
 

@@ -27,7 +27,7 @@ struct Node<'a> {
     uncorrelated: Option<&'a Path>,
 }
 
-/// The findings so far.
+/// The errors and costs collected so far.
 struct Findings<'a> {
     errors: &'a mut FieldErrors,
     costs: Costs,
@@ -47,7 +47,7 @@ struct GoRule<'a> {
     optional_old_self: Option<bool>,
 }
 
-/// The surroundings of a schema.
+/// The context that a schema gets from the schemas around it.
 #[derive(Clone, Copy)]
 struct SchemaContext<'a> {
     is_resource: bool,

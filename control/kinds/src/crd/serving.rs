@@ -29,7 +29,7 @@ use crate::{
     store::{Entry, Lagged, Revision, Scope, Store},
 };
 
-/// Pause after an error, before definitions are watched again.
+/// The delay after an error, before definitions are watched again.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves custom resources on this member of the control plane.

@@ -45,7 +45,7 @@ const MANY_AT_ONCE: i32 = 10_000;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-/// The same labels as they were before they had a prefix.
+/// The legacy names of the job's labels, without a prefix.
 const OLD_UID_LABEL: &str = "controller-uid";
 const OLD_NAME_LABEL: &str = "job-name";
 

@@ -84,7 +84,7 @@ impl Kind for ServiceCidrs {
         }
     }
 
-    /// Pods can reach every Service. For other clients, the machine needs a route to the range.
+    /// Pods can reach every Service. For other clients, the host needs a route to the range.
     fn warnings(&self, range: &ServiceCIDR, old: Option<&ServiceCIDR>) -> Vec<String> {
         let mut warnings = Vec::new();
         if old.is_some() {

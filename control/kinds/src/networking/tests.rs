@@ -13,7 +13,7 @@ fn named(spec: &str) -> String {
     format!("{{metadata: {{name: x}}, spec: {spec}}}")
 }
 
-/// An Ingress with one path, which leads to port 80 of the service `s`.
+/// An Ingress with one path, which routes to port 80 of the service `s`.
 fn route(path: &str) -> String {
     let backend = "backend: {service: {name: s, port: {number: 80}}}";
     named(&format!("{{rules: [{{host: a.example, http: {{paths: [{{{path}, {backend}}}]}}}}]}}"))

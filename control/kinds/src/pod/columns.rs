@@ -232,7 +232,7 @@ fn init_reason(index: usize, state: Option<&ContainerState>, containers: &[Conta
     }
 }
 
-/// The reason for the end, or the signal or exit code.
+/// The reason for the termination, or the signal or exit code.
 fn end_reason(ended: &ContainerStateTerminated) -> String {
     match (ended.reason.or_empty(), ended.signal.unwrap_or_default()) {
         ("", 0) => format!("ExitCode:{}", ended.exit_code),

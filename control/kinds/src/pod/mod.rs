@@ -1,7 +1,7 @@
 //! Pods.
 //!
-//! Only a few fields of a pod's spec can change after its creation ([`update`]). The node agent writes the
-//! status ([`status`]). A deleted pod gets time to end, as long as its grace period.
+//! Only a few fields of a pod's spec can change after its creation ([`update`]). The node agent writes the status
+//! ([`status`]). A deleted pod gets its grace period to terminate.
 
 use k8s_openapi::{
     api::core::v1::{Pod, PodAffinityTerm, PodCondition, PodSpec, PodStatus},
@@ -227,7 +227,7 @@ impl Lifecycle<Pod> for Pods {
         let spec = pod.spec.as_ref();
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         let is_scheduled = spec.is_some_and(|spec| !spec.node_name.or_empty().is_empty());
-        // No agent would confirm the end of an unscheduled pod, and a finished one needs no time.
+        // No agent would confirm the termination of an unscheduled pod, and a finished one needs no grace period.
         if !is_scheduled || matches!(phase, Some("Failed" | "Succeeded")) {
             return Some(0);
         }

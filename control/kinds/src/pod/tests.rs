@@ -165,7 +165,7 @@ fn a_negative_grace_period_may_be_changed_to_one() {
         "{metadata: {name: p}, spec: {terminationGracePeriodSeconds: -5, containers: [{name: a, image: i}]}}";
     let mut old = stored(base);
     assert_eq!(at(&old, "/spec/terminationGracePeriodSeconds"), 1);
-    // Pods from older versions may have this.
+    // Pods from older versions may have a negative grace period.
     old.spec.as_mut().expect("a spec").termination_grace_period_seconds = Some(-5);
     let check = |seconds: i64, expected: &[&str]| {
         let mut new = old.clone();
@@ -243,7 +243,7 @@ fn check_status(old: &str, new: &str, expected: &[&str]) {
     check_status_of("{name: a, image: i}", old, new, expected);
 }
 
-/// The same for a pod that never restarts, with this container.
+/// Checks a status update of a pod that never restarts and has this container.
 fn check_status_of(container: &str, old: &str, new: &str, expected: &[&str]) {
     let spec = format!("{{restartPolicy: Never, containers: [{container}]}}");
     let mut base = stored(&format!("{{metadata: {{name: p}}, spec: {spec}}}"));
@@ -283,7 +283,7 @@ fn a_terminated_container_may_run_again_if_a_restart_rule_matches() {
     let rule = |action: &str| format!("{{action: {action}, exitCodes: {{operator: In, values: [42]}}}}");
     check(&rule("Restart"), 42, &[]);
     check(&rule("Restart"), 1, &[refused]);
-    // Another container may have ended with code 42, which restarts all of them.
+    // Another container may have exited with code 42, which restarts all of them.
     check(&rule("RestartAllContainers"), 1, &[]);
 }
 

@@ -90,7 +90,7 @@ pub fn ip(value: &str, path: &Path, errors: &mut FieldErrors) {
     network::ip_in_any_form(path, value, errors);
 }
 
-/// Checks an IP address that others are led to: not one that each machine or link has for itself.
+/// Checks a destination IP address: it must not be unspecified, link-local or, unless allowed, loopback.
 pub fn destination_ip(value: &str, allows_loopback: bool, path: &Path, errors: &mut FieldErrors) {
     let before = errors.0.len();
     ip(value, path, errors);

@@ -40,7 +40,7 @@ pub fn drop_disabled(spec: &mut PodSpec, old: Option<&PodSpec>) {
     features::drop_disabled(FEATURES, spec, old);
 }
 
-/// The same for the template of a workload.
+/// Drops the fields of disabled features from the template of a workload, unless the old template has them.
 pub fn drop_disabled_in_template(template: &mut PodTemplateSpec, old: Option<&PodTemplateSpec>) {
     if let Some(spec) = &mut template.spec {
         drop_disabled(spec, old.and_then(|old| old.spec.as_ref()));

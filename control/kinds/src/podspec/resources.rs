@@ -22,7 +22,7 @@ pub fn canonicalize(quantity: &mut ApiQuantity) {
     *quantity = canonical.into();
 }
 
-/// The same for a list. Malformed quantities are reported by validation.
+/// Converts all quantities in a list to their canonical form. Malformed ones are reported by validation.
 pub(crate) fn canonical_quantities(list: Option<&mut ResourceList>) {
     list.into_iter().flatten().for_each(|(_, quantity)| canonicalize(quantity));
 }
@@ -186,7 +186,7 @@ impl Check<'_> {
     }
 }
 
-/// A resource that a container may ask for.
+/// Checks the name of a resource that a container requests.
 pub(crate) fn container_resource_name(name: &str, path: &Path, errors: &mut FieldErrors) {
     resource_name(name, &Owner::Container, path, errors);
 }

@@ -382,7 +382,7 @@ fn a_pod_whose_volume_cannot_be_made_is_tried_again() {
 
     simulation.core.pod_removed("d/b");
 
-    // Later, there may be space. The pauses grow.
+    // Later, there may be space. The back-off grows.
     let mut waited = Vec::new();
     for _ in 0..3 {
         let since = simulation.now;
@@ -448,7 +448,7 @@ fn a_pod_that_keeps_apart_is_tried_again_when_the_others_change() {
     simulation.put(db.clone());
     simulation.put(web.clone());
     assert!(simulation.step().starts_with("db -> "));
-    // The first pod counts, though its bind has not ended.
+    // The first pod counts, though its bind is still in flight.
     let refusal =
         "web: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) didn't match pod anti-affinity rules.";
     assert_eq!(simulation.step(), refusal);

@@ -175,7 +175,7 @@ pub(super) mod testing {
         info
     }
 
-    /// The reasons of a refusal, joined; "" if the node fits.
+    /// The reasons why the filter rejects the node, joined; "" if the node fits.
     pub fn refusal(filter: &dyn Filter, pod: &PodInfo, node: &NodeInfo) -> String {
         refusal_among(&[], filter, pod, node)
     }

@@ -1,7 +1,7 @@
 //! Excludes all nodes but the one in the pod's `spec.nodeName`.
 //!
-//! Pods with `spec.nodeName` are already bound and never queued. The rule is for other callers, which ask
-//! whether a pod may run on a given node.
+//! Pods with `spec.nodeName` are already bound and never queued. The rule is for other callers, which check whether a
+//! pod may run on a given node.
 
 use crate::{
     PodInfo,

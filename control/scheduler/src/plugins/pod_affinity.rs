@@ -226,7 +226,7 @@ mod tests {
         check(&near(term("zone", "db")), &["amber db-1"], [FITS, FITS, NOT_NEAR, NOT_NEAR]);
         check(&near(term("host", "db")), &["amber db-1", "dune db-2"], [FITS, NOT_NEAR, NOT_NEAR, FITS]);
         check(&near(term("zone", "db")), &["amber web-1"], [NOT_NEAR; 4]);
-        // The first pod that wants to be with its like can go to any zone.
+        // The first pod with affinity to its own label can go to any zone.
         check(&near(term("zone", "web")), &["amber db-1"], [FITS, FITS, FITS, NOT_NEAR]);
         check(&near(term("zone", "web")), &["cedar web-1"], [NOT_NEAR, NOT_NEAR, FITS, NOT_NEAR]);
         // One pod must be selected by all terms.

@@ -1,5 +1,5 @@
-//! Excludes nodes that cannot attach any more volumes of a CSI driver, by the limits in their CSINode. Volumes of ended pods count
-//! until they are detached.
+//! Excludes nodes that cannot attach any more volumes of a CSI driver, by the limits in their CSINode. Volumes of
+//! terminated pods count until they are detached.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -120,7 +120,7 @@ mod tests {
         assert!(is_refused(&objects, "b", &amber));
         assert!(!is_refused(&objects, "a", &amber), "pods may share a volume");
 
-        // The pod has gone, but its volume is still attached.
+        // The pod was deleted, but its volume is still attached.
         amber.remove_pod("default/p");
         let attached = [
             json!({"kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {"csi": {"driver": "example.com", "volumeHandle": "1"}}}),

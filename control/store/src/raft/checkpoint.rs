@@ -38,8 +38,8 @@ use crate::{
 /// Chunks, numbered in the order in which they were written. A chunk is a sequence of: length of the key and
 /// of the row (32 bits each, little-endian), key, row. The latest row of a key is the valid one.
 ///
-/// A row has a revision, the place of the revision in the JSON, a checksum (all little-endian) and the JSON,
-/// which may be encrypted. An empty row means that the object was deleted.
+/// A row has a revision, the offset of the revision in the JSON, a checksum (all little-endian) and the JSON, which may
+/// be encrypted. An empty row means that the object was deleted.
 const CHUNKS: TableDefinition<u64, &[u8]> = TableDefinition::new("chunks");
 /// The table of files in the older format [`FORMAT_OF_ENTRIES`], with one row per key.
 const ENTRIES: TableDefinition<&str, &[u8]> = TableDefinition::new("entries");
@@ -55,8 +55,8 @@ const CHUNK_BYTES: usize = (64 << 10) - 256;
 const SPARE_BYTES: usize = 64 << 20;
 /// As `SPARE_BYTES`, while the disk is full.
 const SPARE_BYTES_IN_NEED: usize = 1 << 20;
-/// The size of redb's cache, which exists only while a checkpoint is written. Changes that exceed half of it
-/// are written twice: early, and again with their final checksums. So it has room for all changes between two
+/// The size of redb's cache, which exists only while a checkpoint is written. Changes that exceed half of it are
+/// written twice: early, and again with their final checksums. So it is large enough for all changes between two
 /// checkpoints.
 const CACHE_BYTES: usize = (2 * super::CHECKPOINT_BYTES + (8 << 20)) as usize;
 
@@ -66,7 +66,7 @@ pub struct Position {
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
     pub revision: u64,
-    /// Whether it is a snapshot from the leader. Then the log may end before it.
+    /// Whether the checkpoint is a snapshot from the leader. If so, the log may end before this position.
     pub is_installed: bool,
 }
 
@@ -180,7 +180,7 @@ impl Checkpoint {
             if bytes > used + spare
                 && let Err(error) = self.reserve.help(u64::MAX, CheckpointError::is_disk_full, replace)
             {
-                // The old file is complete. If the disk has no room for two, the log must be purged first.
+                // The old file is complete. If the disk has no space for two files, the log must be purged first.
                 tracing::warn!(%error, "keeping a checkpoint that is mostly outdated");
             }
             Ok(())
@@ -205,7 +205,7 @@ impl Checkpoint {
         }
     }
 
-    /// Waits until nobody else has the file open, which can take as long as to read it.
+    /// Waits for exclusive access to the file, which can take as long as reading it.
     pub fn use_alone(&self) -> MutexGuard<'_, ()> {
         self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
     }

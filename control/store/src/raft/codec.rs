@@ -263,7 +263,7 @@ pub fn write_reply(writer: &mut Writer, reply: &Reply) {
     }
 }
 
-/// Passes over what [`write_reply`] has written, and returns a reader for it.
+/// Skips what [`write_reply`] has written, and returns a reader for it.
 pub fn pass_reply(reader: &mut Reader) -> Result<Reader, Malformed> {
     let reply = reader.clone();
     for _ in 0..reader.u32()? {
@@ -275,7 +275,7 @@ pub fn pass_reply(reader: &mut Reader) -> Result<Reader, Malformed> {
         for _ in 0..entries {
             if reader.u8()? != 0 {
                 reader.bytes()?; // The key.
-                reader.take(8 + 4)?; // The revision and its place.
+                reader.take(8 + 4)?; // The revision and its offset.
                 reader.bytes()?;
             }
         }

@@ -116,7 +116,7 @@ mod tests {
             reply.0[0].as_ref().unwrap()[1].clone().unwrap()
         };
         assert!(Arc::ptr_eq(&read(&store.snapshot()), &written));
-        // A newer entry is another one.
+        // A newer entry with the same key is not used in its place.
         store.transact(vec![put("a", "2", Precondition::Any)]).await.unwrap();
         let decoded = read(&store.snapshot());
         assert_eq!((decoded.revision, &decoded.json), (written.revision, &written.json));

@@ -1,9 +1,9 @@
-//! Has a follower elected soon after the leader's process has ended.
+//! Triggers an election soon after the leader's process has exited.
 //!
-//! Raft's own timeouts are long, since a leader on a busy machine may pause without being dead. But where no process listens any
-//! more, the machine refuses connections at once. So a follower that misses the leader asks there. If the leader is gone, the
-//! follower only waits until the others may vote, which they do not while they could still follow the old leader.
-//! Not here: leaders that hang, and machines that do not answer. They are left to Raft's timeouts.
+//! Raft's own timeouts are long, since a leader on a busy host may stall without being dead. But if no process listens
+//! any more, the host refuses connections at once. So a follower that misses heartbeats probes the leader's address. If
+//! the leader is gone, the follower only waits until the others may vote, which they do not while they could still
+//! follow the old leader. Not here: leaders that hang, and hosts that do not respond. They are left to Raft's timeouts.
 
 use std::time::Duration;
 
@@ -12,9 +12,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{ELECTION_TIMEOUT_MAX, Peer, Types, handover::Handover};
 
-/// The silence after which a follower looks for the leader. Heartbeats come every 150 ms.
+/// The time without a heartbeat after which a follower probes the leader. Heartbeats come every 150 ms.
 const MISSED: Duration = Duration::from_millis(250);
-/// The silence after which the others vote. They may have heard from the leader a little later than this member.
+/// The time without a heartbeat after which the other members grant votes. They may have heard from the leader a little
+/// later than this member.
 const VOTES_ARE_FREE: Duration = Duration::from_millis(ELECTION_TIMEOUT_MAX + 30);
 /// The time that a follower has to be elected before the next one tries. Two candidates at once could delay each other.
 const TURN: Duration = Duration::from_millis(100);
@@ -50,7 +51,7 @@ async fn last_heard(raft: &Raft<Types>) -> Option<Instant> {
     raft.with_raft_state(|state| state.vote_last_modified()).await.ok().flatten()
 }
 
-/// If this member follows another one and has a vote: the leader's address, and the time that others have to be elected first.
+/// If this member is a voting follower: the leader's address, and the delay that lets other members be elected first.
 ///
 /// Members with lower ids come first. Of two candidates in one term, Raft prefers the higher id. So if the first one fails, as it
 /// lacks the latest entries, it can still vote for the next.
@@ -86,7 +87,7 @@ mod tests {
         let leader = "10.0.0.2:6443".to_owned();
         assert_eq!(turn_of(1, Some(2)), Some((leader.clone(), Duration::ZERO)));
         assert_eq!(turn_of(3, Some(2)), Some((leader, TURN)));
-        // The leader itself, a member without a vote, and one that knows no leader.
+        // The leader itself, a learner, and a member that knows no leader.
         for (id, current_leader) in [(2, Some(2)), (4, Some(2)), (1, None)] {
             assert_eq!(turn_of(id, current_leader), None);
         }

@@ -35,7 +35,7 @@ impl Directory {
         };
         let path = dir.join("lock");
         if path.exists() && !log_dir(dir).exists() && !accepts_loss(dir) {
-            // The log's folder is always created before the lock file, so it was deleted.
+            // The log's directory is always created before the lock file, so it was deleted.
             return Err(unusable(dir, &format!("{} is missing", log_dir(dir).display()), true));
         }
         fs::create_dir_all(log_dir(dir)).map_err(refuse)?;
@@ -136,16 +136,16 @@ pub fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }
 
-/// The file with the Raft id of a member that did not begin its cluster in the usual way.
+/// The file with the Raft id of a member that did not bootstrap its cluster in the usual way.
 const MEMBER_FILE: &str = "member";
-/// The second word of that file for a member that may begin a cluster.
+/// The second word in the member file, if the member may bootstrap a cluster.
 const BEGINS: &str = "begins";
 
 /// A member's identity in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub id: u64,
-    /// Whether it begins a cluster if it has no data of one. Others wait for the leader.
+    /// Whether the member bootstraps a cluster if it has no data. Otherwise it waits for the leader.
     pub begins: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A leader lets another member lead: before it stops, or because its disk is full.
+//! Leadership transfer: before the leader stops, or because its disk is full.
 
 use std::{
     sync::{
@@ -18,7 +18,7 @@ use crate::Term;
 /// The time that another member has to take over.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// Passes the lead of this member on. Clones share their state.
+/// Transfers this member's leadership. Clones share their state.
 #[derive(Clone)]
 pub struct Handover {
     pub raft: Raft<Types>,
@@ -37,7 +37,7 @@ impl Handover {
         self.is_under_way.load(Ordering::Relaxed)
     }
 
-    /// Lets another member lead, if there is one. This one never leads again.
+    /// Transfers leadership to another member, if there is one. This member never leads again.
     pub async fn before_stop(&self) {
         if self.leading.borrow().is_none() || self.other_voters().is_empty() {
             return;
@@ -51,8 +51,8 @@ impl Handover {
         }
     }
 
-    /// Lets a member lead that has room on its disk. Answers whether one does. While most disks are full, this member goes on, as it
-    /// can still delete.
+    /// Transfers leadership to a member with free disk space. Returns whether one took over. While most disks are full,
+    /// this member stays the leader, as it can still delete.
     pub async fn to_one_with_room(&self) -> bool {
         let others = self.other_voters();
         let have_room = others.iter().map(async |(id, address)| {
@@ -91,11 +91,11 @@ impl Handover {
         config.heartbeat(!resigns);
     }
 
-    /// Asks a member that `may_lead` to do so, as soon as one has all that this one has written.
+    /// Requests a takeover by a member that `may_lead`, as soon as one has replicated this leader's whole log.
     async fn ask(&self, may_lead: impl Fn(u64) -> bool) {
         let mut successor = None;
         let mut metrics = self.metrics.clone();
-        // Ends early if the store is closed.
+        // Returns early if the store is closed.
         let _ = metrics
             .wait_for(|now| {
                 let successors = leadership::successors(now, &self.peers);
@@ -104,7 +104,7 @@ impl Handover {
             })
             .await;
         if let Some((id, address)) = successor {
-            // The answer says nothing: the new leader makes itself known.
+            // The response does not matter: the new leader announces itself.
             drop(self.peers.call(id, &address, Request::Lead));
         }
     }

@@ -1,4 +1,4 @@
-//! The current leader, and its work beside writing: it gives votes to members that have caught up.
+//! The current leader, and its work beside writing: it promotes learners that have caught up to voters.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,21 +14,21 @@ const MAJORITY_SILENCE: u64 = 1000;
 /// The time for which a member that has followed this one votes for no other. Shorter than the longest election timeout, for clocks
 /// that run at different speeds.
 const LEASE: Duration = Duration::from_millis(super::ELECTION_TIMEOUT_MAX * 6 / 7);
-/// A member that gets a vote must have answered within this time.
+/// A learner must have responded within this time to be promoted.
 const RECENTLY: Duration = Duration::from_secs(1);
 /// The period of checks while there are several members.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The pause between looks at a leader that is about to be ready.
+/// The interval for polling a leader that is about to be ready.
 const NEARLY: Duration = Duration::from_millis(5);
-/// Log entries by which a member may lag behind and still get a vote.
+/// The number of log entries by which a learner may lag behind and still be promoted.
 const MAX_LAG: u64 = 64;
 /// More voters would only make writes slower.
 const MAX_VOTERS: usize = 5;
 
-/// The member that decides about writes, as this one knows.
+/// The current leader, as far as this member knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leader {
-    /// This one.
+    /// This member is the leader.
     Here(Term),
     At {
         id: u64,
@@ -58,14 +58,14 @@ pub fn leader(metrics: &Metrics) -> Leader {
     }
 }
 
-/// The term in which this member leads and has all that was written before it.
+/// The term in which this member leads, once it has applied all entries of earlier terms.
 pub fn leading(metrics: &Metrics) -> Option<Term> {
     let Leader::Here(term) = leader(metrics) else { return None };
     // The first entry of a term is the leader's own.
     metrics.last_applied.is_some_and(|id| id.leader_id.term == term.0).then_some(term)
 }
 
-/// Keeps `state` right, and gives votes. Runs until it is dropped.
+/// Keeps `state` up to date, and promotes learners. Runs until it is dropped.
 pub async fn follow(
     raft: Raft<Types>,
     metrics: MetricsReceiver,
@@ -74,7 +74,7 @@ pub async fn follow(
     state: watch::Sender<Option<Term>>,
 ) {
     let mut server = raft.server_metrics();
-    // In a task of its own, as it waits for a majority.
+    // A promotion runs in its own task, as it waits for a majority.
     let mut promoting: Option<AbortOnDropHandle<()>> = None;
     loop {
         let (current, is_nearly, is_alone, promotion) = {
@@ -85,7 +85,7 @@ pub async fn follow(
         };
         // While a leader's snapshot is written, this member hears nothing, which is no reason for an election.
         let is_deaf = *installed.borrow_and_update() == Installed::UnderWay;
-        // Elections and heartbeats are only for others.
+        // Elections and heartbeats are only needed with other members.
         raft.runtime_config().tick(!is_alone && !is_deaf);
         state.send_if_modified(|known| std::mem::replace(known, current) != current);
         if promoting.as_ref().is_none_or(AbortOnDropHandle::is_finished)
@@ -108,15 +108,15 @@ pub async fn follow(
     }
 }
 
-/// Whether this member needs neither elections nor heartbeats. The last one of a control plane still has to be elected if the
-/// leader was removed, and that leader has to step down.
+/// Whether this member needs neither elections nor heartbeats. The last member of a control plane still has to be
+/// elected if the leader was removed, and that leader has to step down.
 fn is_alone(metrics: &Metrics) -> bool {
     let membership = metrics.membership_config.membership();
     membership.nodes().all(|(id, _)| *id == metrics.id && metrics.state == ServerState::Leader)
 }
 
-/// The members that get a vote now. The number of voters stays odd, as one more would have to agree without making the loss of
-/// a member any easier to bear. None, but a change, if an earlier leader has not completed the last one.
+/// The learners to promote now. The number of voters stays odd, as an even number raises the quorum without tolerating
+/// more failures. An empty set completes a membership change that an earlier leader left unfinished.
 fn promotion(metrics: &Metrics, peers: &Peers) -> Option<BTreeSet<u64>> {
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
@@ -136,7 +136,7 @@ fn promotion(metrics: &Metrics, peers: &Peers) -> Option<BTreeSet<u64>> {
     Some(ready.into_iter().take(count).collect())
 }
 
-/// The voters that can take over, as they have all that this leader has written, and their addresses.
+/// The ids and addresses of the voters that can take over, as they have replicated this leader's whole log.
 pub fn successors(metrics: &Metrics, peers: &Peers) -> Vec<(u64, String)> {
     let membership = metrics.membership_config.membership();
     let Some(replication) = &metrics.replication else { return Vec::new() };

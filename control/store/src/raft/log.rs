@@ -10,7 +10,7 @@
 //! a new file is begun whose start frame has an earlier or later log id. Files are deleted once all their
 //! entries are purged.
 //!
-//! An index in memory has the place of each entry. The newest entries are also kept decoded, because they are
+//! An index in memory has the location of each entry. The newest entries are also kept decoded, because they are
 //! applied right after they are appended.
 
 use std::{
@@ -51,7 +51,7 @@ const FIRST_BYTES: u64 = 1 << 20;
 /// Bytes taken from the reserve in addition to those of a write, because the log allocates space in steps.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// More than the frame of a vote takes.
+/// An upper bound for the size of a vote's frame, in bytes.
 const VOTE_BYTES: usize = 256;
 
 const START: u8 = 1;
@@ -110,7 +110,7 @@ pub struct Expectation {
 }
 
 impl Log {
-    /// Opens the log in the existing folder `dir`, or creates it if none is expected.
+    /// Opens the log in the existing directory `dir`, or creates it if none is expected.
     pub fn open(
         dir: &Path,
         expected: &Expectation,
@@ -205,14 +205,14 @@ impl Log {
         self.shared.save_vote(&mut files, Vote::new(leader.term, leader.node_id))
     }
 
-    /// Makes the last leader a candidate, if that was this member.
+    /// Demotes this member to a candidate, if it was the last leader.
     pub fn forget_leadership(&self) {
         let mut index = self.shared.index();
         index.vote = index.vote.map(|vote| Vote::new(vote.leader_id().term, vote.leader_id().node_id));
     }
 
-    /// Entries that a snapshot of the leader replaces are kept until it is on disk, as `snapshots` tells: after a crash in between,
-    /// this member would otherwise have neither.
+    /// Keeps the entries that a leader's snapshot replaces until `snapshots` reports that it is on disk. Otherwise, a
+    /// crash in between would leave this member with neither.
     pub fn follow_snapshots(&self, snapshots: watch::Receiver<Installed>) {
         let _ = self.shared.snapshots.set(snapshots);
     }
@@ -325,7 +325,7 @@ impl Shared {
         for entry in &entries {
             places.push(writer.nested(|writer| write_entry(writer, entry, &self.encryptor))?);
         }
-        // Space that is allocated here is used: on a full disk, there may be none for another file.
+        // Use up this file's allocated space first: on a full disk, there may be none for another file.
         if files.is_full() && !files.has_room(writer.0.len()) {
             let last = self.index().last();
             self.roll(files, last)?;
@@ -559,7 +559,8 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
-        // Raft does nothing else here meanwhile, such as answering the leader. That is rare, and takes as long as the state to write.
+        // Waiting for the snapshot blocks Raft, which cannot even respond to the leader. That is rare, and lasts until
+        // the state is written.
         let is_replaced = self.shared.index().last().is_none_or(|last| last.index < upto.index);
         if is_replaced && let Some(snapshots) = self.shared.snapshots.get() {
             let mut snapshots = snapshots.clone();

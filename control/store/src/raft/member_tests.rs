@@ -21,7 +21,7 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// All members by address, with what cuts their connections.
+/// All members by address, each with the token that cuts its connections.
 #[derive(Clone, Default)]
 struct Network(Arc<Mutex<HashMap<String, (Store, CancellationToken)>>>);
 
@@ -178,7 +178,7 @@ async fn writes_go_on_without_the_leader_and_none_is_lost() {
     assert!(matches!(refused, Err(StoreError::NoLeader)), "{refused:?}");
     assert!(matches!(old.read_index().await, Err(StoreError::NoLeader)));
 
-    // It comes back, and follows.
+    // The old leader comes back as a follower.
     cluster.network.connect(NAMES[first], &old);
     assert!(value(&old, "after-1").await.is_some() || value(&old, "after-2").await.is_some());
     assert_eq!(value(&old, "late").await, None);
@@ -192,7 +192,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_before_the_timeouts() {
     let cluster = Cluster::of_three().await;
     let member = |at: usize| cluster.stores[at].member.as_ref().unwrap();
     let use_timeouts = |is_so| (0..3).for_each(|at| member(at).raft.runtime_config().elect(is_so));
-    // On a slow machine, the lead may change until the timeouts are off, and some may not know the leader yet.
+    // On a slow host, leadership may change until the timeouts are off, and some members may not know the leader yet.
     let (first, term) = loop {
         let first = cluster.leader(&[0, 1, 2]).await;
         use_timeouts(false);
@@ -210,7 +210,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_before_the_timeouts() {
     let others: Vec<usize> = (0..3).filter(|at| *at != first).collect();
     cluster.network.cut(NAMES[first]);
     until(|| others.iter().any(|at| member(*at).metrics.borrow().current_term > term.0)).await;
-    use_timeouts(true); // On a very slow machine, the first election may fail.
+    use_timeouts(true); // On a very slow host, the first election may fail.
     cluster.leader(&others).await;
     cluster.close().await;
 }
@@ -250,7 +250,7 @@ async fn a_member_can_be_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_runs_keeps_its_address() {
     let cluster = Cluster::of_three().await;
-    // The leader is one of them.
+    // This includes the leader.
     for (store, name) in cluster.stores.iter().zip(NAMES) {
         let member = store.member.as_ref().unwrap();
         let copy = Peer { address: "elsewhere".into(), name: name.into() };
@@ -284,7 +284,7 @@ async fn a_member_is_found_at_another_address_though_it_lacks_writes() {
     let mut cluster = Cluster::of_three().await;
     cluster.network.cut("cedar");
     cluster.stores[2].close().await;
-    // So no other member votes for it, and the leader looks for it at the old address.
+    // Cedar misses this write, so no other member votes for it, and the leader tries its old address.
     cluster.stores[0].transact(vec![put("meanwhile", "1", Precondition::Any)]).await.unwrap();
     cluster.stores[2] = cluster.network.start_at("elsewhere", "cedar", cluster.dirs[2].path()).await;
     assert!(value(&cluster.stores[2], "meanwhile").await.is_some());
@@ -295,7 +295,7 @@ async fn a_member_is_found_at_another_address_though_it_lacks_writes() {
 async fn a_leader_that_stops_hands_over_and_all_survive_a_restart() {
     let mut cluster = Cluster::of_three().await;
     let first = cluster.leader(&[0, 1, 2]).await;
-    // Clients go on reading, for which a leader asks the others whether they follow it.
+    // Clients keep reading, for which a leader confirms its leadership with the others.
     let reader = cluster.stores[(first + 1) % NAMES.len()].clone();
     let reads =
         AbortOnDropHandle::new(tokio::spawn(async move { while reader.read_index().await.is_ok() {} }));
@@ -324,7 +324,7 @@ async fn a_member_can_go_on_alone_with_all_that_it_has() {
     cluster.network.cut("cedar");
     cluster.stores[1].close().await;
     let dir = cluster.dirs[1].path().join("store");
-    // The folder itself cannot be renamed while the test holds it.
+    // The directory itself cannot be renamed while the test holds it.
     std::fs::create_dir(&dir).unwrap();
     for entry in std::fs::read_dir(cluster.dirs[1].path()).unwrap().map(Result::unwrap) {
         if entry.path() != dir {
@@ -337,7 +337,7 @@ async fn a_member_can_go_on_alone_with_all_that_it_has() {
     assert_eq!(value(&alone, "late").await, revision);
     alone.transact(vec![put("later", "1", Precondition::Any)]).await.unwrap();
 
-    // The others can come back, and have nothing to do with it.
+    // The other members can come back, and stay separate from the new control plane.
     for (at, name) in [(0, "amber"), (2, "cedar")] {
         cluster.network.connect(name, &cluster.stores[at]);
     }

@@ -1,4 +1,4 @@
-//! The messages between members: requests and answers, each with its length in front.
+//! The messages between members: requests and responses, each with a length prefix.
 
 use std::io;
 
@@ -26,21 +26,21 @@ pub enum Request {
     },
     /// Transactions for the leader.
     Write(Command),
-    /// Asks the leader for the log entry that a member must have applied before it answers a read, or begins a write.
+    /// Queries the leader for the log entry that a member must have applied before it serves a read, or begins a write.
     ReadPoint {
         is_for_write: bool,
     },
     /// A change to the list of members, for the leader.
     Change(MembersChange),
-    /// Asks the leader for the members.
+    /// Requests the member list from the leader.
     Members,
-    /// The leader asks this member to take over.
+    /// The leader requests that this member take over.
     Lead,
-    /// Refused by a member whose disk is full.
+    /// Checks for free disk space. Rejected by a member whose disk is full.
     Room,
-    /// Asks for the sender's entry in the current list of members.
+    /// Requests the sender's entry in the current member list.
     Record,
-    /// Asks whether the sender answers at this address.
+    /// Requests a check of whether the sender is reachable at this address.
     Reach(String),
 }
 
@@ -48,26 +48,26 @@ pub enum Request {
 pub enum MembersChange {
     /// A new member.
     Add(Peer),
-    /// The one of this name.
+    /// Removes the member of this name.
     Remove(String),
     /// A member has another address than before.
     Move(u64, Peer),
 }
 
-/// The refusal of a member whose control plane does not have the one that asks.
+/// The error for a sender that is not in the receiver's control plane.
 pub const LEFT_BEHIND: &str = "the control plane goes on without this member";
-/// The refusal of a request for another member.
+/// The error for a request that is addressed to another member.
 pub const WRONG_MEMBER: &str = "another member has this address";
-/// The refusal of a member that is no longer in the list.
+/// The error for a sender that is no longer in the member list.
 pub const REMOVED: &str =
     "this member was removed from the control plane; let it join again with another --data-dir";
-/// The addressee of a new member's requests, which knows no ids yet. No member has this one.
+/// The recipient id in the requests of a new member, which knows no ids yet. No member has this id.
 pub const ANYONE: u64 = 0;
 
 /// Bytes of a message that are written together with its length. TLS takes as many at once.
 const FIRST_BYTES: usize = 60 << 10;
 
-/// From whom a request is and for whom. An address may belong to another member than before.
+/// The sender and recipient of a request. An address may belong to another member than before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Envelope {
     pub from: u64,
@@ -165,7 +165,7 @@ pub fn read_json<T: DeserializeOwned>(reader: &mut Reader) -> Result<T, Malforme
     serde_json::from_slice(&reader.bytes()?).map_err(|_| Malformed::default())
 }
 
-/// The answer to [`Request::Write`]: the log entry after which all outcomes are visible, and those.
+/// Writes the response to [`Request::Write`]: the log entry after which all outcomes are visible, and the outcomes.
 pub fn write_outcomes(writer: &mut Writer, applied: u64, outcomes: Vec<Result<Outcome, StoreError>>) {
     writer.u64(applied);
     writer.u32(outcomes.len());
@@ -224,7 +224,7 @@ pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io:
     stream.flush().await
 }
 
-/// Reads a message; `None` if the connection has ended before it.
+/// Reads a message; `None` if the connection was closed before it.
 pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Bytes>> {
     let mut len = [0; 4];
     match stream.read_exact(&mut len).await {
@@ -232,7 +232,7 @@ pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option
         read => drop(read?),
     }
     let len = u64::from(u32::from_le_bytes(len));
-    // A long one grows with what arrives, whatever the length says.
+    // The buffer for a long message grows as data arrives, regardless of the declared length.
     let mut message = Vec::with_capacity(len.min(FIRST_BYTES as u64) as usize);
     stream.take(len).read_to_end(&mut message).await?;
     if message.len() as u64 == len {

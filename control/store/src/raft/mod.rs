@@ -1,9 +1,9 @@
 //! The persistent, replicated part of the store, built on openraft, our own log files and redb.
 //!
-//! The way of a write: the proposer adds it to a batch, openraft appends the batch to the log, one fsync puts
-//! it on disk, and the state machine applies it to the cache and replies. Later, a checkpoint writes the
-//! state to redb, and the log is purged. Invariant: a write is on disk before it is applied and acknowledged.
-//! Not here: how transactions are applied (`cache`).
+//! The write path: the proposer adds a write to a batch, openraft appends the batch to the log, one fsync puts it on
+//! disk, and the state machine applies it to the cache and replies. Later, a checkpoint writes the state to redb, and
+//! the log is purged. Invariant: a write is on disk before it is applied and acknowledged. Not here: how transactions
+//! are applied (`cache`).
 //!
 //! # Why the log is not in redb
 //!
@@ -110,11 +110,12 @@ pub struct Peer {
     pub name: String,
 }
 
-/// The Raft id of the member that began the cluster.
+/// The Raft id of the member that bootstrapped the cluster.
 const FIRST_MEMBER: u64 = 1;
 /// The time after which a write is reported as [`StoreError::OutcomeUnknown`].
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// In milliseconds. A member that has heard from a leader votes for no other within this time.
+/// The longest election timeout, in milliseconds. A member that has heard from a leader votes for no other within this
+/// time.
 const ELECTION_TIMEOUT_MAX: u64 = 350;
 /// The time that a read waits for the leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -176,7 +177,7 @@ pub struct Member {
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
-    /// The tasks and the lock that must end before the directory is released. Taken by `close`.
+    /// The tasks to stop and the lock to drop before the directory is released. Taken by `close`.
     running: Mutex<Option<Running>>,
 }
 
@@ -201,7 +202,8 @@ impl Pending {
 }
 
 impl Member {
-    /// Opens the member in `dir`. If it has the only vote, it is the leader on return, and the cache has all acknowledged writes.
+    /// Opens the member in `dir`. If it is the only voter, it is the leader on return, and the cache has all
+    /// acknowledged writes.
     pub async fn open(
         dir: &Path,
         encryptor: Arc<Encryptor>,
@@ -265,7 +267,7 @@ impl Member {
         };
         let checkpoints = keep_checkpoints(raft.clone(), log.clone(), state_machine.clone(), reserve);
         let checkpoints = AbortOnDropHandle::new(tokio::spawn(checkpoints));
-        // A panic of either one ends this task and closes the queue: see `stopped`.
+        // A panic in either future stops this task and closes the queue: see `stopped`.
         let work = async move {
             let checkpoints = async {
                 let ended = checkpoints.await;
@@ -300,17 +302,18 @@ impl Member {
         Ok((member, cache))
     }
 
-    /// Says where others reach this member. If they know another address or name, they are told, once there is a leader.
+    /// Sets the address at which others reach this member. If they have another address or name on record, it is
+    /// updated once there is a leader.
     pub async fn announce(&self, address: String) -> Result<(), StoreError> {
         let known = self.metrics.borrow().membership_config.membership().get_node(&self.id).cloned();
         let known = known.map(|peer| peer.address).unwrap_or_default();
-        // One that only this machine reaches says nothing to others.
+        // An address that only this host can reach is useless to other members.
         let _ = self.address.set(if address.is_empty() { known.clone() } else { address });
         let peer = self.own_peer();
         let is_known = {
             let metrics = self.metrics.borrow();
             let membership = metrics.membership_config.membership();
-            // A member that is alone is not looked for.
+            // A sole member has no peers that need its address.
             membership.nodes().count() <= 1 || membership.get_node(&self.id) == Some(&peer)
         };
         if is_known {
@@ -346,7 +349,7 @@ impl Member {
         match tokio::time::timeout_at(deadline, self.proposals.send(Proposal { ops, writer, answer })).await {
             Ok(Ok(())) => Ok(Pending { outcome, deadline }),
             Ok(Err(_)) => Err(StoreError::Unusable("the store is closed".into())),
-            // It never entered the queue, so it was not proposed.
+            // The transaction never entered the queue, so it was not proposed.
             Err(_) => Err(StoreError::NoLeader),
         }
     }
@@ -355,7 +358,7 @@ impl Member {
     pub async fn stopped(&self) -> String {
         let mut server = self.raft.server_metrics();
         let consensus = async {
-            // Raft drops these when it ends. Unlike `metrics`, they do not change with every write.
+            // Raft closes the server metrics when it stops. Unlike `metrics`, they do not change with every write.
             while server.changed().await.is_ok() {}
             self.metrics.borrow().running_state.clone().err().unwrap_or(Fatal::Panicked)
         };
@@ -373,7 +376,7 @@ impl Member {
     }
 
     async fn read_latest(&self, reads: &Reads) -> Result<(), StoreError> {
-        // A single voter has applied everything that it acknowledged, so it need not ask others.
+        // A single voter has applied everything that it acknowledged, so it need not contact others.
         if self.metrics.borrow().membership_config.voter_ids().eq([self.id]) {
             return Ok(());
         }
@@ -389,10 +392,10 @@ impl Member {
         Err(if self.log.lacks_room(1).await { StoreError::LagsBehind } else { StoreError::NoLeader })
     }
 
-    /// As [`Member::read_index`], but a leader that others have followed a moment ago need not ask them. That relies on clocks of
+    /// As [`Member::read_index`], but a leader with a valid lease need not contact the others. That relies on clocks of
     /// about the same speed, so it is for writes: they fail anyway if something else has changed.
     pub async fn catch_up(&self) -> Result<(), StoreError> {
-        // The member that takes over asks for votes at once, so the others do not wait for the end of the lease.
+        // The member that takes over requests votes at once, so the others do not wait for the lease to expire.
         let has_lease =
             !self.handover.is_under_way() && leadership::has_lease(&self.metrics.borrow(), &self.peers);
         if has_lease { Ok(()) } else { self.read_latest(&self.reads_for_writes).await }
@@ -431,8 +434,7 @@ impl Member {
         fs::write(&self.mark, mark).map_err(|error| internal(error.into()))
     }
 
-    /// Ends all tasks and releases the directory. Nothing is flushed, since the log has all acknowledged
-    /// writes.
+    /// Stops all tasks and releases the directory. Nothing is flushed, since the log has all acknowledged writes.
     pub async fn close(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(running) = running else { return };
@@ -450,14 +452,14 @@ impl Member {
     }
 }
 
-/// Prepares the folder of a new member with this id, which gets its data from the others.
+/// Prepares the directory of a new member with this id, which gets its data from the others.
 pub fn join(dir: &Path, id: u64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     directory::set_identity(dir, Identity { id, begins: false })
 }
 
-/// Makes the member in `dir` the only one of a new control plane with the same objects. Writes that no majority had are kept. The
-/// old data stays in a folder beside it, whose path is returned; `None` if the member is the only one already.
+/// Makes the member in `dir` the only one of a new control plane with the same objects. Uncommitted writes are kept.
+/// The old data stays in a sibling directory, whose path is returned; `None` if the member is the only one already.
 pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Option<PathBuf>, StoreError> {
     let failed =
         |error: io::Error| StoreError::Unusable(format!("cannot write to {}: {error}", dir.display()));
@@ -465,7 +467,7 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
         let (dir, encryptor) = (dir.to_owned(), encryptor.clone());
         let opened = spawn_blocking(move || Opened::open(&dir, encryptor)).await;
         let opened = opened.map_err(|error| StoreError::Internal(error.into()))??;
-        // Nobody else can lock the folder before this process ends, or starts the store.
+        // No other process can lock the directory before this one exits, or starts the store.
         (opened.log, opened.view, opened.saved.unwrap_or_default())
     };
     let cache = Cache::new(view);
@@ -576,8 +578,9 @@ impl Opened {
 fn config() -> Config {
     Config {
         cluster_name: "naru".into(),
-        // A member becomes a candidate after the longest timeout and its own. Raft looks at the clock every 150 ms, so that takes
-        // 0.65 to 0.85 s. A leader may pause that long. One whose process has ended is replaced sooner: see `dead_leader`.
+        // A member becomes a candidate after the longest election timeout plus its own. Raft checks the clock every 150
+        // ms, so that takes 0.65 to 0.85 s. A leader may stall that long. A leader whose process has exited is replaced
+        // sooner: see `dead_leader`.
         heartbeat_interval: 100,
         election_timeout_min: 300,
         election_timeout_max: ELECTION_TIMEOUT_MAX,
@@ -589,7 +592,8 @@ fn config() -> Config {
     }
 }
 
-/// Makes this member the leader if it has the only vote, or begins a cluster. Waits until it has applied the log up to `last`.
+/// Makes this member the leader if it is the only voter, or bootstraps a cluster. Waits until it has applied the log up
+/// to `last`.
 async fn lead_if_alone(raft: &Raft<Types>, identity: Identity, last: u64) -> Result<(), StoreError> {
     let id = identity.id;
     let internal = |error: anyhow::Error| StoreError::Internal(error);

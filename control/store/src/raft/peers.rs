@@ -1,7 +1,7 @@
 //! Requests to other members.
 //!
-//! A connection carries one request at a time; free ones are kept for the next. Requests go on when their caller gives up: Raft
-//! does that after the time of a heartbeat, in which neither a slow disk nor a new connection may be ready.
+//! A connection carries one request at a time; idle connections are reused. Requests continue when their caller gives
+//! up: Raft does that after one heartbeat interval, which may be too short for a slow disk or a new connection.
 
 use std::{
     collections::HashMap,
@@ -33,37 +33,37 @@ use super::{
 };
 use crate::{MemberStatus, MemberStream, Transport};
 
-/// The time that a connection may take.
+/// The timeout for connecting.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-/// The time that an answer may take, for all but whole states.
+/// The timeout for a response, except when a snapshot is sent.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// The same for whole states.
+/// The timeout for the response when a snapshot is sent.
 const INSTALL_DEADLINE: Duration = Duration::from_mins(10);
-/// Free connections that are kept for each member.
+/// The maximum number of idle connections per member.
 const MAX_FREE: usize = 8;
-/// A member that has answered within this time counts as reachable.
+/// A member that has responded within this time counts as reachable.
 const SILENCE: Duration = Duration::from_secs(2);
-/// Requests to one member that may be under way. One that hangs would otherwise collect them.
+/// The maximum number of in-flight requests per member. They would otherwise pile up for a member that hangs.
 const MAX_CALLS: usize = 64;
 /// The time between warnings that this member was left behind.
 const REMIND_EVERY: Duration = Duration::from_mins(10);
-/// The pause after a member could not be reached.
+/// The back-off after a member could not be reached.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Why another member has not answered.
+/// Why a request to another member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// It has not got the request.
+    /// The member has not received the request.
     #[error("cannot reach the member at {address}: {source}")]
     Unreachable { address: String, source: io::Error },
-    /// It may have got the request.
+    /// The member may have received the request.
     #[error("the member at {address} did not answer: {source}")]
     Lost { address: String, source: io::Error },
     #[error("{0}")]
     Refused(String),
 }
 
-/// The ways to all other members. Clones share them.
+/// The connections to all other members. Clones share them.
 #[derive(Clone)]
 pub struct Peers(Arc<Shared>);
 
@@ -72,22 +72,22 @@ struct Shared {
     own: u64,
     /// `None` for a member that will always be alone.
     transport: Option<Arc<dyn Transport>>,
-    /// By address.
+    /// The connection state for each address.
     ways: Mutex<HashMap<String, Way>>,
-    /// For each member, the last term in which it has followed this one, and when it was asked.
+    /// For each member, the last term in which it has acknowledged this leader, and when that request was sent.
     followed: Mutex<HashMap<u64, (u64, Instant)>>,
 }
 
 #[derive(Default)]
 struct Way {
     free: Vec<Box<dyn MemberStream>>,
-    /// The id of the member that has last answered here, and when.
+    /// The id of the member that last responded at this address, and when.
     answered: Option<(u64, Instant)>,
     /// Whether the last connection failed.
     is_lost: bool,
-    /// When the log last said that the other one goes on without this member.
+    /// The time of the last warning that the peer continues without this member.
     warned_at: Option<Instant>,
-    /// Requests under way.
+    /// The number of requests in flight.
     calls: usize,
 }
 
@@ -96,7 +96,7 @@ impl Peers {
         Self(Arc::new(Shared { own, transport, ways: Mutex::default(), followed: Mutex::default() }))
     }
 
-    /// Whether the member with this id has answered lately at `address`.
+    /// Whether the member with this id has responded recently at `address`.
     pub fn is_reachable(&self, id: u64, address: &str) -> bool {
         let ways = self.0.ways.lock().unwrap_or_else(PoisonError::into_inner);
         ways.get(address)
@@ -104,7 +104,7 @@ impl Peers {
             .is_some_and(|(by, at)| by == id && at.elapsed() < SILENCE)
     }
 
-    /// Whether the machine at `address` says that nothing listens there, as after the end of a member's process.
+    /// Whether the host at `address` refuses connections, as it does after a member's process has exited.
     pub async fn is_gone(&self, address: &str) -> bool {
         self.0.connect(address).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
@@ -115,7 +115,7 @@ impl Peers {
         followed.get(&id).is_some_and(|(of, asked_at)| *of == term && asked_at.elapsed() < time)
     }
 
-    /// Sends a request. It goes on if the answer is no longer awaited.
+    /// Sends a request, which continues even if the response is no longer awaited.
     pub fn call(&self, to: u64, address: &str, request: Request) -> JoinHandle<Result<Reader, CallError>> {
         let (shared, address) = (self.0.clone(), address.to_owned());
         tokio::spawn(async move {
@@ -139,7 +139,7 @@ impl Shared {
         change(ways.get_mut(address).expect("it was just inserted"))
     }
 
-    /// Counts a request, if there may be another one.
+    /// Counts a request as in flight, unless the limit is reached.
     fn begin(&self, address: &str) -> bool {
         self.way(address, |way| {
             let is_free = way.calls < MAX_CALLS;
@@ -178,10 +178,11 @@ impl Shared {
         refusal.map_or(Ok(answer), |reason| Err(CallError::Refused(reason)))
     }
 
-    /// Warns that another control plane has the member at `address`. This one may still answer clients, with data of its own.
+    /// Warns that the member at `address` belongs to another control plane. This member may still serve clients, with
+    /// its own data.
     fn left_behind(&self, address: &str) {
         let is_due = self.way(address, |way| {
-            way.answered = None; // It was not the member that this one knows.
+            way.answered = None; // The response was not from the expected member.
             let is_due = way.warned_at.is_none_or(|at| at.elapsed() >= REMIND_EVERY);
             if is_due {
                 way.warned_at = Some(Instant::now());
@@ -197,11 +198,11 @@ impl Shared {
         }
     }
 
-    /// A free connection that the other member has not closed.
+    /// An idle connection that the other member has not closed.
     async fn free(&self, address: &str) -> Option<Box<dyn MemberStream>> {
         loop {
             let mut stream = self.way(address, |way| way.free.pop())?;
-            // Nothing is to be read between requests, unless it was closed.
+            // A connection is only readable between requests if it was closed.
             if stream.read_u8().now_or_never().is_none() {
                 return Some(stream);
             }
@@ -242,7 +243,7 @@ impl RaftNetworkFactory<Types> for Peers {
     }
 }
 
-/// Raft's way to one member.
+/// Raft's client for one member.
 pub struct Line {
     peers: Peers,
     target: u64,
@@ -250,7 +251,7 @@ pub struct Line {
     unanswered: Option<Unanswered>,
 }
 
-/// Entries that are on their way.
+/// An append request that is in flight.
 struct Unanswered {
     vote: Vote,
     before: Option<LogId>,
@@ -264,7 +265,8 @@ impl Line {
         read(self.peers.call(self.target, &self.address, request).await)
     }
 
-    /// Remembers that the member followed this one in `term` after `sent_at`. An error if Raft must not see the answer.
+    /// Records that the member followed this one in `term` after `sent_at`. Returns an error if Raft must not see the
+    /// response.
     fn note(
         &self,
         answer: &AppendEntriesResponse<u64>,
@@ -298,12 +300,12 @@ fn read<T: DeserializeOwned>(
 }
 
 fn unreachable<E: std::error::Error>(error: &NetworkError) -> RPCError<u64, Peer, E> {
-    // Raft pauses after this error, and after no other.
+    // Raft backs off after this error, and after no other.
     RPCError::Unreachable(Unreachable::new(error))
 }
 
 impl RaftNetwork<Types> for Line {
-    /// If the caller gave up on the same entries before, waits for that answer instead of sending them again.
+    /// If the caller gave up on the same entries before, waits for that response instead of sending them again.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
@@ -352,13 +354,13 @@ impl RaftNetwork<Types> for Line {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
         let send = async {
-            // The state is only read for a member that answers.
+            // The snapshot is only read for a member that responds.
             let _: Vec<MemberStatus> = self
                 .ask(Request::Members)
                 .await
                 .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
             let (meta, stream) = (snapshot.meta, snapshot.snapshot);
-            // A newer checkpoint may have taken its place. That is no damage, and Raft tries again.
+            // A newer checkpoint may have replaced the snapshot. That is not corruption, and Raft retries.
             let state =
                 tokio::task::spawn_blocking(move || stream.into_bytes()).await.map_err(io::Error::other);
             let state =

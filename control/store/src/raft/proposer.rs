@@ -5,7 +5,8 @@
 //! flushed there. But each batch costs every member a flush and several messages, whatever is in it. So a second one waits until it
 //! is as large as the first: on a busy CPU, where waiting for disks is not what takes the time, there are fewer and larger ones.
 //!
-//! Where another member leads, it gets the batch. While nobody leads, a batch waits, as an election takes less than a second.
+//! If another member is the leader, the batch is forwarded to it. Without a leader, a batch waits, as an election takes
+//! less than a second.
 
 use std::{io, time::Duration};
 
@@ -33,7 +34,7 @@ use super::{
 };
 use crate::{Change, Op, StoreError, Term, cache::Outcome};
 
-/// Transactions that fit into the queue. Further callers wait until there is room.
+/// The capacity of the queue, in transactions. Further callers wait while it is full.
 pub const QUEUE: usize = 4096;
 /// The limits of a batch, in transactions and bytes. The bytes are enough for one large object, or a few
 /// hundred pods.
@@ -42,12 +43,12 @@ pub const BATCH_BYTES: usize = 4 << 20;
 /// The time that a batch waits for a leader.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(5);
-/// The time without a majority after which a leader says that it does not know if a batch will be written.
+/// The time without a majority after which a leader reports a batch's outcome as unknown.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(3);
-/// The time in which a leader that has handed over says what it did not write.
+/// The time that a former leader has, after a handover, to report which transactions it did not write.
 const FAREWELL: Duration = Duration::from_millis(300);
-/// The time until a leader with a full disk looks again for a member with room. If others are almost full, too, the lead must not
-/// go round all the time.
+/// The delay before a leader with a full disk tries again to hand over to a member with free space. If other disks are
+/// almost full, too, leadership must not rotate all the time.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(5);
 
 /// Which member may write a transaction.
@@ -68,15 +69,15 @@ pub struct Proposal {
     pub answer: oneshot::Sender<Result<Outcome, StoreError>>,
 }
 
-/// Writes the queued transactions in batches. Ends when all senders of the queue are dropped.
+/// Writes the queued transactions in batches. Stops when all senders of the queue are dropped.
 pub struct Proposer {
     pub raft: Raft<Types>,
     pub metrics: MetricsReceiver,
     pub peers: Peers,
     pub handover: Handover,
-    /// When this member may look again for one with room.
+    /// The earliest time for the next attempt to hand over to a member with free disk space.
     pub next_handover: Option<Instant>,
-    /// Back to the queue, for what another leader has to write.
+    /// Requeues the transactions that another leader has to write.
     pub again: mpsc::WeakSender<Proposal>,
     pub under_way: UnderWay,
     pub state_machine: StateMachine,
@@ -97,7 +98,7 @@ struct Load {
 }
 
 impl Load {
-    /// Whether a further batch may begin, with so many transactions. One that `is_full` cannot grow.
+    /// Whether another batch with this number of transactions may begin. A batch that `is_full` cannot grow.
     fn lets_begin(self, transactions: usize, is_full: bool) -> bool {
         match self.batches {
             0 => true,
@@ -167,7 +168,7 @@ impl Proposer {
                 continue;
             }
             let may_begin = under_way.borrow_and_update().lets_begin(batch.len(), is_full);
-            // Where another member leads, it decides.
+            // If another member is the leader, it decides when the batch begins.
             if may_begin || !matches!(leader(&self.metrics.borrow()), Leader::Here(_)) {
                 break;
             }
@@ -269,17 +270,17 @@ impl Proposer {
         }
         let turn = self.under_way.begin(batch.answers.len(), len);
         tokio::spawn(async move {
-            // By then, whoever waits for it has given up. Later batches must not wait any longer.
+            // After this timeout, the batch's callers have given up. Later batches must not wait any longer.
             let _ = timeout(WRITE_TIMEOUT, batch.finish(written)).await;
             drop(turn);
         });
         Vec::new()
     }
 
-    /// Has the leader write a batch. Returns the transactions that were not written for want of a leader.
+    /// Forwards a batch to the leader. Returns the transactions that were not written because there was no leader.
     async fn forward(&self, leader: u64, address: &str, mut batch: Vec<Proposal>) -> Vec<Proposal> {
         if self.log.lacks_room(batch_size(&batch)).await {
-            // It would not get here, so that clients would not see what they have written.
+            // The batch could not be replicated to this member, so clients would not see their own writes.
             refuse(batch.extract_if(.., |proposal| !makes_room(&proposal.ops)).collect(), || {
                 StoreError::LagsBehind
             });
@@ -296,7 +297,7 @@ impl Proposer {
         };
         let answer = tokio::select! {
             answer = call => answer,
-            // A machine without power never answers. Whether it has passed the batch on is unknown.
+            // A host without power never responds. Whether it has replicated the batch is unknown.
             () = is_replaced => {
                 tell(answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
                 return Vec::new();
@@ -328,7 +329,7 @@ impl Proposer {
                 outcome => done.push((answer, outcome)),
             }
         }
-        // Whoever has written something finds it in this member's memory, too.
+        // Clients must be able to read their own writes on this member, too.
         let state_machine = self.state_machine.clone();
         tokio::spawn(async move {
             let _ = timeout(WRITE_TIMEOUT, state_machine.has_applied(applied)).await;
@@ -373,8 +374,8 @@ impl Batch {
                 }
                 return;
             }
-            // The entry is not in this member's log, or was taken out of it. With three voters, no other can have it then: a
-            // majority would, and that elects no leader without it.
+            // The entry is not in this member's log, or was removed from it. With three voters, no other member can
+            // have it then: that would have been a majority, which elects no leader without the entry.
             Ok(Err(ClientWriteError::ForwardToLeader(_))) if self.voters <= 3 => {
                 let queue = self.again.upgrade();
                 for proposal in join(&self.command, self.answers) {
@@ -401,7 +402,8 @@ impl Batch {
     }
 }
 
-/// Returns once this member has led without a majority for a while, or has not led. Never with a single voter.
+/// Returns once this member has been without a majority, or not the leader, for a while. Never returns with a single
+/// voter.
 async fn majority_lost(metrics: &MetricsReceiver) {
     let mut lost_at = None;
     loop {

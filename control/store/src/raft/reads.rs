@@ -1,6 +1,7 @@
-//! Reads that need the latest state: a member asks the leader up to which log entry it must have applied the log.
+//! Reads that need the latest state: a member queries the leader for the log entry up to which it must have applied the
+//! log.
 //!
-//! The leader has to hear from a majority first. So reads that arrive while one asks share the next question.
+//! The leader has to hear from a majority first. So reads that arrive while a query is in flight share the next query.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -11,23 +12,23 @@ use tokio::time::sleep;
 
 use super::{Member, leadership::leader};
 
-/// The pause before the question is asked again, unless another member leads sooner.
+/// The delay before a query is retried, unless the leader changes sooner.
 const RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub struct Reads {
-    /// Whether they are for writes, which may rely on the leader's lease: see [`Member::catch_up`].
+    /// Whether the reads are for writes, which may rely on the leader's lease: see [`Member::catch_up`].
     are_for_writes: bool,
-    /// Held by the one who asks.
+    /// Held by the task that queries the leader.
     turn: tokio::sync::Mutex<()>,
     questions: Mutex<Questions>,
 }
 
 #[derive(Default)]
 struct Questions {
-    /// Questions that were begun.
+    /// The number of queries started.
     begun: u64,
-    /// The last answered one, and its answer.
+    /// The number of the last completed query, and its result.
     answered: (u64, u64),
 }
 
@@ -36,9 +37,9 @@ impl Reads {
         Self { are_for_writes: true, ..Self::default() }
     }
 
-    /// The log entry that has all writes of this moment. Waits for a leader.
+    /// The log index that covers all writes so far. Waits for a leader.
     pub async fn point(&self, member: &Member) -> u64 {
-        // One that has begun already may have an answer from before this moment.
+        // A query that is already in flight may return a stale result.
         let needed = self.questions().begun + 1;
         let _turn = self.turn.lock().await;
         let mut is_told = false;

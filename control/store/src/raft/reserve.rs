@@ -1,9 +1,9 @@
 //! Disk space reserved for writes that free space: deletes and checkpoints. Without it, nothing could be
 //! deleted on a full disk.
 //!
-//! The reserve is a file whose blocks are allocated and never written. To use some of the space, the file is
-//! shortened. It grows again once there is room. Until then, all other writes are refused, because they would
-//! use up the space that deletes free.
+//! The reserve is a file whose blocks are allocated and never written. To use some of the space, the file is shortened.
+//! It grows again once there is free space. Until then, all other writes are rejected, because they would use up the
+//! space that deletes free.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -19,7 +19,7 @@ use std::{
 use rustix::fs::FallocateFlags;
 use tokio::sync::Notify;
 
-/// The size of the reserve: room for a checkpoint of everything in the log, and for many deletes.
+/// The size of the reserve: enough for a checkpoint of everything in the log, and for many deletes.
 const MOST_BYTES: u64 = super::CHECKPOINT_BYTES / 4 * 5;
 /// On small disks, the reserve is this fraction of the disk: 1/8.
 const SHARE: u64 = 8;
@@ -139,7 +139,7 @@ impl Reserve {
         self.is_needed.load(Ordering::Relaxed)
     }
 
-    /// Ends the state of need after all possible space was freed, and refills the reserve if it can.
+    /// Clears the disk-full flag after all possible space was freed, and refills the reserve if it can.
     pub fn settle(&self) {
         let _ = self.refill();
         self.is_needed.store(false, Ordering::Relaxed);

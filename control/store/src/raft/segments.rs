@@ -47,7 +47,7 @@ pub enum SegmentError {
     CutShort { path: PathBuf, found: u64, written: u64 },
 }
 
-/// The place of some bytes in the payload of a frame.
+/// The location of some bytes in the payload of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
     pub segment: u64,
@@ -144,7 +144,7 @@ impl Segments {
         Ok(sequence)
     }
 
-    /// Writes `payload` as one frame and flushes it to disk. Returns the place of the payload.
+    /// Writes `payload` as one frame and flushes it to disk. Returns the location of the payload.
     pub fn append(&mut self, payload: &[u8]) -> io::Result<Location> {
         self.write(payload).inspect_err(|_| self.is_broken = true)
     }
@@ -316,7 +316,7 @@ fn header_at(segment: u64, text: &[u8], offset: usize) -> Option<(usize, u32)> {
     is_sound.then(|| (word(4) as usize, word(8)))
 }
 
-/// Visits the frames of one file. Returns where they end, or the place and type of damage.
+/// Visits the frames of one file. Returns where they end, or the offset and type of damage.
 fn scan(
     segment: u64,
     text: &[u8],

@@ -1,4 +1,4 @@
-//! Answers the requests of other members, and changes the list of members.
+//! Serves the requests of other members, and changes the list of members.
 
 use std::{io, time::Duration};
 
@@ -24,13 +24,13 @@ use super::{
 };
 use crate::{MemberStatus, MemberStream, Role, StoreError};
 
-/// The most members of a control plane, with those that have no vote.
+/// The maximum number of members of a control plane, including learners.
 const MAX_MEMBERS: usize = 9;
-/// The time that a member has to show that it runs, before the list of members is changed.
+/// The timeout for probing whether a member is running, before the list of members is changed.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Member {
-    /// Answers requests of another member until it closes the connection.
+    /// Serves another member's requests until it closes the connection.
     pub async fn serve(&self, mut stream: impl MemberStream) -> io::Result<()> {
         while let Some(message) = messages::receive(&mut stream).await? {
             let mut writer = Writer::default();
@@ -45,7 +45,7 @@ impl Member {
         Ok(())
     }
 
-    /// Writes the answer. An error means that nothing was done.
+    /// Handles a request and writes the response. An error means that nothing was done.
     async fn answer(&self, message: Bytes, writer: &mut Writer) -> anyhow::Result<()> {
         let size = message.len();
         let (envelope, request) = Request::decode(message)?;
@@ -55,7 +55,7 @@ impl Member {
             return self.answer_newcomer(envelope.from, request, writer).await;
         }
         if envelope.to != self.id {
-            // A new member knows nobody yet, not even itself.
+            // A new member's list is still empty, and lacks even the member itself.
             if is_member(self.id) && !is_member(envelope.from) {
                 anyhow::bail!(messages::LEFT_BEHIND);
             }
@@ -66,7 +66,8 @@ impl Member {
         if is_for_leader && !is_member(envelope.from) {
             anyhow::bail!(REMOVED);
         }
-        // One that was removed while it was away does not know it, and asks for votes. While there is a leader, it gets none anyway.
+        // A member that was removed while it was down does not know it, and requests votes. While there is a leader, it
+        // gets none anyway.
         let has_leader = || self.metrics.borrow().current_leader.is_some();
         if matches!(request, Request::Vote(_))
             && !is_member(envelope.from)
@@ -93,7 +94,8 @@ impl Member {
                         if request.leader_commit < Some(first.log_id) {
                             return Err(error.into());
                         }
-                        // A majority has them, so this member follows the leader without them, and does not try to become one.
+                        // The entries are committed, so this member follows the leader without them, and does not start
+                        // an election.
                         request.entries.clear();
                         let answer = self.raft.append_entries(request).await?;
                         if matches!(answer, AppendEntriesResponse::Success) {
@@ -132,7 +134,7 @@ impl Member {
         Ok(())
     }
 
-    /// Answers the requests for which the sender need not be in this member's list, nor know who leads.
+    /// Handles the requests for which the sender need not be in this member's list, nor know the leader.
     async fn answer_newcomer(&self, from: u64, request: Request, writer: &mut Writer) -> anyhow::Result<()> {
         match request {
             Request::Record => {
@@ -172,7 +174,8 @@ impl Member {
         outcomes
     }
 
-    /// The members as the leader sees them, who hears from all. Without a leader, what this one knows.
+    /// The members as seen by the leader, which is in contact with all of them. Without a leader, this member's own
+    /// view.
     pub async fn all_members(&self) -> Vec<MemberStatus> {
         let leader = leader(&self.metrics.borrow());
         let Leader::At { id, address } = leader else { return self.members() };
@@ -182,7 +185,7 @@ impl Member {
             return members;
         }
         let mut members = self.members();
-        // A member without a vote takes part in no election, and still follows a leader that is dead.
+        // A learner takes part in no election, and still follows a leader that is dead.
         let is_dead = |member: &&mut MemberStatus| member.role == Role::Leader && member.address == address;
         if let Some(dead) = members.iter_mut().find(is_dead) {
             dead.role = Role::Voter;
@@ -229,7 +232,7 @@ impl Member {
                         Ok(Ok(mut answer)) => {
                             return answer.u64().map_err(|error| StoreError::Internal(error.into()));
                         }
-                        // One that does not lead refuses, too, but the leader may not.
+                        // A member that is not the leader also rejects the change, but the leader may accept it.
                         Ok(Err(CallError::Refused(reason)))
                             if reason != StoreError::NoLeader.to_string() && reason != WRONG_MEMBER =>
                         {
@@ -247,7 +250,8 @@ impl Member {
         }
     }
 
-    /// The leader that another member knows. This one does not hear from it after a move, until it has told it the new address.
+    /// The leader according to another member. After an address change, this member does not hear from the leader until
+    /// it has sent it the new address.
     async fn leader_of_others(&self) -> Leader {
         let membership = self.metrics.borrow().membership_config.membership().clone();
         for (id, peer) in membership.nodes().filter(|(id, _)| **id != self.id) {
@@ -274,7 +278,7 @@ impl Member {
                             .into(),
                     ));
                 }
-                // Asked again, because the first answer was lost.
+                // The request was repeated, because the first response was lost.
                 let replication = self.metrics.borrow().replication.clone().unwrap_or_default();
                 // A new leader has not heard from a dead voter either, whose id nobody else may get.
                 let is_new = |id: u64| {
@@ -313,7 +317,7 @@ impl Member {
                         return Err(StoreError::Refused(format!("{name} is the only member with a vote")));
                     }
                     self.check_majority_without(&membership, id, &name).await?;
-                    // It does not stay as a learner.
+                    // The removed voter does not stay as a learner.
                     self.change_membership(ChangeMembers::RemoveVoters([id].into())).await?;
                 } else {
                     self.change_membership(ChangeMembers::RemoveNodes([id].into())).await?;
@@ -335,7 +339,7 @@ impl Member {
         }
     }
 
-    /// Refuses the removal of a voter if most of the others do not answer, as nothing could be written afterwards.
+    /// Rejects the removal of a voter if most of the others do not respond, as nothing could be written afterwards.
     async fn check_majority_without(
         &self,
         membership: &Membership<u64, Peer>,
@@ -358,14 +362,16 @@ impl Member {
         )))
     }
 
-    /// Refuses the move of a member that still runs at its old address. The one that asks has a copy of its data then.
+    /// Rejects the move of a member that still runs at its old address. In that case, the sender has a copy of its
+    /// data.
     async fn check_has_left(&self, id: u64, old: &Peer, new: &Peer) -> Result<(), StoreError> {
         let is_still_there = if id == self.id {
             self.own_peer() != *new
         } else if old.address == new.address {
             false
         } else {
-            // A member that listens on all addresses may answer at the old one, too, but then it names the new one.
+            // A member that listens on all addresses may respond at the old address, too, but then it reports the new
+            // one.
             let is_old = |member: &MemberStatus| member.name == old.name && member.address == old.address;
             self.probe(id, &old.address).await.is_some_and(|members| members.iter().any(is_old))
         };
@@ -379,7 +385,7 @@ impl Member {
         )))
     }
 
-    /// The members as the one with this id knows them. `None` if it does not answer soon.
+    /// The member list according to the member with this id. `None` if it does not respond in time.
     pub(super) async fn probe(&self, id: u64, address: &str) -> Option<Vec<MemberStatus>> {
         let answer = timeout(PROBE_DEADLINE, self.peers.call(id, address, Request::Members)).await;
         let Ok(Ok(Ok(mut answer))) = answer else { return None };
@@ -402,7 +408,7 @@ impl Member {
                 self.raft.change_membership(change.clone(), false).await;
             match changed {
                 Ok(_) => return Ok(()),
-                // Another change, such as a new vote, is not complete yet.
+                // Another change, such as a learner's promotion, is not complete yet.
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))
                     if Instant::now() < deadline =>
                 {
@@ -417,7 +423,7 @@ impl Member {
         }
     }
 
-    /// The log entry that has all writes of this moment, if this member leads.
+    /// The log index that covers all writes so far, if this member is the leader.
     async fn read_point_here(&self, is_for_write: bool) -> anyhow::Result<u64> {
         if self.handover.is_under_way() {
             // The others would hear from this member, and elect nobody.
@@ -431,7 +437,7 @@ impl Member {
         Ok(point.map_or(0, |id| id.index))
     }
 
-    /// The same, whoever leads.
+    /// The log index that covers all writes so far, whichever member is the leader.
     pub(super) async fn read_point(&self, is_for_write: bool) -> anyhow::Result<u64> {
         let leader = leader(&self.metrics.borrow());
         match leader {

@@ -18,8 +18,8 @@ use crate::{Revision, Snapshot};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"NaruImg1");
 
-/// The serialized store. It is read from the checkpoint only when the bytes are needed: openraft asks for a
-/// snapshot at every start and after every checkpoint, but hardly ever sends one.
+/// The serialized store. It is read from the checkpoint only when the bytes are needed: openraft requests a snapshot at
+/// every start and after every checkpoint, but hardly ever sends one.
 #[derive(Debug)]
 pub struct SnapshotStream {
     source: Option<(Checkpoint, Position)>,
@@ -27,7 +27,7 @@ pub struct SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// An empty snapshot_stream, into which a received snapshot is written.
+    /// An empty stream, into which a received snapshot is written.
     pub fn empty() -> Self {
         Self { source: None, bytes: Cursor::default() }
     }
@@ -37,7 +37,7 @@ impl SnapshotStream {
         Self { source: None, bytes: Cursor::new(bytes) }
     }
 
-    /// The snapshot_stream of `checkpoint`, valid as long as that is at `position`.
+    /// The stream of `checkpoint`, valid as long as the checkpoint is at `position`.
     pub fn of(checkpoint: Checkpoint, position: Position) -> Self {
         Self { source: Some((checkpoint, position)), bytes: Cursor::default() }
     }

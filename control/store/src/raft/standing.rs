@@ -1,6 +1,8 @@
-//! This member's place in the list of members: whether it is still there, and at an address that the others reach.
+//! Checks this member's entry in the member list: whether it still exists, and has an address that the others can
+//! reach.
 //!
-//! The leader sends nothing to a member that was removed, or that it looks for elsewhere. So a member that misses the leader asks.
+//! The leader sends nothing to a member that was removed, or that is listed at another address. So a member that misses
+//! heartbeats queries the others.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use super::{
 };
 use crate::StoreError;
 
-/// The silence of the leader after which a member asks, and the pause between its questions.
+/// The time without a heartbeat after which a member queries the others, and the interval between its queries.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Attempts to reach a member at its new address.
 const ATTEMPTS: usize = 3;
@@ -25,7 +27,7 @@ const ATTEMPTS: usize = 3;
 /// The entry of one member in the current list.
 #[derive(Serialize, Deserialize)]
 pub struct Record {
-    /// `None` if it was removed.
+    /// `None` if the member was removed.
     peer: Option<Peer>,
     /// The log entry with the list.
     as_of: Option<LogId>,
@@ -56,7 +58,7 @@ impl Member {
         heard_at.ok().flatten().is_some_and(|at| at.elapsed() < ASK_EVERY)
     }
 
-    /// Compares this member with its entry in the current list. One that has no list yet corrects its entry.
+    /// Compares this member with its entry in the current list. A member that has no list yet corrects its entry.
     async fn check_standing(&self) -> Result<(), StoreError> {
         let known = self.metrics.borrow().membership_config.clone();
         let known_as = known.membership().get_node(&self.id);
@@ -82,7 +84,7 @@ impl Member {
         Ok(())
     }
 
-    /// The first answer, and the address from which it is.
+    /// Requests this member's entry. Returns the first response, and the address that it came from.
     async fn ask_for_record(&self, contacts: Vec<(u64, String)>) -> Option<(Record, String)> {
         let mut answers = FuturesUnordered::new();
         for (id, address) in contacts {
@@ -99,7 +101,7 @@ impl Member {
         None
     }
 
-    /// Has the member at `contact` record where this one is, which knows no leader.
+    /// Has the member at `contact` record this member's address, since this member knows no leader.
     async fn correct_entry(&self, contact: String, own: Peer) -> Result<(), StoreError> {
         self.check_is_reached(vec![(ANYONE, contact.clone())], &own.address).await?;
         let change = Request::Change(MembersChange::Move(self.id, own));
@@ -123,7 +125,7 @@ impl Member {
         }
     }
 
-    /// Asks `contacts` to look for this member at `address`. [`StoreError::NoLeader`] if none of them answers.
+    /// Has `contacts` probe this member at `address`. [`StoreError::NoLeader`] if none of them responds.
     async fn check_is_reached(&self, contacts: Vec<(u64, String)>, address: &str) -> Result<(), StoreError> {
         let mut answers = FuturesUnordered::new();
         for (id, contact) in contacts {
@@ -157,7 +159,8 @@ impl Member {
         others.map(|(id, peer)| (*id, peer.address.clone())).collect()
     }
 
-    /// The answer to [`Request::Record`]. The one that asks may stop because of it, so it is never old, nor about to be undone.
+    /// The response to [`Request::Record`]. The sender may stop because of it, so it is never stale, nor about to be
+    /// rolled back.
     pub(super) async fn record_of(&self, id: u64) -> anyhow::Result<Record> {
         self.read_index().await?;
         let record = self.raft.with_raft_state(move |state| {
@@ -169,7 +172,7 @@ impl Member {
         record.await?.ok_or_else(|| anyhow::anyhow!("the list of members is being changed"))
     }
 
-    /// The answer to [`Request::Reach`].
+    /// The response to [`Request::Reach`].
     pub(super) async fn reaches(&self, id: u64, address: &str) -> bool {
         for _ in 0..ATTEMPTS {
             if self.probe(id, address).await.is_some() {

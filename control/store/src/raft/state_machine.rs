@@ -30,13 +30,13 @@ pub struct StateMachine {
     shared: Arc<Shared>,
 }
 
-/// The last log entry of the state on disk, as far as snapshots of a leader go.
+/// The progress of installing a leader's snapshot, with the last log entry of the state on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Installed {
     UpTo(u64),
     /// A snapshot is being written.
     UnderWay,
-    /// The last snapshot could not be written, so the store ends.
+    /// The last snapshot could not be written, so the store stops.
     Failed,
 }
 
@@ -79,13 +79,13 @@ impl StateMachine {
         Self { shared: Arc::new(Shared { cache, applied, installed, checkpoint, state, saved }) }
     }
 
-    /// Tells of snapshots that are on disk.
+    /// A receiver that reports when snapshots are on disk.
     pub fn installed(&self) -> watch::Receiver<Installed> {
         self.shared.installed.subscribe()
     }
 
-    /// The index of the last applied log entry. While entries are being applied, this waits for them: watchers may have seen
-    /// their objects already, and must find them wherever they ask next.
+    /// The index of the last applied log entry. While entries are being applied, this waits for them: watchers may have
+    /// seen their objects already, and must find them on whichever member they query next.
     pub fn applied(&self) -> u64 {
         self.shared.state().position.applied.map_or(0, |id| id.index)
     }
@@ -114,7 +114,7 @@ impl StateMachine {
 
     fn save(&self, is_new: bool) -> Result<(), CheckpointError> {
         let shared = &self.shared;
-        // First, as a snapshot of the last checkpoint must not wait for this one longer than needed.
+        // Take this lock first, as a snapshot of the last checkpoint must not wait for the new one longer than needed.
         let alone = shared.checkpoint.use_alone();
         let mut saved = shared.saved();
         if saved.is_closed {

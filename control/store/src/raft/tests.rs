@@ -547,7 +547,7 @@ async fn installing_a_snapshot_replaces_the_state_of_a_member() {
         Checkpoint::new(other.path(), Arc::default(), Arc::default()).load().unwrap().unwrap();
     assert_eq!((contents(&view), position.is_installed), (contents(&store.snapshot()), true));
 
-    // A damaged snapshot_stream changes nothing.
+    // A damaged snapshot stream changes nothing.
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     let mut snapshot_stream = follower.begin_receiving_snapshot().await.unwrap();

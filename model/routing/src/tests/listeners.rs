@@ -1,4 +1,4 @@
-//! Stories about the certificates and conditions of Gateways.
+//! Tests of the certificates and conditions of Gateways.
 
 use super::*;
 

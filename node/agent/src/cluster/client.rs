@@ -1,7 +1,7 @@
 //! Typed requests to the Kubernetes API, and watches.
 //!
-//! `kube` only handles text here. If it decoded objects itself, the compiler would generate several decoders for each kind: for
-//! answers, lists and watches. So `naru_model::json` decodes them all.
+//! `kube` only handles text here. If it decoded objects itself, the compiler would generate several decoders for each
+//! kind: for single responses, lists and watches. So `naru_model::json` decodes them all.
 
 use std::time::Duration;
 
@@ -33,13 +33,13 @@ use crate::settings::{AgentError, AgentSettings};
 /// The agent does the kubelet's job, and the fields that it writes are known as the kubelet's.
 const USER_AGENT: http::HeaderValue = http::HeaderValue::from_static("kubelet/v1.37.0 (naru)");
 
-/// Bytes that the server may send ahead of what was read, on one stream and on the whole connection. A connection whose
-/// window is small comes in small pieces when a thousand answers wait to be read, and HTTP/2 libraries take many small
-/// pieces for an attack, more of them the larger the window is.
+/// HTTP/2 flow-control windows in bytes, per stream and per connection. With a small connection window, data arrives in
+/// small frames when a thousand responses wait to be read. HTTP/2 libraries treat many small frames as an attack; their
+/// threshold grows with the window.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// With several API servers, the time after which a silent one is asked for a sign of life, and the time for that.
+/// With several API servers: the idle time after which a server is pinged, and the ping's timeout.
 const PING_EVERY: Duration = Duration::from_secs(5);
 const PING_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -71,7 +71,7 @@ impl KubeClient {
         Ok(list.items)
     }
 
-    /// The object as the API server has completed it.
+    /// Creates the object and returns it as the API server stored it.
     pub async fn create<K: Kind>(&self, namespace: Option<&str>, object: &K) -> ClusterResult<K> {
         let json = serde_json::to_vec(object).map_err(|error| ClusterError::Refused(error.to_string()))?;
         decode(&self.send(requests::<K>(namespace).create(&PostParams::default(), json)).await?)
@@ -98,7 +98,7 @@ impl KubeClient {
         self.send(request).await.map(drop)
     }
 
-    /// Follows all objects that match `config`. Resumes after each loss of the connection, with growing delays.
+    /// Watches all objects that match `config`. Resumes after each lost connection, with back-off.
     pub fn watch<K: Kind>(&self, config: watcher::Config) -> BoxStream<'static, WatchEvent<K>> {
         self.watch_custom(&ApiResource::erase::<K>(&()), config)
     }
@@ -112,7 +112,7 @@ impl KubeClient {
         decode_events(watcher(Api::all_with(self.0.clone(), kind), config).default_backoff().boxed())
     }
 
-    /// Follows a single object.
+    /// Watches a single object.
     pub fn watch_one<K: Kind>(&self, namespace: &str, name: &str) -> BoxStream<'static, WatchEvent<K>> {
         let api = Api::namespaced_with(self.0.clone(), namespace, &ApiResource::erase::<K>(&()));
         // The name may come from a user's object, so it may have a comma.
@@ -121,7 +121,7 @@ impl KubeClient {
         decode_events(watcher(api, config).default_backoff().boxed())
     }
 
-    /// The text of the answer. Boxed, so that the types of the HTTP client end here.
+    /// Sends a request and returns the response body. Boxed, to hide the types of the HTTP client.
     pub fn send(
         &self,
         request: Result<http::Request<Vec<u8>>, request::Error>,
@@ -129,7 +129,7 @@ impl KubeClient {
         async move { Ok(self.0.request_text(request.map_err(kube::Error::BuildRequest)?).await?) }.boxed()
     }
 
-    /// The answer to a GET request, with whatever status it has.
+    /// The response to a GET request, whatever its status.
     pub fn get_raw(&self, path: String) -> BoxFuture<'_, ClusterResult<http::Response<Body>>> {
         let request = http::Request::get(path).body(Body::empty()).expect("the path is percent-encoded");
         async move { Ok(self.0.send(request).await?) }.boxed()
@@ -170,7 +170,7 @@ fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
     let mut tls = config.rustls_client_config()?;
     if let Some(certificate) = &settings.client_certificate {
         tls.client_auth_cert_resolver = certificate.clone();
-        // A resumed session would go on with the certificate of the first one.
+        // A resumed TLS session would keep using the certificate of the first session.
         tls.resumption = Resumption::disabled();
     }
     let mut tcp = HttpConnector::new();
@@ -179,7 +179,7 @@ fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
     tcp.set_nodelay(true);
     let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
     let connector = match &settings.api_servers {
-        // The URL names only one of them.
+        // The URL names only one of the API servers.
         Some(_) => connector.with_server_name_resolver(FixedServerNameResolver::new(
             SERVER_NAME.try_into().expect("it is a host name"),
         )),
@@ -189,7 +189,7 @@ fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
     http.http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW);
     if settings.api_servers.is_some() {
-        // A machine that has lost its power closes no connection.
+        // A host that loses power does not close its connections.
         http.timer(TokioTimer::new())
             .http2_keep_alive_interval(PING_EVERY)
             .http2_keep_alive_timeout(PING_DEADLINE)

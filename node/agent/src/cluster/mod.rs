@@ -1,12 +1,13 @@
 //! The Kubernetes API, as far as the agent uses it.
 //!
-//! [`Cluster`] is the trait behind which it hides, so that tests can do without one. [`Objects`] keeps what many pods ask for.
+//! The trait [`Cluster`] abstracts the API, so that tests can use a fake. [`Objects`] caches objects that many pods
+//! need.
 
 mod calls; // The calls of `Cluster`, over HTTP.
 mod client; // Typed requests and watches.
 mod objects;
 mod servers;
-mod watched_objects; // The objects of a watch. // Several API servers. // ConfigMaps, Secrets and the like, kept for a moment.
+mod watched_objects; // The objects of a watch.
 
 pub use client::{Kind, KubeClient, WatchEvent};
 pub use objects::{FRESH, Objects, RECENT};
@@ -36,10 +37,10 @@ pub enum ClusterError {
     /// The object has another uid than expected, or was changed meanwhile.
     #[error("{0}")]
     Conflict(String),
-    /// Refused for good.
+    /// Rejected permanently.
     #[error("{0}")]
     Refused(String),
-    /// No answer, or a failure of the server: worth another try.
+    /// No response, or a server error: worth a retry.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -75,16 +76,16 @@ pub trait Cluster: Send + Sync + 'static {
     /// The current pod of that name. It may have another uid.
     async fn pod(&self, pod: &PodIdentity) -> ClusterResult<Pod>;
     async fn patch_pod_status(&self, pod: &PodIdentity, patch: &Value) -> ClusterResult<()>;
-    /// Removes the pod at once, if it is still the same one.
+    /// Removes the pod at once, if its uid still matches.
     async fn finish_pod_deletion(&self, pod: &PodIdentity) -> ClusterResult<()>;
     async fn config_map(&self, namespace: &str, name: &str) -> ClusterResult<ConfigMap>;
     async fn secret(&self, namespace: &str, name: &str) -> ClusterResult<Secret>;
     async fn claim(&self, namespace: &str, name: &str) -> ClusterResult<PersistentVolumeClaim>;
     async fn persistent_volume(&self, name: &str) -> ClusterResult<PersistentVolume>;
-    /// The volume as the API server has completed it.
+    /// Creates the volume and returns it as the API server stored it.
     async fn create_volume(&self, volume: &PersistentVolume) -> ClusterResult<PersistentVolume>;
     async fn patch_volume(&self, name: &str, patch: &Value) -> ClusterResult<()>;
-    /// Deletes the volume if it is still the same one.
+    /// Deletes the volume if its uid still matches.
     async fn delete_volume(&self, name: &str, uid: &str) -> ClusterResult<()>;
     async fn patch_claim(&self, namespace: &str, name: &str, patch: &Value) -> ClusterResult<()>;
     async fn patch_claim_status(&self, namespace: &str, name: &str, patch: &Value) -> ClusterResult<()>;
@@ -105,7 +106,7 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> ClusterResult<String>;
     async fn account_uid(&self, namespace: &str, name: &str) -> ClusterResult<String>;
     async fn node(&self, name: &str) -> ClusterResult<Node>;
-    /// The name that the request got.
+    /// Creates a certificate request and returns its name.
     async fn request_certificate(
         &self,
         namespace: &str,

@@ -47,11 +47,12 @@ pub struct Objects {
 }
 
 type Slot<T> = Arc<tokio::sync::Mutex<Option<(Instant, ClusterResult<Arc<T>>)>>>;
-/// By namespace and name, with the time of its last use.
+/// Cache slots by namespace and name, each with the time of its last use.
 type Slots<T> = HashMap<(String, String), (Instant, Slot<T>)>;
 
 struct Cache<T> {
-    /// Held for a few lines; the slot's own lock is what waits for the API, so each object is fetched once at a time.
+    /// Held briefly. Only the slot's own lock is held during an API request, so each object has one fetch in flight at
+    /// most.
     slots: Mutex<Slots<T>>,
 }
 
@@ -133,8 +134,8 @@ impl Objects {
         result.map_err(|error| as_kubelet(error, "secret", name))
     }
 
-    /// The runtime's handler for pods of the class: what its object says, unless the name is one of those that need no
-    /// object.
+    /// The runtime handler for pods of this RuntimeClass. It is read from the object, except for built-in names that
+    /// need none.
     pub async fn runtime_handler(&self, class: &str) -> ClusterResult<String> {
         if class.is_empty() || RUNTIME_HANDLERS.contains(&class) {
             return Ok(class.to_owned());

@@ -1,4 +1,4 @@
-//! The API servers of a cluster with several of them. A node works with whichever answers.
+//! The API servers of a cluster that has several. A node uses whichever responds.
 //!
 //! The cluster names them in the endpoints of its Service `kubernetes`. The node keeps the list in a file, so that it can start
 //! without the server with which it has joined.
@@ -31,9 +31,9 @@ use super::KubeClient;
 pub const SERVER_NAME: &str = "kubernetes";
 /// The time that a server has to accept a connection before the next one is tried.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Connections that can be ended: a node has one or two.
+/// The number of connections that are tracked so that they can be closed. A node has one or two.
 const MAX_CONNECTIONS: usize = 8;
-/// The pause after the watch has ended.
+/// The delay before a watch that has ended is restarted.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The servers' addresses. Clones share them.
@@ -42,12 +42,12 @@ pub struct ApiServers(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// The one that answered last comes first.
+    /// The server that responded last comes first.
     addresses: Mutex<Vec<SocketAddr>>,
-    /// The one that the user has named, which may be a load balancer.
+    /// The server that the user specified, which may be a load balancer.
     first: Option<SocketAddr>,
     file: PathBuf,
-    /// The last connections, to end them from here.
+    /// The most recent connections, kept so that they can be closed from here.
     connections: Mutex<VecDeque<std::net::TcpStream>>,
 }
 
@@ -70,7 +70,7 @@ impl ApiServers {
         self.0.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Connects to the first server that answers.
+    /// Connects to the first server that responds.
     pub async fn connect(&self) -> io::Result<TcpStream> {
         let addresses = self.addresses().clone();
         let mut last = io::Error::other("no API server is known");
@@ -100,7 +100,8 @@ impl ApiServers {
         Ok(stream)
     }
 
-    /// Leaves the present server for the next one: it answers, but cannot write, as the other servers do not reach it.
+    /// Fails over to the next server. Used when the current one responds but cannot write, because the other servers
+    /// cannot reach it.
     pub fn leave(&self) {
         self.addresses().rotate_left(1);
         for connection in self.connections().drain(..) {
@@ -112,7 +113,7 @@ impl ApiServers {
         self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The server that answers now.
+    /// The server that currently responds.
     pub async fn answering(&self) -> Option<SocketAddr> {
         self.connect().await.ok()?.peer_addr().ok()
     }
@@ -124,10 +125,10 @@ impl ApiServers {
         }
     }
 
-    /// Takes over the servers that the cluster names. Without any, the known ones stay.
+    /// Stores the servers that the cluster lists. If it lists none, the known ones stay.
     fn set(&self, named: Vec<SocketAddr>) {
         let mut addresses = self.addresses();
-        // Those of a server that only its own machine reaches lead elsewhere.
+        // A server's loopback address is only valid on its own host.
         let mut named: Vec<_> = named.into_iter().filter(|address| !address.ip().is_loopback()).collect();
         if named.is_empty() {
             return;
@@ -146,7 +147,7 @@ impl ApiServers {
         }
     }
 
-    /// Follows the cluster's servers. Never returns.
+    /// Watches the cluster's list of API servers. Never returns.
     pub async fn follow(self, client: KubeClient) {
         loop {
             let mut events = client.watch_one::<EndpointSlice>("default", "kubernetes");

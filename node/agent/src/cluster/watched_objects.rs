@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kube::runtime::watcher::Event;
 
-/// The objects of a watch by their keys, or what matters of them.
+/// The objects of a watch, or their relevant fields, by key.
 ///
 /// A watch that has missed something lists all objects again. Until that list is complete, the last one counts. Then everything
 /// that it lacks has been deleted.
@@ -33,7 +33,8 @@ impl<K, V> Listed<K, V> {
 }
 
 impl<K: Ord + Clone, V: PartialEq> Listed<K, V> {
-    /// Applies an event. `entry` returns an object's key and what matters of it: `None` if the object does not belong here.
+    /// Applies an event. `entry` returns an object's key and its relevant fields: `None` if the object does not belong
+    /// here.
     ///
     /// Returns the keys of what has changed, with the old values. Deletions come first, as their addresses and ports may
     /// belong to new objects already.
@@ -98,7 +99,7 @@ mod tests {
         assert!(!listed.is_complete() && listed.objects().is_empty());
         assert_eq!(apply(&mut listed, vec![Event::InitDone]), [('a', None), ('b', None)]);
 
-        // A list that breaks off, and another one.
+        // An interrupted list, then a new list.
         let broken = vec![Event::Init, Event::InitApply(('c', 1)), Event::Init, Event::InitApply(('a', 2))];
         assert!(apply(&mut listed, broken).is_empty());
         assert_eq!(listed.objects().len(), 2);

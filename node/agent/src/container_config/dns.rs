@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PodDNSConfig;
 
 use crate::pod::PodView;
 
-/// The most search domains, and their length with spaces between them, as in Kubernetes.
+/// The maximum number of search domains, and their maximum length when joined by spaces, as in Kubernetes.
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_LENGTH: usize = 2048;
 
@@ -19,7 +19,7 @@ pub struct PodDns {
 }
 
 impl PodDns {
-    /// `of_host` is the text of the machine's `/etc/resolv.conf`.
+    /// `of_host` is the text of the host's `/etc/resolv.conf`.
     pub fn new(pod: &PodView, cluster_domain: &str, of_host: &str) -> Self {
         let policy = pod.spec().dns_policy.as_deref().unwrap_or("ClusterFirst");
         let mut dns = match (policy, pod.is_host_network()) {
@@ -39,8 +39,8 @@ impl PodDns {
         Self { uses_node_server: true, config }
     }
 
-    /// The machine's configuration, for a pod that reaches neither its `127.0.0.53` nor other machines by IPv6. If it begins
-    /// with such a server, the node's server takes that place, and passes the queries on.
+    /// The host's configuration, for a pod that can reach neither the host's `127.0.0.53` nor other hosts over IPv6. If
+    /// such a server comes first, the node's server replaces it and forwards the queries.
     fn from_own_network(mut config: cri::DnsConfig) -> Self {
         let is_reached = |server: &String| {
             server

@@ -131,7 +131,7 @@ impl Sources<'_> {
         self.referenced(source, container).await
     }
 
-    /// `None` where an optional reference leads nowhere.
+    /// `None` if the target of an optional reference does not exist.
     async fn referenced(
         &self,
         source: &EnvVarSource,

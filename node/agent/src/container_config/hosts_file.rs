@@ -1,7 +1,8 @@
 //! `/etc/hosts` for pods with names that DNS does not give them: host aliases, and the full name of a pod with a
 //! subdomain, by which it must find itself before it is ready.
 //!
-//! Other pods go without: the runtime knows their own name and `localhost`, and most containers could not even read it.
+//! Other pods get no such file: the runtime resolves their own name and `localhost`, and most containers could not even
+//! read it.
 
 use std::{fs, path::Path};
 

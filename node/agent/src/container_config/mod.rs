@@ -43,7 +43,7 @@ fn pod_labels(pod: &PodView) -> HashMap<String, String> {
     .into()
 }
 
-/// The pod's host name: its own, or its name, cut to what a host name may be.
+/// The pod's host name: the one in its spec, or else the pod's name, truncated to a valid length.
 pub fn hostname(pod: &PodView) -> String {
     let spec = pod.spec();
     let own = spec.hostname_override.as_ref().or(spec.hostname.as_ref()).filter(|name| !name.is_empty());
@@ -58,7 +58,7 @@ fn full_hostname(pod: &PodView, cluster_domain: &str) -> Option<String> {
     Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", hostname(pod), pod.identity.namespace))
 }
 
-/// The name that `hostname` prints in the pod. Empty for the machine's own.
+/// The name that `hostname` prints in the pod. Empty if the pod uses the host's name.
 fn sandbox_hostname(pod: &PodView, cluster_domain: &str) -> String {
     if pod.is_host_network() {
         return String::new();
@@ -78,7 +78,7 @@ pub fn check_hostname(sandbox: &cri::PodSandboxConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// The configuration of the pod's sandbox. `is_wasm` tells of images that are known to be WebAssembly.
+/// The configuration of the pod's sandbox. `is_wasm` returns whether an image is known to be WebAssembly.
 pub fn sandbox_config(
     pod: &PodView,
     attempt: u32,
@@ -140,7 +140,7 @@ fn namespaces(pod: &PodView) -> cri::NamespaceOption {
     }
 }
 
-/// The cgroup of the pod's containers, below that of its class of quality of service.
+/// The cgroup of the pod's containers, below the cgroup of its QoS class.
 fn cgroup_parent(pod: &PodView) -> String {
     let class = pod.status().and_then(|status| status.qos_class.as_deref()).unwrap_or("Guaranteed");
     let class = match class {
@@ -199,7 +199,7 @@ pub struct ContainerInput<'a> {
     pub mounts: Vec<cri::Mount>,
     pub devices: Vec<cri::Device>,
     pub node_memory_bytes: i64,
-    /// The folder of seccomp profiles of the type `Localhost`.
+    /// The directory of seccomp profiles of the type `Localhost`.
     pub seccomp_profiles: &'a Path,
 }
 

@@ -1,4 +1,4 @@
-//! Quantities, and what CRI makes of a container's requests and limits.
+//! Parses quantities, and converts a container's requests and limits for CRI.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use k8s_openapi::{
 };
 use naru_model::{amounts::Amounts, pod};
 
-/// A quantity in thousandths, rounded up; `None` where it is not one.
+/// A quantity in thousandths, rounded up; `None` if it is invalid.
 pub fn millis(quantity: &Quantity) -> Option<i128> {
     let text = quantity.0.trim();
     let number_end =
         text.find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | '+' | '-'))).unwrap_or(text.len());
     let (number, suffix) = text.split_at(number_end);
-    // As numerator over denominator of thousandths, so that nothing is lost on the way.
+    // A fraction of thousandths, so that no precision is lost.
     let (numerator, denominator): (i128, i128) = match suffix {
         "n" => (1, 1_000_000),
         "u" => (1, 1000),
@@ -81,11 +81,11 @@ const MAX_SHARES: i64 = 262_144;
 pub const PERIOD_MICROS: i64 = 100_000;
 const MIN_QUOTA_MICROS: i64 = 1000;
 
-/// The kernel kills processes with a higher score first when the machine is out of memory.
+/// The kernel kills processes with a higher score first when the host is out of memory.
 const GUARANTEED_OOM_SCORE: i64 = -997;
 const BEST_EFFORT_OOM_SCORE: i64 = 1000;
 
-/// Limits for all containers of a pod together. There is one where `spec.resources` or each of the containers has one.
+/// Limits for all containers of a pod together. A resource is limited if `spec.resources` or every container limits it.
 pub fn pod_resources(spec: &PodSpec) -> cri::LinuxContainerResources {
     let (requests, limits) = (Amounts::new(&pod::requests(spec)), Amounts::new(&pod::limits(spec)));
     let is_limited = |name| {
@@ -96,7 +96,7 @@ pub fn pod_resources(spec: &PodSpec) -> cri::LinuxContainerResources {
     to_cri(requests.milli_cpu, cpu, is_limited("memory").then_some(limits.memory))
 }
 
-/// All that a new container gets: its own limits, else those of `spec.resources`, and its score for the OOM killer.
+/// The resources of a new container: its own limits, else those of `spec.resources`, and its OOM score.
 pub fn container_resources(
     spec: &PodSpec,
     container: &Container,
@@ -172,7 +172,7 @@ fn request<'a>(resources: Option<&'a ResourceRequirements>, name: &str) -> Optio
     resources?.requests.as_ref()?.get(name)
 }
 
-/// A limit of 0 is none.
+/// A limit of 0 means no limit.
 fn limit<'a>(resources: Option<&'a ResourceRequirements>, name: &str) -> Option<&'a Quantity> {
     resources?.limits.as_ref()?.get(name).filter(|amount| millis(amount) != Some(0))
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::cluster::{ClusterError, KubeClient};
 
-/// On a Node: the drivers' names for it, as JSON.
+/// The Node annotation with each driver's id for the node, as JSON.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 pub struct Announcer {
@@ -83,7 +83,7 @@ impl Announcer {
 /// The labels for the Node.
 ///
 /// # Errors
-/// Two drivers, or a driver and whoever labelled the node, differ about where it is.
+/// Two drivers, or a driver and an existing label, disagree about the node's topology.
 fn topology(
     drivers: &[Arc<Driver>],
     labels: Option<&BTreeMap<String, String>>,
@@ -101,7 +101,7 @@ fn topology(
     Ok(topology)
 }
 
-/// The drivers whose controller service answers here, with what it can do, as JSON. The control plane reads it.
+/// The drivers whose controller service runs on this node, with its capabilities, as JSON for the control plane.
 fn controllers(drivers: &[Arc<Driver>]) -> Option<String> {
     let names = |driver: &Arc<Driver>| {
         let rpcs = driver.controller.as_ref()?.iter().map(|rpc| rpc.as_str_name());

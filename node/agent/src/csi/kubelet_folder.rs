@@ -1,5 +1,5 @@
-//! The folder in which drivers expect the kubelet, `/var/lib/kubelet` as a rule: their pods mount parts of it, and find the
-//! volumes there at the paths that they are told.
+//! The directory in which drivers expect the kubelet, usually `/var/lib/kubelet`. Their pods mount its subdirectories,
+//! and find the volumes there at the paths that they are given.
 
 use std::{
     fs, io,
@@ -16,7 +16,7 @@ impl KubeletFolder {
         Self(root)
     }
 
-    /// Makes the folders that the pods of drivers mount.
+    /// Creates the directories that driver pods mount.
     pub fn create(&self) -> io::Result<()> {
         for folder in [self.registrations(), self.0.join("pods"), self.0.join("plugins")] {
             fs::create_dir_all(folder)?;
@@ -28,12 +28,12 @@ impl KubeletFolder {
         self.0.join("plugins_registry")
     }
 
-    /// The folder of seccomp profiles of the type `Localhost`.
+    /// The directory of seccomp profiles of the type `Localhost`.
     pub fn seccomp_profiles(&self) -> PathBuf {
         self.0.join("seccomp")
     }
 
-    /// The folder of a volume of this node, whichever pods use it.
+    /// The directory of a volume on this node, shared by all pods that use it.
     pub fn volume(&self, driver: &str, handle: &str) -> VolumeFolder {
         let name = hex::encode(Sha256::digest(handle));
         VolumeFolder(self.0.join("plugins/kubernetes.io/csi").join(driver).join(name))
@@ -58,8 +58,8 @@ impl KubeletFolder {
     }
 }
 
-/// The folder of one volume: the mount that all pods of the node share, and a note for each pod that uses it. The notes are
-/// made before a driver is called, so whatever was cut off can be taken back.
+/// The directory of one volume: the mount that all pods of the node share, and a state record for each pod that uses
+/// it. Records are written before a driver is called, so that an interrupted operation can be undone.
 #[derive(Debug, Clone)]
 pub struct VolumeFolder(PathBuf);
 
@@ -87,20 +87,20 @@ impl VolumeFolder {
         notes.into_iter().any(|note| note.file_name() != user)
     }
 
-    /// Removes the note, and the folder with the last one.
+    /// Removes the user's state record, and the directory after the last record.
     pub fn remove_user(&self, user: &str) -> io::Result<()> {
         match fs::remove_file(self.notes().join(user)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // It stays while others use the volume.
+        // The directory stays while other pods use the volume.
         let _ = fs::remove_dir(self.notes());
         let _ = fs::remove_dir(&self.0);
         Ok(())
     }
 }
 
-/// Removes a file or an empty folder, if it exists.
+/// Removes a file or an empty directory, if it exists.
 pub fn remove_empty(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir(path),

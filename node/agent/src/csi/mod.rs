@@ -1,10 +1,11 @@
-//! The storage drivers of this node: found as the kubelet finds them, announced to the cluster, and lent to whoever needs one.
+//! The storage drivers of this node: discovered as the kubelet does it, announced to the cluster, and shared with other
+//! modules.
 //!
-//! A driver registers itself with a socket in the folder `plugins_registry`. One that does not answer is asked again with
-//! growing delays; one whose socket vanishes is withdrawn.
+//! A driver registers itself with a socket in the directory `plugins_registry`. A driver that does not respond is
+//! retried with back-off; one whose socket vanishes is deregistered.
 //!
-//! Not here: the volumes of pods (`volumes`), and what a driver's controller service should do: the control plane decides
-//! that, and this room only passes its calls on.
+//! Not here: the volumes of pods (`volumes`), and what a driver's controller service should do: the control plane
+//! decides that, and this module only forwards its calls.
 
 mod announcement; // The CSINode object, and the labels of the Node.
 mod kubelet_folder; // Paths that drivers know.
@@ -81,7 +82,7 @@ struct Registrar {
     drivers: Arc<Drivers>,
     announcer: Announcer,
     sockets: BTreeMap<PathBuf, Socket>,
-    /// Drivers that are being asked. Each ends within its deadlines, so one that hangs delays no other.
+    /// Queries to drivers that are in flight. Each has its own deadlines, so a driver that hangs delays no other.
     jobs: JoinSet<Answer>,
 }
 
@@ -102,7 +103,8 @@ impl Registrar {
         }
     }
 
-    /// Looks at the folder, and asks who is new or due. True if a driver has gone.
+    /// Scans the directory, and queries the drivers that are new or due for a retry. Returns true if a driver has
+    /// disappeared.
     fn look(&mut self) -> bool {
         let folder = self.drivers.folder.registrations();
         let found = match registration::sockets(&folder) {
@@ -145,7 +147,7 @@ impl Registrar {
     async fn take(&mut self, path: &Path, id: SocketId, answer: Result<Option<Driver>, CallError>) {
         let is_current = self.sockets.get(path).is_some_and(|socket| socket.id == id);
         if !is_current {
-            return; // Another driver took its place, and is being asked.
+            return; // Another driver has replaced this one, and is being queried.
         }
         let outcome = match answer {
             Ok(Some(driver)) => self.register(driver).await,
@@ -164,7 +166,7 @@ impl Registrar {
         }
         if outcome != Ok(State::Ignored) {
             let (path, outcome) = (path.to_owned(), outcome.map(drop));
-            // The driver learns how it went, but nothing depends on its answer.
+            // The driver is notified of the outcome, but nothing depends on its response.
             tokio::spawn(async move { registration::notify(&path, &outcome).await });
         }
     }
@@ -185,7 +187,7 @@ impl Registrar {
 
     async fn announce(&self) -> Result<(), String> {
         let drivers: Vec<_> = self.drivers.registered().values().cloned().collect();
-        // While some are being asked, those that an earlier agent announced stay.
+        // While queries are in flight, the drivers that an earlier agent announced stay.
         let is_complete = self.sockets.values().all(|socket| socket.state != State::Asked);
         self.announcer.announce(&drivers, is_complete).await
     }

@@ -1,8 +1,9 @@
 //! The names in the cluster's own image store.
 //!
-//! An import replaces what a name stood for, and a pod that was written after the import must get the new image. So the
-//! agent notes up to which revision of the API it knows the names, and asks again for a newer pod. The answer counts for
-//! all pods until then: a thousand pods that start together cost a few small requests, and older ones none.
+//! An import replaces the image behind a name, and a pod that was written after the import must get the new image. So
+//! the agent records the API revision up to which it knows the names, and queries again for a newer pod. The response
+//! is valid for all pods up to its revision: a thousand pods that start together cost a few small requests, and older
+//! pods none.
 
 use std::{
     collections::HashMap,
@@ -16,13 +17,13 @@ use tokio::sync::watch;
 
 use crate::cluster::{Cluster, ClusterError, ClusterImage, ClusterResult};
 
-/// The longest time that a pod waits for an answer. Then the names that are known must do.
+/// The longest time that a pod waits for a response. After that, the cached names are used.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The pause after a failed request, in which no other one is sent.
+/// The delay after a failed request, during which no other is sent.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The longest time that the API may take to answer a request that waits for changes.
+/// The timeout of a long-polling request for changes.
 const LONGEST_SILENCE: Duration = Duration::from_mins(5);
-/// The time until a cluster without an image store is asked again.
+/// The time until a cluster without an image store is queried again.
 const LOOK_AGAIN: Duration = Duration::from_mins(5);
 /// The time for which an import counts as new.
 const RECENT: SignedDuration = SignedDuration::from_mins(5);
@@ -31,7 +32,7 @@ pub struct ClusterImages {
     cluster: Arc<dyn Cluster>,
     /// Notifies of changed images, but not of a new revision alone.
     known: watch::Sender<ImageList>,
-    /// Held during a request for pods, so that others that wait for it find the answer in `known`.
+    /// Held during a request for pods, so that other callers wait and then find the response in `known`.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -42,7 +43,7 @@ struct ImageList {
     /// By their names without `:latest`.
     images: HashMap<String, ClusterImage>,
     is_absent: bool,
-    /// The time and cause of the last failure to ask the API.
+    /// The time and cause of the last failed API request.
     failure: Option<(Instant, ClusterError)>,
 }
 
@@ -72,7 +73,7 @@ impl ClusterImages {
     /// The image that `name` stands for, for a pod that was written at `revision`.
     ///
     /// # Errors
-    /// The API does not answer, and the names that are known are too old.
+    /// The API does not respond, and the cached names are too old.
     pub async fn find(&self, name: &str, revision: u64) -> ClusterResult<Option<ClusterImage>> {
         self.catch_up(revision).await;
         let known = self.known.borrow();
@@ -82,7 +83,7 @@ impl ClusterImages {
         }
     }
 
-    /// Asks for the names at this revision, unless they are known.
+    /// Fetches the names at this revision, unless they are known.
     pub async fn catch_up(&self, revision: u64) {
         if self.known.borrow().is_behind(revision) {
             let _turn = self.turn.lock().await;
@@ -101,8 +102,8 @@ impl ClusterImages {
         self.known.borrow().get(name).cloned()
     }
 
-    /// Waits for a change after the images `known` before, and returns those that are WebAssembly files and were imported
-    /// within the last minutes. Older ones are on the node if anybody needs them.
+    /// Returns the WebAssembly files imported within the last minutes, once one of them is not in `known`. Older files
+    /// are already on the node if a pod needs them.
     pub async fn new_files(&self, known: &[ClusterImage]) -> Vec<ClusterImage> {
         let new_files = |list: &ImageList| {
             let is_new = |image: &&ClusterImage| image.archive.is_none() && is_recent(&image.created);
@@ -113,12 +114,12 @@ impl ClusterImages {
         list.wait_for(is_other).await.map(|list| new_files(&list)).unwrap_or_default()
     }
 
-    /// Whether the cluster has no image store, as those of other distributions.
+    /// Whether the cluster has no image store, as in other Kubernetes distributions.
     pub fn is_absent(&self) -> bool {
         self.known.borrow().is_absent
     }
 
-    /// Follows the store, and calls `changed` after each change; for ever.
+    /// Watches the store, and calls `changed` after each change. Never returns.
     pub async fn follow(&self, changed: impl Fn()) {
         let mut changes = self.known.subscribe();
         let telling = async {
@@ -172,7 +173,7 @@ impl ClusterImages {
     }
 }
 
-/// Whether this time, written as in the API, is less than [`RECENT`] ago by this machine's clock.
+/// Whether this time, written as in the API, is less than [`RECENT`] ago by this host's clock.
 fn is_recent(time: &str) -> bool {
     time.parse::<Timestamp>().is_ok_and(|time| Timestamp::now().duration_since(time).abs() < RECENT)
 }

@@ -18,9 +18,9 @@ use naru_model::image_name;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The keys that are remembered for one image. The oldest are forgotten first.
+/// The maximum number of keys recorded for one image. The oldest are dropped first.
 const MAX_KEYS: usize = 200;
-/// With so many private repositories, all count as private.
+/// The maximum number of private repositories recorded. At this limit, all repositories count as private.
 const MAX_REPOSITORIES: usize = 4096;
 /// The key of a pull without credentials.
 const ANYBODY: &str = "anybody";
@@ -28,9 +28,10 @@ const ANYBODY: &str = "anybody";
 /// A pod's pull secrets.
 #[derive(Debug, Default)]
 pub struct PullSecrets {
-    /// Each as `NAMESPACE/NAME`. They count also while they cannot be read, and after their passwords have changed.
+    /// The Secrets, each as `NAMESPACE/NAME`. They grant access even while they cannot be read, and after their
+    /// passwords have changed.
     pub names: Vec<String>,
-    /// Those of their credentials that are for the image's registry.
+    /// The Secrets' credentials for the image's registry.
     pub credentials: Vec<cri::AuthConfig>,
 }
 
@@ -66,7 +67,7 @@ impl PullRecords {
         Self { file, state: Mutex::new(state), is_unsaved: tokio::sync::Mutex::default() }
     }
 
-    /// Whether a pod with these Secrets may use the image without asking its registry.
+    /// Whether a pod with these Secrets may use the image without contacting its registry.
     pub async fn admit(&self, image: &cri::Image, secrets: &PullSecrets) -> bool {
         let auth = {
             let state = self.state();
@@ -148,7 +149,7 @@ impl PullRecords {
             serde_json::to_vec(&*state)?
         };
         *is_unsaved = true;
-        // Not in a task of its own, which would go on beside the next one if this call is dropped.
+        // Not in a separate task: if this call is dropped, that task would race with the next write.
         let new = self.file.with_extension("new");
         let mut written =
             fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;

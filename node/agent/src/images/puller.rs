@@ -40,7 +40,7 @@ pub struct ImagePuller {
     records: PullRecords,
     objects: Arc<Objects>,
     events: Events,
-    /// Held for a few lines; each flight's own lock is what waits.
+    /// Held briefly; callers wait on each flight's own lock.
     flights: Mutex<HashMap<FlightKey, Flight>>,
     /// By pod uid and image. Held for a few lines.
     failures: Mutex<HashMap<(String, String), Failure>>,
@@ -77,7 +77,8 @@ enum PullFailure {
 }
 
 struct Failure {
-    /// The image that the cluster's store had then. Once it has another one, the failure no longer counts.
+    /// The image that the cluster's store had at the time of the failure. Once it has another one, the failure no
+    /// longer counts.
     offer: Option<ClusterImage>,
     /// `None` where nothing may be pulled.
     backoff: Option<Backoff>,
@@ -102,7 +103,7 @@ impl Policy {
     }
 }
 
-/// Why a container has no image yet, and when to ask again.
+/// Why a container has no image yet, and when to retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     pub waiting: Waiting,
@@ -124,8 +125,8 @@ impl ImagePuller {
         Self { runtime, cluster, images, records, objects, events, flights, failures }
     }
 
-    /// Follows the cluster's image store, and calls `retry` with the uid of each pod that waited for an image which is
-    /// there now; for ever.
+    /// Watches the cluster's image store, and calls `retry` with the uid of each pod whose missing image has arrived.
+    /// Never returns.
     pub async fn follow(&self, retry: impl Fn(&str)) {
         let retry_all = || {
             let failures = self.failures.lock().expect("no one panics holding it");
@@ -136,18 +137,18 @@ impl ImagePuller {
         tokio::join!(self.images.follow(retry_all), self.fetch_ahead());
     }
 
-    /// Fetches WebAssembly files as soon as they are imported, for ever. The runtime compiles them then, and the first
-    /// request to a service that sleeps need not wait for that.
+    /// Fetches WebAssembly files as soon as they are imported. The runtime then compiles them, so the first request to
+    /// a sleeping service need not wait for that. Never returns.
     async fn fetch_ahead(&self) {
         let mut known = Vec::new();
         loop {
             let files = self.images.new_files(&known).await;
             let is_new = |image: &&ClusterImage| !known.contains(image) && image.size <= MAX_AHEAD;
-            // The name may stand for another image when it is the next one's turn.
+            // A name may refer to a newer image by the time the loop reaches it.
             let is_current = |image: &&ClusterImage| self.images.newest(&image.name).as_ref() == Some(*image);
             for image in files.iter().filter(is_new).filter(is_current) {
                 let offer = Ok(Some(image.clone()));
-                // A pod that needs the image tries again, and tells why it fails.
+                // A pod that needs the image retries, and reports the error.
                 let _ = self
                     .fetch_once(&image.name, Policy::IfNotPresent, &offer, &PullSecrets::default(), || ())
                     .await;
@@ -223,7 +224,7 @@ impl ImagePuller {
         Some(Missing { waiting: Waiting { reason: "ImagePullBackOff".into(), message }, retry_in: left })
     }
 
-    /// Failures of a pull back off; a name that can't be or mustn't be pulled is looked at again now and then.
+    /// Records a failure. Failed pulls back off; an image that cannot or must not be pulled is rechecked periodically.
     fn remember_failure(
         &self,
         pod: &PodView,
@@ -261,7 +262,7 @@ impl ImagePuller {
     ) -> Outcome {
         image_name::check(image).map_err(PullFailure::InvalidName)?;
         if let Ok(Some(_)) = offer {
-            // The cluster's store needs neither, so all pods share the outcome.
+            // The cluster's store needs neither a pull policy nor credentials, so all pods share the outcome.
             return self
                 .fetch_once(image, Policy::IfNotPresent, offer, &PullSecrets::default(), announce)
                 .await;
@@ -272,7 +273,7 @@ impl ImagePuller {
         self.fetch_once(image, policy, offer, &secrets, announce).await
     }
 
-    /// Waits for a fetch that is under way, or fetches the image.
+    /// Waits for a fetch that is in flight, or fetches the image.
     async fn fetch_once(
         &self,
         image: &str,
@@ -378,8 +379,8 @@ impl ImagePuller {
         self.runtime.import_image(image, blob, content).await.map_err(|error| error.message)
     }
 
-    /// With each set of credentials in turn; without any, anonymously. Answers the image's reference and the credentials that
-    /// worked. The last failure has all reasons.
+    /// Pulls with each set of credentials in turn, or anonymously if there are none. Returns the image's reference and
+    /// the credentials that worked. The final error lists all reasons.
     async fn pull<'a>(
         &self,
         image: &str,

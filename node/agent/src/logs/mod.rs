@@ -27,10 +27,10 @@ use crate::{identity::log_path, status::pod_status};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const BLOCK: u64 = 64 << 10;
-/// Output is sent in pieces of about this size.
+/// Output is sent in chunks of about this many bytes.
 const FLUSH_AT: usize = 32 << 10;
 
-/// The part of a log that a client asks for.
+/// The part of a log that a client requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogOptions {
     pub follow: bool,
@@ -104,12 +104,13 @@ pub fn choose_run(status: &PodStatus, pod: &str, container: &str, previous: bool
     Ok(url.split_once("://").map_or(url.clone(), |(_, id)| id.to_owned()))
 }
 
-/// The log of the run `id` if the runtime has forgotten it, as after a restart of the node: its place in the pod's folder,
-/// where it stays as long as the pod.
+/// The log of the run `id` if the runtime has forgotten it, as after a node restart. Returns its path in the pod's
+/// directory, where it stays as long as the pod.
 pub fn log_of_lost_run(status: &PodStatus, container: &str, id: &str) -> Option<String> {
     let statuses = pod_status::by_name(status);
     let status = statuses.get(container)?;
-    // The count is that of the newest run. Without an id, that is the lost one, and the next has yet to be created.
+    // The restart count belongs to the newest run. Without an id, the newest run is the lost one, and the next has yet
+    // to be created.
     let is_newest = status.container_id.as_deref().is_none_or(|newest| newest.ends_with(id));
     let run = u32::try_from(status.restart_count - i32::from(!is_newest)).ok()?;
     Some(log_path(container, run))
@@ -133,7 +134,7 @@ pub async fn read(
     }
     let mut line = Vec::new();
     loop {
-        // Whether it runs is asked before reading: what it writes last is still read.
+        // Check whether the container runs before reading, so that its last output is still read.
         let may_grow = options.follow && is_running();
         let count = reader.read_until(b'\n', &mut line).await?;
         if line.ends_with(b"\n") || (count == 0 && !line.is_empty() && !may_grow) {
@@ -291,7 +292,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// `None` for what is no log line: a file cut off in the middle.
+    /// `None` if this is not a log line, as in a truncated file.
     fn parse(raw: &'a [u8]) -> Option<Self> {
         let raw = raw.strip_suffix(b"\n").unwrap_or(raw);
         let mut fields = raw.splitn(4, |byte| *byte == b' ');

@@ -1,5 +1,5 @@
-//! `POST /csi/DRIVER/METHOD`: passes a call of the control plane on to the controller service of a storage driver. Both
-//! messages are as gRPC has them, and so is the header `grpc-timeout`.
+//! `POST /csi/DRIVER/METHOD`: forwards a call from the control plane to the controller service of a storage driver.
+//! Request, response and the header `grpc-timeout` are in gRPC's format.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use naru_csi::{CallError, Code, controller_method};
 use super::{Body, text};
 use crate::csi::Drivers;
 
-/// For callers that name none.
+/// The timeout for callers that specify none.
 const TIMEOUT: Duration = Duration::from_mins(2);
 const LONGEST_TIMEOUT: Duration = Duration::from_mins(10);
 const MAX_REQUEST: usize = 4 << 20;
 
-/// The driver, the path of its method, and the time that it has.
+/// The driver, the path of its method, and the call's timeout.
 pub struct Target {
     driver: String,
     method: &'static str,
     timeout: Duration,
 }
 
-/// `None` if the request is none for a driver.
+/// `None` if the request is not for a driver.
 pub fn target(request: &Request<Incoming>) -> Option<Target> {
     let (driver, method) = request.uri().path().strip_prefix("/csi/")?.split_once('/')?;
     let method = controller_method(method).filter(|_| request.method() == Method::POST)?;

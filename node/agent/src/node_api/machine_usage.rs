@@ -1,6 +1,6 @@
-//! CPU and memory that the whole machine has used, from the same sources as a kubelet's figures.
+//! CPU and memory usage of the whole host, from the same sources as a kubelet's figures.
 //!
-//! The figures are those of the topmost cgroup that this process sees: the machine, or the container in which the agent
+//! The figures are those of the topmost cgroup that this process sees: the host, or the container in which the agent
 //! runs. If several nodes share it, `node_usage` tells them apart.
 
 use std::{fs, path::Path, time::Duration};
@@ -10,21 +10,21 @@ const CGROUP: &str = "/sys/fs/cgroup";
 /// CPU and memory that a node uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// CPU time, ever growing.
+    /// Cumulative CPU time.
     pub cpu: Duration,
     /// Memory in use, without the page cache's part that can be dropped at once.
     pub working_set_bytes: u64,
 }
 
 impl Usage {
-    /// The usage of the whole machine. `None` if the kernel does not tell.
+    /// The usage of the whole host. `None` if the kernel does not report it.
     pub fn of_machine() -> Option<Self> {
         let read = |path: &Path| fs::read_to_string(path).ok();
         let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file));
         let cpu = of_cgroup("cpu.stat").and_then(|text| cpu_of_cgroup(&text)).or_else(|| {
             cpu_of_machine(&read(Path::new("/proc/stat"))?, rustix::param::clock_ticks_per_second())
         })?;
-        // The machine's own root group has no such file.
+        // The host's root cgroup has no such file.
         let working_set_bytes = match of_cgroup("memory.current") {
             Some(current) => memory_of_cgroup(&current, &of_cgroup("memory.stat")?)?,
             None => memory_of_machine(&read(Path::new("/proc/meminfo"))?)?,
@@ -33,7 +33,7 @@ impl Usage {
     }
 }
 
-/// The number behind `name` in a file of such lines.
+/// The number after `name` in a file with a name and a value on each line.
 fn number(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix([' ', ':']))?;
     rest.split_whitespace().next()?.parse().ok()

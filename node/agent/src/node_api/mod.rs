@@ -5,7 +5,7 @@
 //! Not here: the protocols of exec, attach and port-forward (`naru_streaming`).
 
 mod drivers; // Calls of the control plane to storage drivers.
-mod machine_usage; // CPU and memory that the machine has used.
+mod machine_usage; // CPU and memory usage of the host.
 mod node_usage; // CPU and memory that count as used by this node.
 mod stats; // `/metrics` and `/stats`.
 mod streams; // `/exec`, `/attach` and `/portForward`.
@@ -97,7 +97,7 @@ impl NodeApi {
                     let shutdown = shutdown.clone();
                     connections.spawn(async move { shutdown.run_until_cancelled(connection).await });
                 }
-                // Out of file descriptors, most likely: let some connections end.
+                // Most likely out of file descriptors: wait for some connections to close.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }

@@ -1,7 +1,7 @@
 //! CPU and memory that this node reports as its own.
 //!
-//! A node that has its machine to itself reports all that is used there. Nodes that share a machine report what their
-//! containers use: otherwise, each would report the same, and the sum would be too large.
+//! A node that is alone on its host reports the host's usage. Nodes that share a host report the usage of their
+//! containers: otherwise, each would report the same, and the sum would be too large.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -12,7 +12,7 @@ use super::machine_usage::Usage;
 /// The source of a node's figures.
 pub enum NodeUsage {
     Machine,
-    /// Held during a request to the runtime, so that answers are counted in their order.
+    /// Held during a request to the runtime, so that responses are counted in order.
     Containers(Mutex<ContainersUsage>),
 }
 
@@ -22,17 +22,17 @@ impl NodeUsage {
     }
 }
 
-/// The sum of containers, which goes on counting those that have ended.
+/// The total usage of containers, including those that have exited.
 #[derive(Default)]
 pub struct ContainersUsage {
-    /// Nanoseconds of CPU of those that ran at the last look, by id.
+    /// CPU nanoseconds of the containers that were running at the last sample, by id.
     running: HashMap<String, u64>,
-    /// Nanoseconds of CPU of containers that have ended, as of the last look at each.
+    /// CPU nanoseconds of exited containers, as last sampled.
     ended: u64,
 }
 
 impl ContainersUsage {
-    /// With the containers that run now: id, nanoseconds of CPU, bytes of memory.
+    /// Updates and returns the total, given the running containers: id, CPU nanoseconds, memory bytes.
     pub fn with<'a>(&mut self, running: impl Iterator<Item = (&'a str, u64, u64)>) -> Usage {
         let mut before = std::mem::take(&mut self.running);
         let (mut cpu, mut memory) = (0_u64, 0_u64);

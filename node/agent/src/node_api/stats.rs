@@ -1,7 +1,7 @@
 //! CPU and memory of the node, its pods and their containers, in the kubelet's formats: `/metrics/resource`, which
 //! servers of `metrics.k8s.io` read, `/stats/summary` and `/metrics`.
 //!
-//! All figures are read when they are asked for.
+//! All figures are read on request.
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
@@ -90,7 +90,7 @@ fn seconds(nanos: u64) -> String {
 fn exposition(samples: &[Sample], node: Option<(Usage, i64)>) -> String {
     let mut out = String::with_capacity(512 + samples.len() * 640);
     let mut family = |name: &str, kind: &str, help: &str, lines: &mut dyn FnMut(&mut String)| {
-        let _ = writeln!(out, "# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}"); // To a String.
+        let _ = writeln!(out, "# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}"); // Writing to a String cannot fail.
         lines(&mut out);
     };
     let of_container = |out: &mut String, name: &str, sample: &Sample, value: &dyn std::fmt::Display| {
@@ -240,7 +240,7 @@ fn claims(out: &mut String, spaces: &[(Arc<VolumeUse>, Space)]) {
         for (index, ((namespace, claim), value)) in lines.enumerate() {
             let name = format!("kubelet_volume_stats_{name}");
             if index == 0 {
-                let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge"); // To a String.
+                let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge"); // Writing to a String cannot fail.
             }
             let _ = writeln!(
                 out,
@@ -254,21 +254,21 @@ fn time(nanos: i64) -> Option<String> {
     Timestamp::from_nanosecond(nanos.into()).ok().map(|time| time.to_string())
 }
 
-/// `/metrics`: the numbers of pods and containers, and the failures of parts of agent and runtime.
+/// `/metrics`: the numbers of pods and containers, and the task failures of agent and runtime.
 pub(super) async fn metrics(shared: &Shared, workers: &Workers) -> Response<Body> {
     let pods = workers.observed();
     let running =
         pods.iter().flat_map(|(_, observed)| &observed.containers).filter(|record| record.is_running());
     let mut output = String::new();
     let mut gauge = |name: &str, help: &str, value: usize| {
-        let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"); // To a String.
+        let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"); // Writing to a String cannot fail.
     };
     gauge("kubelet_running_pods", "Number of pods that have a worker.", pods.len());
     gauge("kubelet_running_containers", "Number of containers that run.", running.count());
     let name = "naru_part_failures_total";
     let help = "Panics and early ends of long-running parts, which were started again.";
-    let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} counter"); // To a String.
-    // If the runtime does not answer, its failures are left out.
+    let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} counter"); // Writing to a String cannot fail.
+    // If the runtime does not respond, its failures are left out.
     let of_runtime = shared.runtime.part_failures().await.unwrap_or_default();
     for (process, failures) in [("agent", shared.parts.failures()), ("runtime", of_runtime)] {
         for (part, count) in failures {

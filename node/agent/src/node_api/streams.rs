@@ -17,16 +17,16 @@ use tonic::Status;
 use super::Body;
 use crate::{pod::Workers, runtime::Runtime};
 
-/// A request for a connection.
+/// A request to upgrade a connection.
 pub struct Call<'a> {
     pub workers: &'a Workers,
     pub runtime: &'a dyn Runtime,
     pub request: &'a Request<Incoming>,
-    /// Ends what the connection becomes.
+    /// Closes the upgraded connection.
     pub shutdown: CancellationToken,
 }
 
-/// A connection or its refusal, as the node API answers it.
+/// Converts an upgrade or its rejection into a response of the node API.
 pub fn answer(answer: Result<Response<String>, Refusal>) -> Response<Body> {
     answer.unwrap_or_else(Response::from).map(BodyExt::boxed_unsync)
 }
@@ -55,7 +55,7 @@ pub async fn port_forward(
     })
 }
 
-/// Passes a request for a connection on to `url`, and then what either side sends.
+/// Forwards an upgrade request to `url`, then relays data in both directions.
 async fn relay(
     request: &Request<Incoming>,
     url: &str,
@@ -78,7 +78,7 @@ async fn relay(
         tokio::spawn(shutdown.run_until_cancelled_owned(async {
             let Ok((client, runtime)) = tokio::try_join!(client, runtime) else { return };
             let (mut client, mut runtime) = (TokioIo::new(client), TokioIo::new(runtime));
-            // Either side may break off; the other one notices.
+            // Either side may disconnect; the other one notices.
             let _ = tokio::io::copy_bidirectional(&mut client, &mut runtime).await;
         }));
     }

@@ -35,7 +35,7 @@ impl Drop for Fixture {
     }
 }
 
-/// A node API with one pod, `web` in `shop`, whose container `c` has ended.
+/// A node API with one pod, `web` in `shop`, whose container `c` has exited.
 async fn fixture() -> Fixture {
     let mut ca = params("ca");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

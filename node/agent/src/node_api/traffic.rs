@@ -50,8 +50,9 @@ pub(super) async fn wanted(shared: &Shared) -> Response<Body> {
     Response::new(StreamBody::new(lines).boxed_unsync())
 }
 
-/// Figures for Prometheus, of which each request is in one node's only, so that sums over all nodes are right. For this, pods are
-/// left out whose requests are counted where they are passed on: another node may do so, too, and the pod's own count all of them.
+/// Prometheus metrics in which each request is counted by one node only, so that sums over all nodes are correct. Pods
+/// whose requests are counted at the proxy are left out: another node may count them too, and a pod's own counters
+/// include all of them.
 pub(super) fn exposition(out: &mut String, traffic: &TrafficResponse) {
     let pods = traffic.pods.iter().filter(|pod| pod.is_complete).map(|pod| {
         let counts = RequestCounts {
@@ -90,7 +91,7 @@ fn families(out: &mut String, kind: &str, objects: &[(String, RequestCounts)]) {
     ];
     for (name, metric_type, help, figure) in figures {
         let name = format!("naru_{kind}_{name}");
-        let _ = writeln!(out, "# HELP {name} {help} {kind}.\n# TYPE {name} {metric_type}"); // To a String.
+        let _ = writeln!(out, "# HELP {name} {help} {kind}.\n# TYPE {name} {metric_type}"); // Writing to a String cannot fail.
         for (labels, counts) in objects {
             let _ = writeln!(out, "{name}{{{labels}}} {}", figure(counts));
         }

@@ -5,7 +5,8 @@
 //! pod stays, even if the node's labels change or the agent restarts. Its requests count until nothing of it runs any
 //! more, or until it is gone from the API.
 //!
-//! Not here: evicting pods to make room. `resize` decides about new requests of running pods; they are counted here.
+//! Not here: evicting pods to free capacity. `resize` decides about new requests of running pods; they are counted
+//! here.
 
 use std::{
     collections::HashMap,
@@ -47,7 +48,7 @@ const SAFE_SYSCTLS: [&str; 12] = [
 const OS: &str = "linux";
 const OS_LABEL: &str = "kubernetes.io/os";
 
-/// Why the node does not take a pod.
+/// Why the node does not admit a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     pub reason: String,
@@ -68,7 +69,7 @@ fn check_sysctls(pod: &PodView) -> Result<(), Rejection> {
     let spec = pod.spec();
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
     for sysctl in sysctls {
-        // Kubernetes takes both ways to write them.
+        // Kubernetes accepts both slashes and dots in sysctl names.
         let name = sysctl.name.replace('/', ".");
         let is_of_host =
             |prefix, is_shared: Option<bool>| name.starts_with(prefix) && is_shared == Some(true);
@@ -90,7 +91,7 @@ fn check_sysctls(pod: &PodView) -> Result<(), Rejection> {
 pub struct Admission {
     /// The Node object as the API last had it. `None` until it is registered.
     node: watch::Sender<Option<Arc<Node>>>,
-    /// Held while a pod is checked, so that no two pods get the same room. Never held over an await.
+    /// Held while a pod is checked, so that no two pods get the same capacity. Never held over an await.
     shares: Mutex<Shares>,
     /// Delays of rejections, by the uid of the pods' controller.
     delays: Mutex<HashMap<String, (Backoff, Timestamp)>>,
@@ -123,7 +124,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Counts a pod that the node took before.
+    /// Counts a pod that the node admitted earlier.
     pub fn keep(&self, pod: &PodView) {
         self.shares().put(pod);
     }

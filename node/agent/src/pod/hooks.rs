@@ -8,10 +8,11 @@ use super::probes::http_target;
 use crate::runtime::Runtime;
 
 const USER_AGENT: &str = "kube-lifecycle/1.37";
-/// A hook has no timeout of its own; the caller's grace period or patience ends it.
+/// The timeout of an HTTP hook. A hook's spec has none; the caller may cancel it earlier, as when the grace period
+/// expires.
 const HTTP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Runs a hook to its end.
+/// Runs a hook to completion.
 ///
 /// # Errors
 /// A text for the event.

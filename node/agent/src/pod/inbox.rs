@@ -13,20 +13,20 @@ use super::{
 };
 use crate::identity::PodIdentity;
 
-/// All updates since the worker last asked. Only the latest of each kind is kept.
+/// All updates since the worker last took them. Only the latest of each kind is kept.
 #[derive(Default)]
 pub struct Updates {
     pub pod: Option<PodView>,
     /// The pod is no longer in the API.
     pub is_gone: bool,
-    /// Something happened in the runtime at this time of its clock; 0 for a time unknown.
+    /// The time of a runtime event, by the runtime's clock; 0 if unknown.
     pub dirty_at: Option<i64>,
     /// Container id, probe, success.
     pub probes: Vec<(String, ProbeKind, bool)>,
     pub refresh_volumes: bool,
     /// Whether failed actions should be tried again now.
     pub retry: bool,
-    /// Why the pod has to leave this node.
+    /// Why the pod is evicted.
     pub eviction: Option<String>,
 }
 
@@ -63,7 +63,7 @@ impl Packed {
     }
 }
 
-/// The last report: in full, or packed while the pod is at rest.
+/// The last report: in full, or packed while the pod is idle.
 enum Stored {
     Open(Arc<Report>),
     Packed { packed: Packed, observed: Arc<ObservedPod> },
@@ -84,7 +84,7 @@ struct State {
     is_woken: bool,
     /// Whether one of the updates interrupts the worker's current action.
     is_interrupting: bool,
-    /// The grace period of the termination that runs, if one does: a shorter one interrupts it.
+    /// The grace period of the termination in progress, if any. A shorter one interrupts it.
     grace_seconds: Option<i64>,
 }
 
@@ -136,7 +136,7 @@ impl Inbox {
         });
     }
 
-    /// Ends the pod as failed, for this reason.
+    /// Terminates the pod as failed, for this reason.
     pub fn push_eviction(&self, why: String) {
         self.tell(|state| {
             state.updates.eviction = Some(why);
@@ -188,7 +188,7 @@ impl Inbox {
         }
     }
 
-    /// Returns when what the worker is doing should be dropped: the pod is to end, or to end sooner.
+    /// Returns when the worker should cancel its current action: the pod must terminate, or terminate sooner.
     pub async fn interrupted(&self) {
         while !self.state.lock().expect("no one panics holding it").is_interrupting {
             self.interrupt.notified().await;

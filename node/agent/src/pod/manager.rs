@@ -1,7 +1,7 @@
 //! Starts a worker for every pod of the node, and passes updates from the API and the runtime to it.
 //!
-//! The pod watch says which pods there are; the runtime's event stream, and a look at everything now and then, says
-//! what happens to them. Pods that the runtime has and the API has not are stopped.
+//! The pod watch says which pods exist; the runtime's event stream and a periodic relist say what happens to them. Pods
+//! that are in the runtime but not in the API are stopped.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -88,7 +88,7 @@ impl Workers {
         }
     }
 
-    /// Makes a pod leave this node.
+    /// Evicts a pod from this node.
     pub fn evict(&self, uid: &str, why: String) {
         if let Some(inbox) = self.inbox(uid) {
             inbox.push_eviction(why);
@@ -108,7 +108,7 @@ impl Workers {
         self.by_uid.write().expect("no one panics holding it").insert(pod.uid.clone(), (pod, inbox));
     }
 
-    /// Forgets those of an earlier manager, whose tasks ended with it.
+    /// Forgets the workers of an earlier manager, whose tasks stopped with it.
     fn clear(&self) {
         self.by_uid.write().expect("no one panics holding it").clear();
     }
@@ -124,7 +124,7 @@ pub struct PodManager {
     tasks: JoinSet<String>,
     /// Pods that the runtime had when the agent started, by uid, with their grace periods and sandboxes.
     adopted: HashMap<String, (PodIdentity, i64, Vec<String>)>,
-    /// The list that is coming in.
+    /// The pod list that is being received.
     listed: Option<Listed>,
 }
 
@@ -140,7 +140,7 @@ impl PodManager {
         Self { shared, workers, tasks: JoinSet::new(), adopted: HashMap::new(), listed: None }
     }
 
-    /// Runs until `shutdown`; pods go on without it.
+    /// Runs until `shutdown`; pods keep running afterwards.
     pub async fn run(mut self, client: KubeClient, shutdown: CancellationToken) {
         self.workers.clear();
         self.shared.admission.clear();
@@ -158,7 +158,7 @@ impl PodManager {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                // It failed: everything is looked at anew.
+                // The event task failed: start over with a full relist.
                 _ = &mut events => break,
                 Some(event) = pods.next() => self.on_watch(event),
                 Some(update) = runtime_events.recv() => match update {
@@ -224,9 +224,9 @@ impl PodManager {
         listed.new.extend(new);
     }
 
-    /// Passes the pod to its worker. Returns it if it has none.
+    /// Passes the pod to its worker. Returns the pod if it has no worker.
     fn tell(&self, mut pod: Pod) -> Option<PodView> {
-        // The managers of its fields take as much memory as the rest of a pod, and nothing here needs them.
+        // Managed fields take as much memory as the rest of a pod, and nothing here needs them.
         pod.metadata.managed_fields = None;
         naru_model::pod::compact(&mut pod);
         let view = PodView::new(Arc::new(pod))?;
@@ -246,7 +246,7 @@ impl PodManager {
         }
     }
 
-    /// Starts the workers of pods that have none: the oldest first, as the node may not have room for all of them.
+    /// Starts the workers of pods that have none: the oldest first, as the node may not have capacity for all of them.
     fn take_in(&mut self, mut pods: Vec<PodView>) {
         // Pods that were accepted before are counted before new ones are checked.
         for pod in pods.iter().filter(|pod| !pod.is_over() && self.is_taken(pod)) {
@@ -286,7 +286,7 @@ impl PodManager {
         inbox
     }
 
-    /// The list is complete: what is not in it has been deleted while nobody watched.
+    /// Handles a complete list: pods that are not in it were deleted while the watch was down.
     fn on_listed(&mut self) {
         let Some(Listed { uids, new }) = self.listed.take() else { return };
         for uid in self.workers.uids().difference(&uids) {
@@ -295,7 +295,7 @@ impl PodManager {
         self.take_in(new);
         let mut orphans: Vec<_> =
             self.adopted.values().map(|(identity, grace, _)| (identity.clone(), *grace)).collect();
-        // Their containers have ended, after a reboot for example, but their volumes may still be mounted.
+        // These pods' containers have exited, after a reboot for example, but their volumes may still be mounted.
         let known = self.workers.uids();
         let mounting = self.shared.volumes.pods().into_iter();
         let is_left = |pod: &PodIdentity| !known.contains(&pod.uid) && !self.adopted.contains_key(&pod.uid);
@@ -418,7 +418,7 @@ enum RuntimeUpdate {
     Disconnected,
 }
 
-/// Follows the runtime's event stream, again after every loss.
+/// Reads the runtime's event stream, and reconnects whenever it is lost.
 async fn follow_events(
     runtime: Arc<dyn Runtime>,
     updates: mpsc::Sender<RuntimeUpdate>,

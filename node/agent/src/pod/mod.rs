@@ -1,12 +1,12 @@
 //! Keeps the pods of this node running.
 //!
-//! The [`PodManager`] gives each pod a worker, a task of its own. The worker compares the pod's spec with the containers
-//! that the runtime has (`reconcile`, pure), carries the resulting plan out, and looks again. Restarting the agent harms no
-//! pod, as everything that a worker knows is read back from the API and the runtime.
+//! The [`PodManager`] gives each pod a worker, a task of its own. The worker compares the pod's spec with the
+//! containers that the runtime has (`reconcile`, pure), carries the resulting plan out, and reconciles again.
+//! Restarting the agent harms no pod, as everything that a worker knows is read back from the API and the runtime.
 //!
 //! Not here: statuses (`status`), volumes (`volumes`), images (`images`).
 
-mod admission; // Decides whether this node has room for a pod.
+mod admission; // Decides whether this node has capacity for a pod.
 mod backoff; // Exponential delays.
 mod hooks; // `postStart` and `preStop`.
 mod inbox; // Updates for a worker.
@@ -16,7 +16,7 @@ mod pod_view; // Facts about a pod's spec.
 mod probes;
 pub mod reconcile; // Decides what to do next.
 pub mod resize; // New requests and limits for running containers.
-pub mod restart_all; // Restarts all containers of a pod when one of them asks for it.
+pub mod restart_all; // Restarts all containers of a pod when a restart rule requires it.
 mod termination_message;
 mod worker;
 

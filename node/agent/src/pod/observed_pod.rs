@@ -11,7 +11,8 @@ use crate::identity::{ANNOTATION_HASH, ANNOTATION_RESTART_COUNT};
 pub struct ObservedPod {
     pub sandboxes: Vec<Sandbox>,
     pub containers: Vec<ContainerRecord>,
-    /// The runtime's clock at this look, in nanoseconds, or 0 if it is unknown. Events before this are already included.
+    /// The runtime's clock at this observation, in nanoseconds, or 0 if it is unknown. Earlier events are already
+    /// included.
     pub timestamp: i64,
 }
 
@@ -135,7 +136,7 @@ impl ContainerRecord {
         self.state == RunState::Running
     }
 
-    /// The time of its end, if it has ended.
+    /// The time at which the container exited, if it has.
     pub fn finished(&self) -> Option<Timestamp> {
         (self.state == RunState::Exited).then(|| timestamp(self.finished_at)).flatten()
     }

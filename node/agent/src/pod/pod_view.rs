@@ -1,4 +1,4 @@
-//! Facts about a pod's spec that decision, status and shell share.
+//! Facts about a pod's spec that reconciliation, status and worker share.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +15,7 @@ use crate::identity::PodIdentity;
 pub struct PodView {
     pub identity: PodIdentity,
     pod: Arc<Pod>,
-    /// `spec.ephemeralContainers` in the form of the others.
+    /// `spec.ephemeralContainers`, converted to ordinary containers.
     ephemeral: Vec<Container>,
 }
 
@@ -68,7 +68,7 @@ impl PodView {
         RestartPolicy::parse(self.spec().restart_policy.as_deref())
     }
 
-    /// The container's own policy where it has one, else the pod's. What its exit code says is in `restarts_after`.
+    /// The container's own restart policy if it has one, else the pod's. `restarts_after` also considers the exit code.
     pub fn restart_policy_of(&self, container: &Container) -> RestartPolicy {
         match container.restart_policy.as_deref() {
             None => self.restart_policy(),
@@ -76,7 +76,7 @@ impl PodView {
         }
     }
 
-    /// Whether a container runs again that ended with this exit code.
+    /// Whether a container that exited with this code is restarted.
     pub fn restarts_after(&self, container: &Container, exit_code: i32) -> bool {
         naru_model::pod::restarts_after(self.spec(), container, exit_code)
     }
@@ -104,7 +104,7 @@ impl PodView {
         self.all_containers().find(|(container, _)| container.name == name)
     }
 
-    /// The same pod with other resources for those containers, by name, for which `size` has some.
+    /// A copy of the pod with other resources for each container, by name, for which `size` returns some.
     pub fn with_sizes(&self, size: impl Fn(&str) -> Option<Option<ResourceRequirements>>) -> Self {
         let mut pod = (*self.pod).clone();
         if let Some(spec) = &mut pod.spec {
@@ -117,7 +117,7 @@ impl PodView {
         Self { pod: Arc::new(pod), ..self.clone() }
     }
 
-    /// The revision of the API at which it was written last; 0 where that is not known.
+    /// The API revision at which the pod was last written; 0 if unknown.
     pub fn revision(&self) -> u64 {
         let version = self.pod.metadata.resource_version.as_deref();
         version.and_then(|version| version.parse().ok()).unwrap_or_default()
@@ -131,7 +131,7 @@ impl PodView {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Seconds that the pod's containers may take to end.
+    /// Seconds that the pod's containers may take to stop.
     pub fn grace_seconds(&self) -> i64 {
         let spec_grace = self.spec().termination_grace_period_seconds.unwrap_or(30);
         if self.is_being_deleted() {
@@ -145,7 +145,7 @@ impl PodView {
         self.status()?.start_time.as_ref().map(|time| time.0)
     }
 
-    /// Whether it will never run again.
+    /// Whether the pod will never run again.
     pub fn is_over(&self) -> bool {
         naru_model::pod::is_terminal(&self.pod)
     }
@@ -165,8 +165,8 @@ impl RestartPolicy {
     }
 }
 
-/// With the fields that an ephemeral container may have. The one whose processes it wants to see
-/// (`targetContainerName`) has none to show: what runs as WebAssembly is alone with itself.
+/// Converts an ephemeral container to an ordinary one. `targetContainerName` is left out: a WebAssembly target is
+/// isolated and has no processes to show.
 fn as_container(container: &EphemeralContainer) -> Container {
     let container = container.clone();
     Container {

@@ -1,7 +1,7 @@
 //! Decides what happens to a pod next, from its spec, its state in the runtime, and the time.
 //!
-//! Pure: the same inputs always give the same plan. The order of actions is the order to carry them out in; whoever
-//! does so looks again afterwards, so a plan never needs to see further than one step.
+//! Pure: the same inputs always give the same plan. Actions are carried out in order, and the worker reconciles again
+//! afterwards, so a plan never needs to cover more than one step.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -29,9 +29,9 @@ pub struct Memory {
     pub resize_pending: Option<Pending>,
     /// The runtime's errors when it was given new limits, by container name.
     pub resize_errors: BTreeMap<String, String>,
-    /// The sizes that the runtime was given for containers by id, and took.
+    /// The sizes that the runtime has accepted, by container id.
     pub resized: BTreeMap<String, Size>,
-    /// The restart counts of runs to come, by name of containers that were removed to begin anew.
+    /// The restart count of the next run, by name, for containers that were removed in a restart of all containers.
     pub next_runs: BTreeMap<String, u32>,
     /// The time at which the agent first saw the pod.
     pub start_time: Option<Timestamp>,
@@ -54,7 +54,7 @@ pub struct Waiting {
     pub message: String,
 }
 
-/// The last answer of each probe that counted; `None` before the first.
+/// The last result of each probe that reached its threshold; `None` before the first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProbeResults {
     pub startup: Option<bool>,
@@ -86,7 +86,7 @@ pub enum Cause {
     Deleted,
     /// The pod is gone from the API. Nothing is reported.
     Gone,
-    /// Its containers have done their work.
+    /// The pod's containers have completed.
     Finished,
     /// `activeDeadlineSeconds` is over.
     DeadlineExceeded,
@@ -106,7 +106,7 @@ pub enum Action {
         id: String,
     },
     StartContainer(Start),
-    /// Consecutive ones happen at the same time.
+    /// Consecutive kills run concurrently.
     KillContainer(Kill),
     RemoveContainer {
         id: String,
@@ -142,7 +142,7 @@ pub struct Kill {
     pub grace_seconds: i64,
 }
 
-/// Actions to take now, and the time for the next look if nothing happens before.
+/// Actions to take now, and the time of the next reconciliation if nothing happens before.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
     pub actions: Vec<Action>,
@@ -161,7 +161,7 @@ impl Plan {
     }
 }
 
-/// The least that a container gets to end when the pod's grace period is used up.
+/// The minimum time that a container gets to stop when the pod's grace period is used up.
 const MINIMUM_GRACE_SECONDS: i64 = 2;
 
 pub fn reconcile(pod: &PodView, observed: &ObservedPod, memory: &Memory, now: Timestamp) -> Plan {
@@ -304,7 +304,7 @@ impl Step<'_> {
         }
     }
 
-    /// Keeps a sidecar running; true once what follows it may start.
+    /// Keeps a sidecar running. Returns true once the containers after it may start.
     fn sidecar(&mut self, container: &Container) -> bool {
         match self.current(&container.name).cloned() {
             Some(record) if record.is_running() => {
@@ -317,7 +317,7 @@ impl Step<'_> {
         }
     }
 
-    /// False when all main containers have ended for good.
+    /// Returns false when all main containers have exited and will not restart.
     fn main_containers(&mut self) -> bool {
         let pod = self.pod;
         let mut is_alive = false;
@@ -348,7 +348,7 @@ impl Step<'_> {
         }
     }
 
-    /// Whether a running container is killed; one that is not gets the size that it is to have.
+    /// Returns whether a running container is killed. If not, it is resized as needed.
     fn kill_or_resize(&mut self, container: &Container, record: &ContainerRecord) -> bool {
         if self.kill_if_unfit(container, record) {
             return true;
@@ -366,7 +366,8 @@ impl Step<'_> {
         false
     }
 
-    /// Starts those that have never run. They come last, so that the pod's own work does not wait for their images.
+    /// Starts the ephemeral containers that have never run. They come last, so that the other containers do not wait
+    /// for their images.
     fn ephemeral_containers(&mut self) {
         let pod = self.pod;
         for container in pod.ephemeral_containers() {
@@ -467,7 +468,7 @@ pub fn unfit_size(container: &Container, record: &ContainerRecord, memory: &Memo
     (memory.resized.get(&record.id) != Some(&wanted)).then_some(size)
 }
 
-/// The first container that runs without the size that it is to have.
+/// The first running container that does not have its desired size.
 pub fn first_unfit<'a>(pod: &'a PodView, observed: &ObservedPod, memory: &Memory) -> Option<&'a Container> {
     let is_unfit = |container: &&Container| {
         let record = observed.latest(&container.name);
@@ -483,8 +484,8 @@ pub fn is_started(container: &Container, record: &ContainerRecord, memory: &Memo
             || memory.probes.get(&record.id).is_some_and(|probes| probes.startup == Some(true)))
 }
 
-/// Removes old runs and sandboxes. Each container keeps its newest run and the last one that ended before, since the
-/// pod's status names both, and clients may ask for their logs.
+/// Removes old runs and sandboxes. Each container keeps its newest run and the last one that exited before, since the
+/// pod's status names both, and clients may request their logs.
 fn prune(observed: &ObservedPod, plan: &mut Plan) {
     let mut has_previous = HashSet::<&str>::new();
     let mut used_sandboxes = Vec::new();
@@ -503,7 +504,7 @@ fn prune(observed: &ObservedPod, plan: &mut Plan) {
     }
 }
 
-/// Main containers end first and together, then sidecars in reverse order, then the sandbox.
+/// Main containers stop first and together, then sidecars in reverse order, then the sandbox.
 fn terminate(pod: &PodView, observed: &ObservedPod, termination: &Termination, now: Timestamp) -> Plan {
     let elapsed = now.duration_since(termination.since).as_secs();
     let grace_seconds = (termination.grace_seconds - elapsed).max(MINIMUM_GRACE_SECONDS);

@@ -19,7 +19,7 @@ fn pod(spec: Value) -> PodView {
     PodView::new(Arc::new(serde_json::from_value(pod).unwrap())).unwrap()
 }
 
-/// `web+` runs, `web0` and `web1` ended with that code, `web.` was created; all in sandbox `s0`. A `!` in front: in an
+/// `web+` runs, `web0` and `web1` exited with that code, `web.` was created; all in sandbox `s0`. A `!` in front: in an
 /// earlier sandbox. The restart count follows a slash.
 fn observed(text: &str) -> ObservedPod {
     let mut sandboxes =
@@ -127,7 +127,7 @@ fn the_restart_policy_of_a_container_overrides_that_of_the_pod() {
     check(spec, "web1", &["Finished"]);
 }
 
-/// A container that asks for `action` when it ends with 42.
+/// A container whose restart rule triggers `action` on exit code 42.
 fn with_rule(name: &str, policy: &str, action: &str) -> Value {
     let rule = json!({ "action": action, "exitCodes": { "operator": "In", "values": [42] } });
     json!({ "name": name, "restartPolicy": policy, "restartPolicyRules": [rule] })
@@ -167,17 +167,17 @@ fn a_restart_all_containers_rule_resets_all_containers() {
         assert_eq!(words(&plan), expected, "{text} with {ended:?}");
         plan.look_again
     };
-    // Those that ask for it are the last to go.
+    // The containers that triggered the restart are removed last.
     check("i0 side+ a+ b1", &["b"], 5, &["reset a-0 i-0 side-0 b-0"]);
     check("i0 side1 a0 b+", &["side"], 5, &["reset a-0 b-0 i-0 side-0"]);
     check("side1", &["side"], 5, &["reset side-0"]);
-    // Not at once after a start, and not for another end.
+    // No restart right after a start, or for another exit code.
     let again = check("i0 side+ a+ b1", &["b"], 0, &[]);
     assert_eq!(again, Some(SignedDuration::from_secs(1)));
     check("i0 side+ a+ b1", &[], 5, &[]);
-    // Nor when the pod's own work is over: then it ends before anything else is done.
+    // No restart of all containers once the main ones have finished: the pod terminates first.
     check("i0 side1 a0 b0", &["side"], 5, &["start side/1", "Finished"]);
-    // Then it begins again, and goes on counting.
+    // After the removal the pod starts over, and restart counts continue.
     check("", &[], 5, &["start i/7"]);
 }
 
@@ -215,7 +215,7 @@ fn init_containers_run_one_after_the_other() {
     check(spec.clone(), "i0 j+", &[]);
     check(spec.clone(), "i0 j0", &["start web/0"]);
     check(spec.clone(), "i1", &["start i/1"]);
-    // A later one proves the earlier ones done, also when nothing is left of them.
+    // A later init container proves that the earlier ones completed, even if their records are gone.
     check(spec.clone(), "j0", &["start web/0"]);
     check(spec, "web+", &[]);
 }
@@ -355,7 +355,7 @@ fn restart_counts_continue_from_the_pod_status() {
     // Lost again before the run that was to replace it was reported.
     check(status(json!({ "lastState": { "terminated": { "exitCode": 137 } } })), "start web/5");
     check(status(json!({ "restartCount": 0, "lastState": {} })), "start web/0");
-    // Removed to begin anew: that restart was counted when it was told.
+    // Removed in a restart of all containers: that restart was counted when it was reported.
     let removed = json!({ "terminated": { "exitCode": 137, "reason": "RestartingAllContainers" } });
     check(status(json!({ "lastState": removed })), "start web/4");
     check(status(json!({ "containerID": "naru://c", "lastState": removed })), "start web/5");
@@ -374,13 +374,13 @@ fn ephemeral_containers_run_once_and_do_not_affect_the_pod_phase() {
     check(spec(json!({})), "web+ probe0", &[]);
     check(spec(json!({})), "web+ probe1", &[]);
     check(spec(json!({})), "web+ probe.", &["remove probe-0", "start probe/0"]);
-    // Not again in another sandbox, and not instead of the pod's own work.
+    // An ephemeral container is not rerun in another sandbox, and does not keep the pod running.
     check(spec(json!({})), "web+ !probe1", &[]);
     check(spec(json!({ "initContainers": [{ "name": "first" }] })), "first+", &["start probe/0"]);
     check(spec(json!({ "restartPolicy": "Never" })), "web0 probe+", &["Finished"]);
     check(spec(json!({ "restartPolicy": "Never" })), "web0", &["Finished"]);
 
-    // One that the runtime has forgotten ran, too.
+    // A container that the runtime has forgotten also counts as having run.
     let ran = json!({ "name": "probe", "image": "x", "imageID": "", "ready": false, "restartCount": 0,
         "containerID": "naru://gone" });
     let pod = json!({
@@ -405,7 +405,7 @@ fn a_running_container_is_resized_to_its_spec() {
         words(&reconcile(&pod(spec(cpu, policy)), observed, memory, at(1)))
     };
     let memory = Memory::default();
-    // A runtime that does not say what a container has is not asked to change it.
+    // A runtime that does not report a container's limits gets no resize request.
     assert_eq!(plan(&observed, "200m", "NotRequired", &memory), [] as [&str; 0]);
     let old = pod(spec("100m", "NotRequired"));
     observed.containers[0].size = Some(Size::of(&old.containers()[0]));
@@ -415,7 +415,7 @@ fn a_running_container_is_resized_to_its_spec() {
         plan(&observed, "200m", "RestartContainer", &memory),
         ["kill web-0 in 30: Container web resize requires restart"]
     );
-    // Once is enough, even for a runtime that still says something else.
+    // One resize request is enough, even if the runtime still reports other limits.
     let told = [("web-0".to_owned(), Size::of(&pod(spec("200m", "NotRequired")).containers()[0]))];
     let memory = Memory { resized: told.into(), ..Memory::default() };
     assert_eq!(plan(&observed, "200m", "NotRequired", &memory), [] as [&str; 0]);

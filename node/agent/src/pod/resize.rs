@@ -1,9 +1,8 @@
-//! Resizes in place: which sizes the containers of a pod may have, and what is missing until they have them.
+//! In-place resizes: which sizes a pod's containers are granted, and the progress of applying them.
 //!
-//! As in Kubernetes, three things are told apart: what the spec asks for, what this node has agreed to (the pod is run
-//! as if its spec said that), and what the runtime says that a container has. A size that does not fit leaves the
-//! agreement as it is and is told as `PodResizePending`; the way from the agreement to the runtime's answer is
-//! `PodResizeInProgress`. Pure.
+//! As in Kubernetes, there are three sizes: desired (in the spec), allocated (accepted by this node; the pod runs as if
+//! its spec said that), and actual (reported by the runtime). A size that does not fit leaves the allocation unchanged
+//! and is reported as `PodResizePending`; a difference between allocated and actual is `PodResizeInProgress`. Pure.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +25,7 @@ pub const CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
 const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// Why the sizes that a pod asks for are not given to it now.
+/// Why a pod's requested sizes are not granted now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
     pub reason: Refusal,
@@ -35,9 +34,9 @@ pub struct Pending {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Never on this node.
+    /// The sizes can never fit on this node.
     Infeasible,
-    /// Not beside the pods that are here.
+    /// The sizes do not fit beside the node's current pods.
     Deferred,
 }
 
@@ -62,9 +61,9 @@ impl Refusal {
 /// The resizes that a pod's status and events have reported, so that none is reported twice.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reported {
-    /// The refusal of what a generation of the pod asks for.
+    /// Why a resize was rejected, and the pod generation that requested it.
     pub pending: Option<(Refusal, i64)>,
-    /// The generation whose sizes are on their way.
+    /// The generation whose sizes are being applied.
     pub in_progress: Option<i64>,
 }
 
@@ -188,8 +187,8 @@ impl Size {
     }
 }
 
-/// The pod as it is run, and why that is not with all sizes that `asked` has. `allocated` is the pod as it
-/// runs now. `used` returns the requests of the node's other pods, and is only called if they matter.
+/// Returns the pod as it is to run, and the reason if it does not get all sizes of `asked`. `allocated` is the pod as
+/// it runs now. `used` returns the requests of the node's other pods, and is only called if they matter.
 pub fn admit(
     asked: PodView,
     allocated: &PodView,
@@ -222,14 +221,14 @@ pub fn has_same_sizes(one: &PodView, other: &PodView) -> bool {
     let is_same = |one: &[Container], other: &[Container]| {
         one.len() == other.len()
             && one.iter().zip(other).all(|(one, other)| {
-                // Most pods never change in this.
+                // The resources of most pods never change.
                 one.resources == other.resources || sizes(one) == sizes(other)
             })
     };
     is_same(one.init_containers(), other.init_containers()) && is_same(one.containers(), other.containers())
 }
 
-/// `pod` with the sizes that the API was told it has: for an agent that was started again.
+/// `pod` with the sizes that its status reports, for an agent that has restarted.
 pub fn as_reported(pod: &PodView) -> PodView {
     let reported = pod.status().map(pod_status::by_name).unwrap_or_default();
     if reported.values().all(|status| status.resources.is_none()) {
@@ -316,7 +315,7 @@ mod tests {
             let said = pending.map(|pending| format!("{}: {}", pending.reason.as_str(), pending.message));
             assert_eq!((cpu(&run).as_str(), said.as_deref()), (expected, why));
         }
-        // Without a change, the node's other pods are not looked at.
+        // Without a change, the node's other pods are not checked.
         for same in ["1", "1000m"] {
             let (_, pending) = admit(pod(same, json!({})), &allocated, node, || unreachable!("not asked"));
             assert_eq!(pending, None);

@@ -1,8 +1,8 @@
-//! Restarts of all containers of a pod at once, which the end of one of them may ask for by its restart rules.
+//! Restarts all containers of a pod at once, when a container's exit triggers such a restart rule.
 //!
-//! All their runs are ended without grace and removed from the runtime; sandbox and volumes stay. Those that asked for it
-//! go last: as long as one is left, whoever looks knows what is under way, also an agent that was started again. Then the
-//! pod begins with its first init container. Pure.
+//! All runs are stopped without a grace period and removed from the runtime; sandbox and volumes stay. The containers
+//! that triggered the restart are removed last: while one is left, even a restarted agent can see that the restart is
+//! in progress. Then the pod starts with its first init container. Pure.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus};
@@ -19,10 +19,11 @@ pub const CONDITION: &str = "AllContainersRestarting";
 pub const REASON: &str = "RestartingAllContainers";
 pub const MESSAGE: &str = "The container is removed because RestartAllContainers in place";
 
-/// There is no back-off: short tasks may be run so. This bounds a pod whose containers end as soon as they start.
+/// The minimum interval between restarts, for pods whose containers exit as soon as they start. There is no back-off,
+/// as short tasks may be run this way.
 const AT_MOST_EVERY: SignedDuration = SignedDuration::from_secs(1);
 
-/// One run of a container that is to be ended and removed.
+/// One run of a container that is to be stopped and removed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reset {
     pub id: String,
@@ -31,7 +32,7 @@ pub struct Reset {
     pub is_live: bool,
 }
 
-/// A container whose end asks for a restart of all; that of a sidecar is too late when the pod's own work is over.
+/// A container whose exit triggers a restart of all. A sidecar's exit does not once the main containers have finished.
 pub fn source<'a>(pod: &PodView, observed: &'a ObservedPod) -> Option<&'a ContainerRecord> {
     let mut containers = pod.init_containers().iter().chain(pod.containers());
     let source = containers.find_map(|container| {
@@ -45,7 +46,7 @@ fn asks_for_restart(container: &Container, record: &ContainerRecord) -> bool {
         && restart_action(container, record.exit_code) == Some(RestartAction::AllContainers)
 }
 
-/// Whether all main containers have ended for good.
+/// Whether all main containers have exited and will not restart.
 pub fn is_over(pod: &PodView, observed: &ObservedPod) -> bool {
     pod.containers().iter().all(|container| {
         let latest = observed.latest(&container.name).filter(|record| record.state == RunState::Exited);
@@ -53,7 +54,8 @@ pub fn is_over(pod: &PodView, observed: &ObservedPod) -> bool {
     })
 }
 
-/// Whether a container that waits was removed to begin anew: its status then has the restart count of the run to come.
+/// Whether a waiting container was removed in a restart of all containers: its status then has the restart count of the
+/// next run.
 pub fn is_counted(status: &ContainerStatus) -> bool {
     let last = status.last_state.as_ref().and_then(|last| last.terminated.as_ref());
     status.container_id.is_none() && last.is_some_and(|end| end.reason.as_deref() == Some(REASON))
@@ -65,7 +67,7 @@ pub fn wait_after(source: &ContainerRecord, now: Timestamp) -> Option<SignedDura
     left.is_positive().then_some(left)
 }
 
-/// All runs of the pod's containers, in the order in which they are to go.
+/// All runs of the pod's containers, in order of removal.
 pub fn resets(pod: &PodView, observed: &ObservedPod) -> Vec<Reset> {
     let containers = pod.containers().iter().chain(pod.init_containers());
     let runs = containers

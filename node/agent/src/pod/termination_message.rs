@@ -32,11 +32,11 @@ pub fn mount(container: &Container, file: &Path) -> cri::Mount {
     }
 }
 
-/// The message of a run that ended: the runtime's own, then what the container left behind.
+/// The message of a run that exited: the runtime's own, then the one that the container left.
 pub async fn of(status: &cri::ContainerStatus) -> String {
     let annotation = |key: &str| status.annotations.get(key).map(String::as_str).unwrap_or_default();
     let path = annotation(ANNOTATION_MESSAGE_PATH);
-    // The last one covers what else is mounted there: files of a volume, which guests may have replaced by links.
+    // The last mount hides the others at this path: files of a volume, which guests may have replaced by links.
     let mount = status.mounts.iter().rfind(|mount| mount.container_path == path);
     let written = match mount {
         Some(mount) => end_of_file(Path::new(&mount.host_path)),
@@ -56,7 +56,7 @@ pub async fn of(status: &cri::ContainerStatus) -> String {
     }
 }
 
-/// The last bytes of a file; nothing where there is none.
+/// The last bytes of a file; empty if it does not exist.
 fn end_of_file(path: &Path) -> String {
     let read = || {
         let mut file = guest_files::open_file(path)?;
@@ -92,8 +92,8 @@ mod tests {
     use super::*;
     use crate::fakes::TempDir;
 
-    /// The message for a run that ended with `exit_code`: the runtime reported `own`, and the container wrote `file` and
-    /// logged `log`.
+    /// The message for a run that exited with `exit_code`: the runtime reported `own`, and the container wrote `file`
+    /// and logged `log`.
     async fn check(exit_code: i32, policy: &str, (own, file, log): (&str, &str, &str), expected: &str) {
         let dir = TempDir::new().unwrap();
         let container = Container::default();

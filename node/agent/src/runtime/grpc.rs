@@ -1,4 +1,4 @@
-//! The runtime over its Unix socket. Connects lazily and again after every loss.
+//! A client of the runtime, over its Unix socket. Connects lazily, and reconnects whenever the connection is lost.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::settings::AgentError;
 
 /// A list of 10,000 pods does not fit gRPC's default of 4 MiB.
 const MESSAGE_LIMIT: usize = 128 << 20;
-/// `DataPlane.ImportImage` takes at most this much at a time.
+/// The maximum chunk size of `DataPlane.ImportImage`, in bytes.
 const CHUNK_LIMIT: usize = 1 << 20;
 
 pub struct GrpcRuntime {
@@ -264,7 +264,7 @@ impl Runtime for GrpcRuntime {
         let body = import_chunks(content, failure.clone());
         let messages = futures::stream::once(async move { head }).chain(body);
         let result = self.data_plane.clone().import_image(messages).await;
-        // A download that broke off must be told apart from a runtime that refused: its text is the useful one.
+        // Distinguish a failed download from a rejection by the runtime: the download's error is the useful one.
         if let Some(reason) = failure.lock().expect("no one panics holding it").take() {
             return Err(RuntimeError::new(tonic::Code::Aborted, reason));
         }

@@ -1,6 +1,6 @@
 //! The container runtime, as far as the agent uses it: CRI v1 and our data plane service.
 //!
-//! [`Runtime`] is the trait behind which it hides, so that tests can do without one.
+//! The trait [`Runtime`] abstracts the runtime, so that tests can use a fake.
 
 mod grpc; // The real runtime, over its Unix socket.
 
@@ -15,7 +15,7 @@ use k8s_cri::v1 as cri;
 use naru_protocol::dataplane;
 use tokio::sync::mpsc;
 
-/// An error answer of the runtime.
+/// An error response from the runtime.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RuntimeError {
@@ -53,7 +53,7 @@ pub type RuntimeResult<T> = Result<T, RuntimeError>;
 pub trait Runtime: Send + Sync + 'static {
     async fn version(&self) -> RuntimeResult<cri::VersionResponse>;
     async fn conditions(&self) -> RuntimeResult<Vec<cri::RuntimeCondition>>;
-    /// The number of restarts of each part of the runtime after a failure.
+    /// The number of restarts of each task of the runtime after a failure.
     async fn part_failures(&self) -> RuntimeResult<BTreeMap<String, u64>>;
     async fn set_pod_cidr(&self, cidr: &str) -> RuntimeResult<()>;
 
@@ -65,13 +65,13 @@ pub trait Runtime: Send + Sync + 'static {
 
     async fn create_container(&self, request: cri::CreateContainerRequest) -> RuntimeResult<String>;
     async fn start_container(&self, id: &str) -> RuntimeResult<()>;
-    /// Returns when the container has ended, at the latest `grace_seconds` later.
+    /// Returns when the container has exited, at the latest `grace_seconds` later.
     async fn stop_container(&self, id: &str, grace_seconds: i64) -> RuntimeResult<()>;
     async fn remove_container(&self, id: &str) -> RuntimeResult<()>;
     async fn container_status(&self, id: &str) -> RuntimeResult<cri::ContainerStatus>;
     async fn list_containers(&self, pod_uid: Option<&str>) -> RuntimeResult<Vec<cri::Container>>;
     async fn container_stats(&self) -> RuntimeResult<Vec<cri::ContainerStats>>;
-    /// Bytes that a container has on disk apart from its volumes. The runtime looks at all of its files for this.
+    /// Bytes that a container has on disk apart from its volumes. The runtime scans all of its files for this.
     async fn written_by(&self, id: &str) -> RuntimeResult<u64>;
     /// Limits that are 0 stay as they are. `of_pod` are those of the whole pod once all its containers are resized.
     async fn update_resources(
@@ -87,7 +87,8 @@ pub trait Runtime: Send + Sync + 'static {
         command: Vec<String>,
         timeout_seconds: i64,
     ) -> RuntimeResult<cri::ExecSyncResponse>;
-    /// A program of a container and its standard streams; `requests` begin with what to run or join.
+    /// Opens the standard streams of a program in a container; the first of `requests` says what to execute or attach
+    /// to.
     async fn stream(
         &self,
         requests: mpsc::Receiver<dataplane::StreamRequest>,
@@ -115,7 +116,7 @@ pub trait Runtime: Send + Sync + 'static {
         &self,
         updates: mpsc::Receiver<dataplane::UpdateRequest>,
     ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::UpdateResponse>>>;
-    /// Leads to the pods of nodes on other machines.
+    /// Sets up routes to the pods of nodes on other hosts.
     async fn connect_nodes(&self, request: dataplane::ConnectNodesRequest) -> RuntimeResult<()>;
     /// The sleeping Services for which connections wait: all of them, now and after each change.
     async fn wanted(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::WantedResponse>>>;

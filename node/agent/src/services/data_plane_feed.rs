@@ -36,7 +36,7 @@ use crate::{
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
-/// Updates that wait to be sent. While there are as many, no events of watches are read.
+/// The maximum number of queued updates. While the queue is full, no watch events are read.
 const MAX_QUEUED_UPDATES: usize = 256;
 
 /// Namespace and name.
@@ -49,13 +49,13 @@ pub struct DataPlaneFeed {
     reset: wire::Reset,
     services: Listed<Key, Arc<Service>>,
     agents: watch::Receiver<AgentAddresses>,
-    /// Without those that belong to no Service.
+    /// The EndpointSlices that belong to a Service.
     slices: Listed<Key, wire::EndpointSlice>,
     /// `None` while the data plane cannot be reached.
     stream: Option<mpsc::Sender<wire::UpdateRequest>>,
     /// The number of the last `Synced`, which the data plane repeats once it has applied all updates before it.
     sync_id: u64,
-    /// The errors of the data plane's last answer.
+    /// The errors in the data plane's last response.
     errors: BTreeSet<String>,
     policies: Policies,
     /// The pods that may start, by the sync after which the data plane has their rules.
@@ -179,7 +179,7 @@ impl DataPlaneFeed {
     async fn connect(&mut self) -> Option<BoxStream<'static, RuntimeResult<wire::UpdateResponse>>> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
         let runtime = self.shared.runtime.clone();
-        // The runtime may answer only after the first updates: both sides have to move at once.
+        // The runtime may respond only after the first updates, so opening and sending must run concurrently.
         let opening = tokio::spawn(async move { runtime.update_data_plane(receiver).await });
         self.stream = Some(sender);
         self.send(Update::Reset(self.reset.clone())).await;
@@ -201,7 +201,7 @@ impl DataPlaneFeed {
         }
     }
 
-    /// Sends an update if the data plane is connected. A broken stream is noticed by its answers.
+    /// Sends an update if the data plane is connected. A broken stream is detected when responses are read.
     async fn send(&mut self, update: Update) {
         if let Some(stream) = &self.stream
             && stream.send(wire::UpdateRequest { update: Some(update) }).await.is_err()
@@ -216,7 +216,7 @@ impl DataPlaneFeed {
         self.send(Update::Synced(wire::Synced { id: self.sync_id })).await;
     }
 
-    /// Logs an error once. Every answer has all errors that there are at its time.
+    /// Logs each error once. Every response lists all current errors.
     fn log_errors(&mut self, errors: Vec<String>) {
         let errors = BTreeSet::from_iter(errors);
         for error in errors.difference(&self.errors) {
@@ -260,7 +260,7 @@ impl DataPlaneFeed {
             None => Update::DeleteSlice(wire::SliceKey { namespace: key.0.clone(), name: key.1.clone() }),
         };
         let updates = changes.iter().map(update).collect();
-        // Also after a list without changes: the data plane may have older endpoints until it has answered a sync.
+        // Also after a list without changes: the data plane may have older endpoints until it has acknowledged a sync.
         self.send_and_sync(updates).await;
         if is_list {
             self.check_drains(&self.pending_drains.pods());
@@ -286,7 +286,7 @@ impl DataPlaneFeed {
         }
     }
 
-    /// Lets no pod start until the data plane has answered again.
+    /// Lets no pod start until the data plane has responded again.
     fn hold_pods(&mut self) {
         self.pending_pods.clear();
         self.shared.policies.open_for(RuledPods::None);
@@ -310,7 +310,7 @@ impl DataPlaneFeed {
         self.check_drains(&pods);
     }
 
-    /// Ends the drains of those pods that are no ready endpoints any more. Before the first list, nobody knows.
+    /// Completes the drains of pods that are no longer ready endpoints. Before the first list, that is unknown.
     fn check_drains(&mut self, pods: &[PodKey]) {
         for pod in pods {
             if self.slices.is_complete() && !self.is_ready_endpoint(pod) {

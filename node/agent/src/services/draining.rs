@@ -1,7 +1,8 @@
-//! Waits until no Service leads to a pod any more.
+//! Waits until no Service routes to a pod any more.
 //!
-//! The containers of a deleted pod are stopped only then: connections that arrive after their end would be lost. Workers send
-//! requests through [`Draining`]; the data plane feed, which knows all endpoints, answers them from its [`PendingDrains`].
+//! The containers of a deleted pod are stopped only then: connections that arrive after they exit would be lost.
+//! Workers send requests through [`Draining`]; the data plane feed, which knows all endpoints, responds from its
+//! [`PendingDrains`].
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -12,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::identity::PodIdentity;
 
-/// Requests that wait for the feed. While there are as many, workers wait to send theirs.
+/// The maximum number of requests queued for the feed. While the queue is full, workers wait.
 const MAX_QUEUED_REQUESTS: usize = 256;
 
 /// Namespace and name.
@@ -50,7 +51,7 @@ impl Draining {
     }
 }
 
-/// The feed's side: all requests without an answer.
+/// The feed's side: all pending requests.
 #[derive(Default)]
 pub struct PendingDrains {
     /// Pods that are still endpoints.

@@ -45,7 +45,7 @@ impl Services {
         by_key.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 
-    /// Tells of every change from now on; several may be told as one.
+    /// Subscribes to future changes; several may be coalesced into one notification.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

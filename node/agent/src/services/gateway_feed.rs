@@ -2,8 +2,8 @@
 //!
 //! Most clusters have neither a Gateway nor an Ingress, so all other kinds are only watched once there is one.
 //!
-//! While there is no agent, the gateways go on with their last table. So a new agent sends nothing before it knows everything
-//! that decides about the table.
+//! While there is no agent, the gateways keep their last table. So a new agent sends nothing before it has all objects
+//! that affect the table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,14 +38,14 @@ use crate::{
 };
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
-/// Updates that wait to be sent. While there are as many, no events of watches are read.
+/// The maximum number of queued updates. While the queue is full, no watch events are read.
 const MAX_QUEUED_UPDATES: usize = 256;
-/// Events that are applied together, if they have arrived already: the table is made anew after them, not after each.
+/// The maximum number of pending events applied in one batch. The table is rebuilt once per batch.
 const MAX_EVENTS_PER_UPDATE: usize = 256;
-/// Watched Secrets with certificates. Each watch is a request without end, and the API server answers at most 1000 requests of a
-/// connection at the same time.
+/// The maximum number of watched Secrets with certificates. Each watch is a long-running request, and the API server
+/// serves at most 1000 concurrent requests per connection.
 const MAX_SECRETS: usize = 800;
-/// Watched ConfigMaps with certificate authorities, on the same connection.
+/// The maximum number of watched ConfigMaps with CA certificates, on the same connection.
 const MAX_CONFIG_MAPS: usize = 100;
 
 /// All objects of a kind.
@@ -81,7 +81,7 @@ pub struct GatewayFeed {
 struct RuntimeStream {
     /// `None` while the runtime cannot be reached. Updates are dropped then, as a new stream starts with everything.
     sender: Option<mpsc::Sender<wire::RoutesRequest>>,
-    /// Whether the gateways follow all updates that were sent.
+    /// Whether a sync has been sent after the last update, so that the gateways apply all of them.
     is_synced: bool,
 }
 
@@ -95,7 +95,7 @@ impl RuntimeStream {
     }
 }
 
-/// The objects that decide about routes.
+/// The objects that determine the routes.
 #[derive(Default)]
 struct RouteObjects {
     gateways: Listed<naru_routing::Gateway>,
@@ -237,7 +237,7 @@ impl GatewayFeed {
         self.watch_custom(kind, plural, list, |_| Change::Anything)
     }
 
-    /// There are the most of these, and no other part of the table depends on them.
+    /// Watches HTTPRoutes. They are the most numerous kind, and no other part of the table depends on them.
     fn watch_http_routes(&self) -> BoxStream<'static, ApplyEvent> {
         self.watch_custom("HTTPRoute", "httproutes", |objects| &mut objects.http_routes, Change::HttpRoute)
     }
@@ -267,7 +267,7 @@ impl GatewayFeed {
         apply_events(self.client.watch_custom(&resource, config()), list, entry, change)
     }
 
-    /// Decides about all routes anew, and sends what is different.
+    /// Recomputes all routes, and sends the differences.
     async fn update(&mut self) {
         if !self.objects.are_complete() {
             return;
@@ -292,7 +292,7 @@ impl GatewayFeed {
         self.sync().await;
     }
 
-    /// Decides about these routes anew, and sends what is different.
+    /// Recomputes these routes, and sends the differences.
     async fn update_http_routes(&mut self, changed: &BTreeSet<ObjectKey>) {
         if !self.objects.are_complete() {
             return;
@@ -337,7 +337,7 @@ impl GatewayFeed {
         self.sync().await;
     }
 
-    /// Lets the gateways follow the last updates, once all certificates and authorities are known. Until then, they keep their
+    /// Lets the gateways apply the last updates, once all certificates and CAs are known. Until then, they keep their
     /// last table.
     async fn sync(&mut self) {
         if !self.runtime.is_synced && self.certificates.is_complete() && self.authorities.is_complete() {

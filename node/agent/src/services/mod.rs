@@ -4,11 +4,11 @@
 //! Not here: connections to Services (the data plane, in the runtime's process).
 
 mod data_plane_feed; // Sends Services and EndpointSlices to the runtime.
-mod draining; // Waits until no Service leads to a pod any more.
+mod draining; // Waits until no Service routes to a pod any more.
 mod environment; // `NAME_SERVICE_HOST` and the other variables.
 mod gateway_feed; // Sends routes and certificates to the runtime.
-mod node_feed; // Tells the runtime where the pods of other machines are.
-mod policies; // Makes rules of NetworkPolicies.
+mod node_feed; // Sends the pod ranges of other hosts to the runtime.
+mod policies; // Compiles NetworkPolicies into rules.
 mod single_objects; // Secrets and ConfigMaps, watched one by one.
 
 pub use data_plane_feed::{DataPlaneFeed, reset_of};

@@ -1,7 +1,7 @@
 //! Tells the runtime where the pods of other hosts are, and the data plane feed where their agents listen.
 //!
-//! The way there is the kernel's, and outlives agent and runtime. It is compared again from time to time, since routes go with a
-//! network interface that is switched off.
+//! The routes to them are in the kernel, and outlive agent and runtime. They are reconciled periodically, since the
+//! kernel deletes routes when their interface goes down.
 
 use std::{
     collections::BTreeSet,
@@ -29,9 +29,9 @@ pub type AgentAddresses = Option<BTreeSet<SocketAddr>>;
 
 pub struct NodeFeed {
     shared: Arc<Shared>,
-    /// Where other machines reach this node.
+    /// The address at which other hosts reach this node.
     address: String,
-    /// By name. Without those that have no range of pod addresses yet.
+    /// The nodes that already have a pod range, by name.
     nodes: Listed<String, NodeRange>,
     /// The address of each node's agent, by node name.
     agents: Listed<String, SocketAddr>,

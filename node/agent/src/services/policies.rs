@@ -37,7 +37,7 @@ use crate::{
 
 /// Changes within this time are compiled together.
 const DELAY: Duration = Duration::from_millis(20);
-/// In large clusters, the delay is so many times as long as the last compilation took.
+/// In large clusters, the delay is the duration of the last compilation times this factor.
 const REST: u32 = 4;
 /// The size of a message to the data plane, in bytes: gRPC allows 4 MiB by default.
 const MAX_PIECE: usize = 1 << 20;
@@ -91,7 +91,7 @@ impl PolicyGate {
         }
     }
 
-    /// Whether there are policies in the cluster, or nobody knows.
+    /// Whether there are policies in the cluster, or that is still unknown.
     pub fn is_closed(&self) -> bool {
         *self.0.borrow() != RuledPods::All
     }
@@ -106,7 +106,7 @@ pub struct Policies {
     client: KubeClient,
     events: Events,
     scope: Scope,
-    /// Not here while they are compiled.
+    /// The watched objects. Moved out during a compilation.
     objects: Objects,
     policy_events: BoxStream<'static, ApplyEvent>,
     /// Events of pods and namespaces. Empty while there are no policies.
@@ -141,8 +141,8 @@ struct Compilation {
 #[derive(Debug, Clone)]
 pub struct Scope {
     pub node_name: String,
-    /// Whether pods of other nodes get rules here, too. In network mode `loopback`, only the client's side can refuse a connection.
-    /// And the nodes of one machine accept connections to Services for each other.
+    /// Whether pods of other nodes get rules here, too. In network mode `loopback`, only the client's side can refuse a
+    /// connection. And the nodes of one host accept connections to Services for each other.
     pub has_all_pods: bool,
 }
 
@@ -167,8 +167,8 @@ impl Policies {
         let policy_events = client.watch::<NetworkPolicy>(config());
         let policy_events = policy_events.map(|event| -> ApplyEvent {
             Box::new(move |objects| {
-                // 403: another cluster than Naru's may not let nodes see policies, and has others enforce them. Later, it is a fault,
-                // and the policies that are known go on.
+                // 403: a cluster other than Naru's may not let nodes read policies, and enforces them by other means.
+                // After the first list it is an error, and the known policies stay in force.
                 let absent: &[u16] = if objects.policies.is_complete() { &[] } else { &[403, 404] };
                 apply_event(&mut objects.policies, event, absent, |policy: NetworkPolicy| {
                     let key = (
@@ -195,8 +195,8 @@ impl Policies {
         }
     }
 
-    /// Waits for new rules, and returns what has changed; `None` once there is a first policy, whose rules are not known yet. Nothing
-    /// is lost if this is dropped before.
+    /// Waits for new rules, and returns the changes; `None` when the first policy appears, whose rules are not known
+    /// yet. Cancel-safe.
     pub async fn changed(&mut self) -> Option<Vec<Update>> {
         loop {
             if let Some(compiling) = &mut self.compiling {
@@ -301,7 +301,8 @@ impl Policies {
         events.boxed()
     }
 
-    /// Everything that was compiled, for a new stream. Nothing before that: the data plane then keeps what an earlier agent said.
+    /// All compiled rules, for a new stream. Empty before the first compilation: the data plane then keeps the rules
+    /// from an earlier agent.
     pub fn all(&self) -> Vec<Update> {
         self.parts.as_deref().map(all).unwrap_or_default()
     }
@@ -349,7 +350,7 @@ fn all(parts: &Parts) -> Vec<Update> {
     std::iter::once(reset).chain(parts.iter().flat_map(upsert)).collect()
 }
 
-/// The part, in pieces that fit into a message.
+/// The table entry, split into chunks that fit into a message.
 fn upsert((name, part): (&String, &Part)) -> Vec<Update> {
     let json = serde_json::to_vec(part).expect("a part has only text keys");
     let pieces = json.chunks(MAX_PIECE);
@@ -435,7 +436,7 @@ impl WatchedPod {
         for port in spec.containers.iter().chain(sidecars).flat_map(|container| &container.ports) {
             let protocol = Protocol::parse(&port.protocol).filter(|_| !port.name.is_empty());
             if let Some(protocol) = protocol {
-                // The first one with a name has it.
+                // If several ports have the same name, the first wins.
                 template.ports.entry((protocol, port.name.clone())).or_insert(port.container_port);
             }
         }

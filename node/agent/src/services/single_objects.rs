@@ -1,7 +1,7 @@
 //! Secrets and ConfigMaps that routes name, watched one by one: a node may read only those that it needs.
 //!
-//! Users decide how many there are, and every watch is a request without end. So there is a limit, and it is divided among the
-//! namespaces: nobody can take the places of others.
+//! Users decide how many there are, and every watch is a long-running request. So there is a limit, divided among the
+//! namespaces so that none can starve the others.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -12,12 +12,12 @@ use tokio_stream::StreamMap;
 
 use crate::cluster::{Listed, WatchEvent};
 
-/// Objects of the kind `K`, and the value that matters of each.
+/// Objects of the kind `K`, and the value extracted from each.
 pub struct SingleObjects<K, V> {
-    /// As warnings name them: `Secrets`.
+    /// The kind's plural, for warnings: `Secrets`.
     plural: &'static str,
     limit: usize,
-    /// The value of an object; `None` if it lacks that.
+    /// Extracts an object's value; `None` if it has none.
     read: fn(&ObjectKey, K) -> Option<V>,
     watches: StreamMap<ObjectKey, BoxStream<'static, WatchEvent<K>>>,
     /// For each object that is watched: its value, if it has one.

@@ -14,7 +14,7 @@ const BURST: f64 = 25.0;
 const REFILL_PER_SECOND: f64 = 1.0 / 300.0;
 const SIMILAR_LIMIT: usize = 10;
 const SIMILAR_WINDOW: SignedDuration = SignedDuration::from_mins(10);
-/// Beyond this many objects or messages the memory starts afresh: events are a service, not a ledger.
+/// The cache is cleared beyond this many objects or messages: events are best effort.
 const CAPACITY: usize = 4096;
 
 /// The object, reason and message of an event. Events with the same key are repetitions.
@@ -34,7 +34,7 @@ pub enum Decision {
     Create {
         message: String,
     },
-    /// Written before, under that name: count it up.
+    /// Written before under this name: increment its count.
     Repeat {
         name: String,
         count: i32,
@@ -80,7 +80,7 @@ impl Correlator {
         self.written.insert(group, (name, 1));
     }
 
-    /// The API no longer has it: the next one is new.
+    /// Forgets an event that the API no longer has, so that its next occurrence is created anew.
     pub fn was_lost(&mut self, name: &str) {
         self.written.retain(|_, (written, _)| written != name);
     }

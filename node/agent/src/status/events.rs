@@ -1,4 +1,4 @@
-//! Events, written in the background: nothing ever waits for one, and what doesn't fit is dropped.
+//! Events, written in the background. Callers never wait, and events are dropped when the queue is full.
 //!
 //! Normal events are written a moment later. The status of a pod that has just started comes first, as its Services wait for it.
 
@@ -60,7 +60,7 @@ struct Draft {
 #[derive(Clone)]
 pub struct Events {
     normal: mpsc::Sender<Draft>,
-    /// Warnings are written first, and have room even if there are many other events.
+    /// Warnings are written first, and have their own queue so that other events cannot crowd them out.
     warnings: mpsc::Sender<Draft>,
 }
 
@@ -160,7 +160,7 @@ impl Writer {
                 () = shutdown.cancelled() => return,
                 Some(draft) = warnings.recv() => draft,
                 Some(draft) = normal.recv() => draft,
-                // There is nobody left who could have any.
+                // All senders have been dropped.
                 else => return shutdown.cancelled().await,
             };
             let key = EventKey {
@@ -197,7 +197,7 @@ impl Writer {
             Decision::Repeat { name, count, message } => {
                 let patch = json!({ "count": count, "lastTimestamp": Time(draft.at), "message": message });
                 match self.cluster.patch_event(&namespace, &name, &patch).await {
-                    // Events expire; this one is told anew.
+                    // The event has expired, so create it again.
                     Err(ClusterError::NotFound(_)) => {
                         self.correlator.was_lost(&name);
                         self.create(&draft, key, namespace, message).await

@@ -35,7 +35,7 @@ use crate::{
 const KUBELET_VERSION: &str = concat!("v1.37.0+naru", env!("CARGO_PKG_VERSION"));
 /// The time between reports of an unchanged status.
 const REPORT_EVERY: Duration = Duration::from_mins(5);
-/// While the node is not ready, or its pods' images change, it is looked at this often.
+/// The interval between status checks while the node is not ready, or its pods' images change.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_WHILE_UNREADY: Duration = Duration::from_millis(25);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -53,7 +53,7 @@ pub struct NodeStatus {
     labels: BTreeMap<String, String>,
     pod_cidr: Option<String>,
     capacity: BTreeMap<String, Quantity>,
-    /// The most pods, if the node's range has addresses for them.
+    /// The maximum number of pods, if the node's range has addresses for them.
     max_pods: u32,
     api_port: u16,
     heartbeat: Duration,
@@ -90,7 +90,7 @@ impl NodeStatus {
         let (parts, client, of, heartbeat) =
             (self.shared.parts.clone(), self.client.clone(), node.clone(), self.heartbeat);
         let servers = self.servers.clone();
-        // On a task of its own: no report must delay it.
+        // The Lease is renewed in its own task, so that no status report delays it.
         let _lease = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
             parts
                 .finish("node lease", || renew_lease(client.clone(), of.clone(), heartbeat, servers.clone()))
@@ -145,7 +145,7 @@ impl NodeStatus {
         }
     }
 
-    /// Creates the Node, or adopts it with today's labels.
+    /// Creates the Node, or adopts it with the current labels.
     async fn register(&mut self) -> ClusterResult<Node> {
         let metadata = ObjectMeta {
             name: Some(self.name.clone()),
@@ -195,7 +195,7 @@ impl NodeStatus {
         self.capacity.insert("pods".into(), Quantity(pods_in(&cidr, self.max_pods).to_string()));
         match self.shared.runtime.set_pod_cidr(&cidr).await {
             Ok(()) => self.configured_cidr = Some(cidr),
-            // Looked at again with the next report; until then the node is not ready.
+            // Retried with the next report; until then the node is not ready.
             Err(error) => tracing::debug!(%error, cidr, "the runtime did not take the pod range"),
         }
     }
@@ -310,7 +310,7 @@ impl NodeStatus {
         }
     }
 
-    /// The largest first, as many as the kubelet reports.
+    /// The node's images, the largest first, as many as the kubelet reports.
     async fn images(&self) -> Vec<ContainerImage> {
         let mut images = self.shared.runtime.list_images().await.unwrap_or_default();
         images.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
@@ -354,7 +354,7 @@ fn says_the_same(old: &ApiNodeStatus, new: &ApiNodeStatus) -> bool {
     timeless(old) == timeless(new)
 }
 
-/// Addresses merge by type in a strategic patch: the whole list is meant.
+/// The patch for a status. It replaces the whole address list, which a strategic patch would merge by type.
 fn patch_of(status: &ApiNodeStatus) -> Value {
     let mut patch = serde_json::to_value(status).expect("a status is plain data");
     if let Some(addresses) = patch.get_mut("addresses").and_then(Value::as_array_mut) {
@@ -501,7 +501,7 @@ fn pods_in(cidr: &str, most: u32) -> u32 {
     addresses.map_or(most, |addresses| addresses.saturating_sub(2).min(most))
 }
 
-/// The resources for pods: those of the machine, or this node's part of them.
+/// The resources for pods: those of the host, or this node's share of them.
 pub fn machine_allocatable(settings: &AgentSettings) -> Allocatable {
     let machine = machine(settings);
     Allocatable {

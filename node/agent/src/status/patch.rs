@@ -7,8 +7,8 @@ use crate::pod::resize;
 
 /// A patch of `status`, guarded by the pod's uid so that a namesake's status is never touched.
 ///
-/// Conditions merge by type, so those of other writers stay; of ours, what is absent must be named as null. Lists that
-/// merge by address (`podIPs`, `hostIPs`) are replaced where `old` has something else.
+/// Conditions merge by type, so those of other writers stay; our own absent fields must be set to null. Lists that
+/// merge by address (`podIPs`, `hostIPs`) are replaced where `old` differs.
 pub fn status_patch(uid: &str, old: Option<&PodStatus>, new: &PodStatus) -> Value {
     let mut status = serde_json::to_value(new).expect("a status is plain data");
     let fields = status.as_object_mut().expect("a struct becomes an object");

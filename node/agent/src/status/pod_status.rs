@@ -20,8 +20,8 @@ use crate::pod::{
     init_role, is_started, resize, restart_all, unfit_size,
 };
 
-/// For a pod that has ended for good: containers whose end nobody saw count as failed. Those that never started because
-/// an init container failed still wait.
+/// For a terminated pod: marks containers whose exit was not observed as failed. Containers that never started because
+/// an init container failed stay waiting.
 fn end_lost(init_containers: &mut [ContainerStatus], containers: &mut [ContainerStatus]) {
     let is_begun = |status: &ContainerStatus| {
         let is_waiting = status.state.as_ref().is_some_and(|state| state.waiting.is_some());
@@ -32,7 +32,7 @@ fn end_lost(init_containers: &mut [ContainerStatus], containers: &mut [Container
         ends.into_iter().flatten().any(|end| end.exit_code == 0)
     };
     let is_initialized = init_containers.last().is_none_or(has_succeeded) || containers.iter().any(is_begun);
-    // The first one's turn had come in any case.
+    // The first init container always counts as begun.
     let begun = init_containers.iter().rposition(is_begun).unwrap_or(0) + 1;
     let main = if is_initialized { containers } else { &mut [] };
     for status in init_containers.iter_mut().take(begun).chain(main) {
@@ -104,7 +104,8 @@ struct Draft<'a> {
     is_terminated: bool,
 }
 
-/// Whether the API was told of a run. One that was lost with its runtime is in the last state until the next one runs.
+/// Whether a run was reported to the API. A run that was lost with its runtime is in the last state until the next one
+/// runs.
 pub fn has_run(status: &ContainerStatus) -> bool {
     status.container_id.is_some() || has_last(status)
 }
@@ -115,7 +116,7 @@ fn has_last(status: &ContainerStatus) -> bool {
 }
 
 impl Draft<'_> {
-    /// Whether the pod failed before anything of it ran: this node rejected it, or somebody else ended it.
+    /// Whether the pod failed before anything of it ran: this node rejected it, or somebody else terminated it.
     fn is_untouched(&self) -> bool {
         let has_failed = self.memory.failure.is_some() || self.old.phase.as_deref() == Some("Failed");
         let is_unknown = self.old.container_statuses.is_none() && self.observed.sandboxes.is_empty();
@@ -138,7 +139,7 @@ impl Draft<'_> {
     fn container_statuses(&self, containers: &[Container], has_init: bool) -> Vec<ContainerStatus> {
         let status = |container| {
             let mut status = self.container_status(container, has_init);
-            // Clients look into it without asking whether it is there.
+            // Clients read this field without checking that it is present.
             status.last_state.get_or_insert_default();
             status
         };
@@ -223,7 +224,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Whether runs that are gone since were removed, for all containers to begin anew.
+    /// Whether the missing runs were removed in a restart of all containers.
     fn was_restarting_all(&self) -> bool {
         let mut conditions = self.old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == restart_all::CONDITION && condition.status == "True")
@@ -247,7 +248,7 @@ impl Draft<'_> {
         self.pod.container(&container.name).map_or(Role::Main, |(_, role)| role)
     }
 
-    /// A container that could not be started, or must not be yet, waits for a reason.
+    /// Sets the waiting reason of a container that could not be started, or must not start yet.
     fn apply_start_error(&self, container: &Container, status: &mut ContainerStatus) {
         let Some(Waiting { reason, message }) = self.memory.start_errors.get(&container.name) else { return };
         let state = status.state.clone().unwrap_or_default();
@@ -267,7 +268,7 @@ impl Draft<'_> {
     fn set_ready(&self, container: &Container, record: &ContainerRecord, status: &mut ContainerStatus) {
         let role = self.role_of(container);
         if role == Role::Ephemeral {
-            return; // Nobody waits for it.
+            return; // Ephemeral containers have no readiness.
         }
         let is_running = status.state.as_ref().is_some_and(|state| state.running.is_some());
         let is_started = is_running && is_started(container, record, self.memory);
@@ -327,7 +328,7 @@ impl Draft<'_> {
             _ => (),
         }
         let phase = self.phase_of(init_containers, containers);
-        // While something runs, the pod takes its part of the node.
+        // While a container runs, the pod still uses the node's resources.
         let is_over = self.is_terminated || matches!(phase, "Succeeded" | "Failed");
         if self.memory.failure.is_some() && is_over { "Failed" } else { phase }
     }
@@ -351,7 +352,7 @@ impl Draft<'_> {
         }
     }
 
-    /// All main containers have ended: for good, or until the next restart.
+    /// The phase when all main containers have exited, permanently or until the next restart.
     fn stopped_phase(&self, main: &MainCount, statuses: &[ContainerStatus]) -> &'static str {
         let will_restart = self.pod.containers().iter().zip(statuses).any(|(container, status)| {
             last_end(status).is_some_and(|end| runs_again(self.pod, container, end))
@@ -422,7 +423,7 @@ impl Draft<'_> {
         pending.into_iter().chain(progress)
     }
 
-    /// Whether all containers are being ended to begin anew; nothing for a pod in which no end asks for that.
+    /// The condition for a restart of all containers; `None` if the pod has no such restart rule.
     fn restarting_all(&self, phase: &str) -> Option<(&'static str, ConditionValue)> {
         if !may_restart_all(self.pod.spec()) {
             return None;
@@ -531,7 +532,7 @@ impl Draft<'_> {
             return containers_ready.clone();
         }
         let gates = self.pod.spec().readiness_gates.iter().flatten();
-        // Gates are other writers' conditions: what the API says counts, not what we said.
+        // Readiness gates are other writers' conditions, so read them from the API's status, not from our last report.
         let said = self.pod.status().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let unmet: Vec<_> = gates.filter_map(|gate| unmet_gate(&gate.condition_type, said)).collect();
         if unmet.is_empty() {
@@ -571,18 +572,18 @@ impl ConditionValue {
     }
 }
 
-/// The last end of a container that is told.
+/// The container's last reported termination.
 fn last_end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     let ends = [&status.state, &status.last_state].map(|state| state.as_ref()?.terminated.as_ref());
     ends.into_iter().flatten().next()
 }
 
-/// Whether a container runs again that ended so.
+/// Whether a container is restarted after this termination.
 fn runs_again(pod: &PodView, container: &Container, end: &ContainerStateTerminated) -> bool {
     end.reason.as_deref() == Some(restart_all::REASON) || pod.restarts_after(container, end.exit_code)
 }
 
-/// Sidecars are among the pending only.
+/// Counts init containers by state. Sidecars only ever count as pending.
 #[derive(Default)]
 struct InitCount {
     running: usize,
@@ -597,7 +598,7 @@ impl InitCount {
         let mut count = Self::default();
         for (container, status) in pod.init_containers().iter().zip(statuses) {
             if init_role(container) == Role::Sidecar {
-                // It counts as initialized once it has started, now or before.
+                // A sidecar counts as initialized once it has started, now or before.
                 let has_started = status.started == Some(true) || has_last(status);
                 count.pending += usize::from(!has_started);
                 continue;
@@ -613,7 +614,7 @@ impl InitCount {
                 }
                 None => count.pending += 1,
             }
-            // A failed one that will run again keeps the pod pending.
+            // A failed init container that will run again keeps the pod pending.
             let is_done = state.terminated.is_some_and(|end| end.exit_code == 0);
             count.pending += usize::from(!is_done && count.failed > 0);
         }
@@ -668,12 +669,12 @@ fn image_of(container: &Container) -> String {
     container.image.clone().unwrap_or_default()
 }
 
-/// The API's times have whole seconds; comparing with what comes back needs ours to have them too.
+/// Truncates to whole seconds, as the API does, so that our times equal the ones that it returns.
 fn time(timestamp: Timestamp) -> Time {
     Time(Timestamp::from_second(timestamp.as_second()).unwrap_or(timestamp))
 }
 
-/// Whether the pod has ended for good.
+/// Whether the pod is in a terminal phase.
 pub fn is_final(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
@@ -695,8 +696,8 @@ pub fn is_on_its_way(status: &PodStatus) -> bool {
     lists.into_iter().flatten().flatten().all(is_quiet)
 }
 
-/// Whether the pod may have ended by the time that a client learns that it runs. `kubectl run -i` attaches to a running
-/// pod, but reads the log of one that has ended. So the status of a short program is held back for a moment.
+/// Whether the pod may have terminated by the time that a client learns that it runs. `kubectl run -i` attaches to a
+/// running pod, but reads the log of a terminated one. So the status of a short program is held back for a moment.
 pub fn may_be_over_soon(pod: &PodView, status: &PodStatus) -> bool {
     let is_by_hand = pod.containers().iter().any(|container| container.stdin_once == Some(true));
     let is_running = |container: &ContainerStatus| {
@@ -707,7 +708,7 @@ pub fn may_be_over_soon(pod: &PodView, status: &PodStatus) -> bool {
         && status.container_statuses.iter().flatten().all(is_running)
 }
 
-/// Statuses of a pod by container name: for whoever asks about one container.
+/// A pod's container statuses by name.
 pub fn by_name(status: &PodStatus) -> BTreeMap<&str, &ContainerStatus> {
     lists(status).into_iter().flatten().flatten().map(|status| (status.name.as_str(), status)).collect()
 }

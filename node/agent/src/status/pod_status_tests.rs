@@ -201,7 +201,7 @@ fn a_terminated_container_has_exit_code_reason_and_message() {
 
 #[test]
 fn a_crash_looping_container_is_waiting_with_its_last_state() {
-    // Also one that ends well again and again.
+    // Also for a container that repeatedly exits successfully.
     for exit_code in [0, 1] {
         let fixture =
             fixture(json!({})).ended("web", exit_code).waiting("web", "CrashLoopBackOff", "back-off 10s");
@@ -345,7 +345,7 @@ fn a_rejected_pod_has_no_container_statuses() {
         "startTime": "2023-11-14T22:13:20Z", "observedGeneration": 3, "conditions": conditions,
     });
     assert_eq!(fixture.json(), expected);
-    // An agent that was started since knows only what it says.
+    // A restarted agent knows only the reported status.
     (fixture.old, fixture.memory.failure) = (expected.clone(), None);
     assert_eq!(fixture.json(), expected);
 }
@@ -358,7 +358,7 @@ fn an_evicted_pod_becomes_failed_after_its_containers_have_ended() {
     };
     assert_eq!(evicted(fixture(json!({})).running("web")), ["Running", "", ""]);
     let failed = ["Failed", "Evicted", "too much"];
-    // Also one that ended well.
+    // Also for a container that exited successfully.
     for exit_code in [0, 137] {
         let ended = fixture(json!({})).ended("web", exit_code).terminated(Cause::Evicted);
         assert_eq!(evicted(ended), failed);
@@ -448,7 +448,7 @@ fn ephemeral_containers_have_a_status_and_do_not_affect_the_phase() {
     assert_eq!(container["state"]["running"]["startedAt"], "2023-11-14T22:13:10Z");
     assert_eq!((&container["ready"], container.get("started")), (&json!(false), None));
     assert_eq!(running["containerStatuses"].as_array().map(Vec::len), Some(1));
-    // One that was lost with the runtime is not run again.
+    // A container that was lost with the runtime is not run again.
     let mut lost = fixture(spec).running("web");
     lost.old = json!({ "phase": "Running", "ephemeralContainerStatuses": [{
         "name": "probe", "image": "x", "imageID": "", "ready": false, "restartCount": 0,

@@ -8,11 +8,11 @@ use naru_protocol::DESCRIPTORS_AVAILABLE;
 
 /// As the kubelet's `memory.available<100Mi`.
 const LEAST_MEMORY: u64 = 100 << 20;
-/// The part of all threads that must be left for the machine.
+/// One in this many threads of the host's limit must stay free.
 const LEAST_THREADS: u64 = 20;
 const CGROUP: &str = "/sys/fs/cgroup";
 
-/// Conditions of a Node that hold while something is missing.
+/// A Node condition that is true while a resource is short.
 pub struct Pressure {
     pub kind: &'static str,
     pub holds: bool,
@@ -20,7 +20,8 @@ pub struct Pressure {
     pub message: String,
 }
 
-/// As the machine is now, and the runtime by its own conditions. `full_disk` says how much room is missing, if any is.
+/// The current pressure conditions, from the host and from the runtime's own conditions. `full_disk` describes the
+/// shortage of disk space, if any.
 pub fn look(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pressure; 3] {
     let read = |path: &str| fs::read_to_string(path).ok();
     let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file).display().to_string());
@@ -33,7 +34,7 @@ pub fn look(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pr
         (of_cgroup("pids.current").as_deref().and_then(number), of_cgroup("pids.max")),
     ];
     let is_short = has_threads.into_iter().any(|(used, max)| {
-        // Without a limit it says "max".
+        // Without a limit, the file contains "max".
         used.zip(max.as_deref().and_then(number)).is_some_and(|(used, max)| used > max - max / LEAST_THREADS)
     });
     let short =
@@ -60,7 +61,7 @@ fn memory_pressure(left: Option<u64>) -> Pressure {
     pressure("MemoryPressure", missing, "HasSufficientMemory", "has sufficient memory available")
 }
 
-/// Kubernetes has no condition for descriptors; this one has the same meaning for whoever places pods.
+/// Also covers file descriptors: Kubernetes has no condition for them, and this one has the same effect on scheduling.
 fn pid_pressure(is_short: bool, runtime: Option<&cri::RuntimeCondition>) -> Pressure {
     let missing = match runtime {
         _ if is_short => {
@@ -81,7 +82,7 @@ fn threads(loadavg: &str) -> Option<u64> {
     loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
 }
 
-/// The number behind `name` in a file of such lines.
+/// The number after `name` in a file with a name and a value on each line.
 fn field(text: &str, name: &str) -> Option<u64> {
     number(text.lines().find_map(|line| line.strip_prefix(name))?)
 }
@@ -90,7 +91,7 @@ fn memory_left(meminfo: &str) -> Option<u64> {
     Some(field(meminfo, "MemAvailable:")? * 1024)
 }
 
-/// In a cgroup with a limit; pages of files that can be dropped at once are free.
+/// The free memory in a cgroup with a limit. Page cache that can be dropped at once counts as free.
 fn memory_left_in(max: Option<String>, current: Option<String>, stat: Option<String>) -> Option<u64> {
     let (max, current) = (number(&max?)?, number(&current?)?);
     let droppable = field(&stat?, "inactive_file").unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Status writes: per pod only the latest counts, and over all pods only so many are in flight.
+//! Writes pod statuses: only the latest of each pod, with a limit on the writes in flight.
 //!
-//! A start that goes quickly costs one write: a status that only says "on its way" is held back for a moment, and is
-//! never written if a better one comes meanwhile.
+//! A quick start costs one write: a status that only says "starting" is held back for a moment, and is never written if
+//! a newer one arrives meanwhile.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
@@ -23,7 +23,8 @@ use crate::{
     identity::PodIdentity,
 };
 
-/// The API writes what arrives together with one sync of the disk, so many at once are cheaper than a few.
+/// The maximum number of concurrent writes. The API server commits concurrent writes with one disk sync, so many at
+/// once are cheaper than a few.
 const IN_FLIGHT: usize = 64;
 const SOON: Duration = Duration::from_millis(1500);
 const MOMENT: Duration = Duration::from_millis(300);
@@ -41,7 +42,7 @@ pub struct StatusWriter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
     Now,
-    /// The pod may have ended before anybody can react to the status.
+    /// The pod may have terminated before any client can react to the status.
     InAMoment,
     /// Progress that the next status will most likely include.
     Soon,
@@ -77,7 +78,7 @@ struct Entry {
     written: Vec<oneshot::Sender<bool>>,
 }
 
-/// A write of one pod's status, while it is under way.
+/// An in-flight write of one pod's status.
 struct Turn<'a> {
     writer: &'a StatusWriter,
     uid: String,
@@ -99,7 +100,7 @@ impl StatusWriter {
         self.enqueue(pod, old, status, urgency, None);
     }
 
-    /// Writes at once and says whether the API has it; false when it will never take it.
+    /// Writes the status at once. Returns true when the API has stored it, false if it will never accept it.
     pub async fn publish_and_wait(
         &self,
         pod: &PodIdentity,
@@ -149,7 +150,7 @@ impl StatusWriter {
             {
                 let writer = self.clone();
                 writes.spawn(async move {
-                    // However it ends, the pod's next status has its turn.
+                    // However this write ends, the guard unblocks the pod's next status.
                     let _turn = Turn { writer: &writer, uid: entry.pod.uid.clone() };
                     writer.write(entry).await;
                 });
@@ -177,7 +178,7 @@ impl StatusWriter {
             }
         }
         while let Some(uid) = queue.due.pop_front() {
-            // A status that is just being written is looked at again after that.
+            // A pod with a write in flight is checked again after that write.
             if !queue.in_flight.contains(&uid)
                 && let Some(entry) = queue.waiting.remove(&uid)
             {
@@ -227,7 +228,7 @@ impl StatusWriter {
         }
     }
 
-    /// Back into the queue, unless something newer is there already.
+    /// Requeues the entry, unless a newer status is already queued.
     fn retry(&self, mut entry: Entry) {
         let mut queue = self.queue.lock().expect("no one panics holding it");
         let uid = entry.pod.uid.clone();

@@ -1,9 +1,9 @@
-//! Keeps room on the node's disk, as the kubelet does by its signal `nodefs.available`.
+//! Keeps free space on the node's disk, as the kubelet does by its signal `nodefs.available`.
 //!
-//! While less is left than the threshold says, the Node has the condition `DiskPressure`, so it gets no new pods. First the
-//! runtime removes images that nobody uses, and this agent the containers and logs of pods that have ended. If that is not
-//! enough, pods are evicted, one at a time: first those that have written more than they request, of these the least important,
-//! of these the one that would free the most.
+//! While free space is below the threshold, the Node has the condition `DiskPressure`, so it gets no new pods. First
+//! the runtime removes unused images, and this agent the containers and logs of terminated pods. If that is not enough,
+//! pods are evicted one at a time: first those that have written more than they request, then by lowest priority, then
+//! by the most space freed.
 
 use std::{
     cmp::Reverse,
@@ -20,7 +20,7 @@ use super::storage_limits::{CRITICAL_PRIORITY, RESOURCE, Usage};
 use crate::{shared::Shared, status::pod_status::is_final};
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// The condition stays so long after the last shortage. Otherwise a pod that fills the disk would come back at once.
+/// How long the condition stays after the last shortage. Otherwise a pod that fills the disk would come back at once.
 const TRANSITION: Duration = Duration::from_mins(5);
 
 /// The disk that has the node's data.
@@ -31,7 +31,7 @@ pub struct NodeDisk {
     last_shortage: Mutex<Option<(Instant, Shortage)>>,
 }
 
-/// Bytes. There are fewer available than the threshold says.
+/// Available disk space that is below the threshold. Both are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Shortage {
     threshold: u64,
@@ -39,7 +39,7 @@ struct Shortage {
 }
 
 impl Shortage {
-    /// Whether so many bytes are a noticeable part of what is missing: one percent.
+    /// Whether freeing this many bytes would noticeably reduce the shortage: by one percent.
     fn is_eased_by(self, bytes: u64) -> bool {
         bytes >= (self.threshold - self.available) / 100
     }
@@ -50,7 +50,7 @@ impl NodeDisk {
         Self { folder, threshold, last_shortage: Mutex::default() }
     }
 
-    /// How much room there was and should be, if there is too little, or was a few minutes ago.
+    /// Describes the available and the required disk space, if there is a shortage or was one a few minutes ago.
     pub fn pressure(&self) -> Option<String> {
         self.shortage();
         let last = *self.last_shortage.lock().expect("no one panics holding it");
@@ -82,7 +82,7 @@ fn quantity(bytes: u64) -> Quantity {
     Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-/// Evicts pods while there is too little room, until `shutdown`.
+/// Evicts pods while disk space is short, until `shutdown`.
 pub async fn run(shared: &Shared, shutdown: CancellationToken) {
     let mut was_short = false;
     while shutdown.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
@@ -92,7 +92,7 @@ pub async fn run(shared: &Shared, shutdown: CancellationToken) {
         let shortage = shared.disk.shortage();
         if let (Some(shortage), true) = (shortage, was_short) {
             shutdown.run_until_cancelled(evict_one(shared, shortage, &shutdown)).await;
-            // It has ended by the next look, which removes what it has written.
+            // The pod will have terminated by the next check, which removes its files.
             was_short = false;
         } else {
             was_short = shortage.is_some();
@@ -100,8 +100,8 @@ pub async fn run(shared: &Shared, shutdown: CancellationToken) {
     }
 }
 
-/// Removes the containers of all pods that have ended, with what they have written and their logs, as the kubelet does before it
-/// evicts a pod. Only their status stays.
+/// Removes the containers of all terminated pods, with their files and logs, as the kubelet does before it evicts a
+/// pod. Only their status stays.
 pub async fn remove_ended(shared: &Shared) {
     for (identity, observed) in shared.workers.observed() {
         if observed.sandboxes.is_empty() || observed.has_running() {
@@ -118,17 +118,18 @@ pub async fn remove_ended(shared: &Shared) {
             }
         }
         let logs = shared.directories.pod_logs(&identity);
-        let _ = tokio::task::spawn_blocking(move || guest_files::remove(&logs)).await; // There may be none.
+        let _ = tokio::task::spawn_blocking(move || guest_files::remove(&logs)).await; // The pod may have no logs.
     }
 }
 
-/// Whether the pod uses more than it requests, its priority, and the bytes beyond its request. The greatest goes first.
+/// Whether the pod uses more than it requests, its priority, and the bytes beyond its request. The highest rank is
+/// evicted first.
 type Rank = (bool, Reverse<i32>, u64);
 
 struct Candidate {
     uid: String,
     requested: Quantity,
-    /// Bytes.
+    /// Disk usage in bytes.
     used: u64,
 }
 
@@ -144,7 +145,7 @@ async fn evict_one(shared: &Shared, shortage: Shortage, stop: &CancellationToken
             continue;
         }
         let usage = Usage::of(&report.pod, &observed, shared, stop).await;
-        // Others fill the disk, such as another node of this machine.
+        // Something else fills the disk, such as another node on this host.
         if !shortage.is_eased_by(usage.total()) {
             continue;
         }

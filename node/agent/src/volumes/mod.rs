@@ -113,7 +113,7 @@ impl VolumeSources<'_> {
         if let Some(source) = &volume.empty_dir {
             let path = self.directories.volume(uid, "empty-dir", &volume.name);
             make_open_directory(&path).map_err(|error| error.to_string())?;
-            // Without root, it is a folder on disk.
+            // Without root, a memory volume is a directory on disk.
             if source.medium.as_deref() == Some("Memory") && rustix::process::geteuid().is_root() {
                 let limit = source.size_limit.as_ref().and_then(resources::units);
                 let mounted = naru_files::mount_memory(&path, limit.and_then(|bytes| bytes.try_into().ok()));
@@ -144,7 +144,7 @@ impl VolumeSources<'_> {
             let projections = source.sources.iter().flatten().enumerate().map(|(index, projection)| {
                 self.projection(projection, (volume.name.as_str(), index), mode, &directory)
             });
-            // Together, because most of them ask the API, and the pod waits for all.
+            // Concurrently, because most projections call the API, and the pod waits for all.
             let projected = join_all(projections.collect::<Vec<_>>()).await;
             let mut payload = Payload::new();
             for part in projected {
@@ -156,7 +156,7 @@ impl VolumeSources<'_> {
         }
     }
 
-    /// Lets the pod's `fsGroup` read and write the folder, and own the files that are created there.
+    /// Lets the pod's `fsGroup` read and write the directory, and own the files that are created there.
     fn give_to_group(&self, folder: &Path) -> Result<(), String> {
         let group = fs_group(self.pod);
         let give = |group| {
@@ -251,7 +251,7 @@ impl VolumeSources<'_> {
         Ok(payload)
     }
 
-    /// The certificates to trust, by the name of their bundle or by who signs with them.
+    /// The certificates to trust, selected by bundle name or by signer.
     async fn trust_bundle(
         &self,
         source: &ClusterTrustBundleProjection,
@@ -400,7 +400,7 @@ fn kind_of(volume: &Volume) -> String {
     fields.find(|name| *name != "name").cloned().unwrap_or_else(|| "unknown".into())
 }
 
-/// Changes the group of everything in a folder that no container can write to.
+/// Changes the group of everything in a directory that no container can write to.
 fn give_all_to_group(folder: &Path, group: u32) -> std::io::Result<()> {
     std::os::unix::fs::lchown(folder, None, Some(group))?;
     for entry in fs::read_dir(folder)? {
@@ -492,7 +492,7 @@ pub fn mounts(
     container.volume_mounts.iter().flatten().map(mount).collect()
 }
 
-/// Whether a mounted volume has to be looked at again from time to time.
+/// Whether a mounted volume must be refreshed periodically.
 pub fn may_change(volume: &Volume) -> bool {
     is_text(volume) || (is_persistent(volume) && volume.nfs.is_none())
 }
@@ -524,7 +524,7 @@ pub fn devices(
     container.volume_devices.iter().flatten().map(device).collect()
 }
 
-/// Holds text from the API, which may change.
+/// Whether the volume holds text from the API, which may change.
 pub fn is_text(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -536,8 +536,8 @@ fn is_recursively_read_only(mount: &VolumeMount) -> bool {
     matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
 }
 
-/// The path on this machine that is mounted. In a path with `/./`, containers can change what follows. The runtime opens
-/// that part once, when it creates the container, and follows no links there.
+/// The host path that is mounted. In a path with `/./`, containers can change what follows. The runtime opens that part
+/// once, when it creates the container, and follows no links there.
 fn host_path_of(
     volume: &Volume,
     path: &Path,
@@ -572,10 +572,11 @@ fn host_path_of(
             let inside = guest_files::make_below(&root, sub_path.as_ref()).map_err(failed)?;
             Ok(format!("{}/./{}", root.display(), inside.display()))
         }
-        // Only privileged containers may do this. They get the node's mounts, too, which a folder that is opened once has not.
+        // Only privileged containers may do this. They also get the node's mounts, which a directory that is opened
+        // once would lack.
         None if mount.mount_propagation.as_deref() == Some("Bidirectional") => Ok(path.display().to_string()),
-        // Another pod may have a folder mounted that this one is in. And a folder that is opened once can be mounted without the
-        // mounts below it, which would be writable.
+        // Another pod may have a parent directory mounted. And a directory that is opened once can be mounted without
+        // its submounts, which would be writable.
         None if (volume.host_path.is_some() || is_persistent(volume) || is_recursive) && path.is_dir() => {
             Ok(format!("{}/./", path.display()))
         }

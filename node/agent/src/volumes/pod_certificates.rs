@@ -29,7 +29,7 @@ use crate::{
     status::{EventKind, Events},
 };
 
-/// Milliseconds between looks at the request that a starting pod waits for: most signers answer at once.
+/// Milliseconds between polls of the request that a starting pod waits for: most signers respond at once.
 const LOOKS: [u64; 4] = [50, 100, 200, 400];
 /// The number of seconds over which renewals are spread for pods that started together.
 const SPREAD_SECONDS: i64 = 300;
@@ -39,7 +39,7 @@ const OVERDUE_AFTER: SignedDuration = SignedDuration::from_secs(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
     pub key: String,
-    /// The certificate, then those that vouch for it.
+    /// The certificate, followed by its issuers.
     pub chain: String,
 }
 
@@ -59,7 +59,7 @@ struct Record {
     refusal: Option<String>,
 }
 
-/// Waits for its signer.
+/// A certificate request that waits for its signer.
 struct Request {
     name: String,
     key: String,
@@ -69,7 +69,7 @@ struct Issued {
     credential: Credential,
     refresh_at: Timestamp,
     ends_at: Timestamp,
-    /// Reasons of the events that were written about it.
+    /// Reasons of the events that were written about this certificate.
     told: Vec<&'static str>,
 }
 
@@ -81,7 +81,7 @@ impl PodCertificates {
     /// The current key and certificates of a volume's source. `None` until the first certificate is issued.
     ///
     /// # Errors
-    /// The reason why there is no certificate. A signer's refusal is final.
+    /// The reason why there is no certificate. A signer's rejection is final.
     pub async fn credential(
         &self,
         pod: &PodView,
@@ -90,7 +90,7 @@ impl PodCertificates {
         events: &Events,
     ) -> Result<Option<Credential>, String> {
         let key = (pod.identity.uid.clone(), volume.to_owned(), index);
-        // Only the pod's own worker comes for it, so nobody misses the record meanwhile.
+        // Only the pod's own worker uses the record, so it can be taken out of the map meanwhile.
         let mut record = self.records().remove(&key).unwrap_or_default();
         let progress = self.advance(&mut record, pod, source, events).await;
         let answer = record.answer(progress);
@@ -141,7 +141,7 @@ impl PodCertificates {
         Ok(())
     }
 
-    /// The name of the new request.
+    /// Creates a certificate request and returns its name.
     async fn ask(
         &self,
         pod: &PodView,
@@ -182,14 +182,14 @@ impl PodCertificates {
         self.cluster.request_certificate(namespace, &request).await
     }
 
-    /// Takes over what the signer has said by now.
+    /// Updates the record from the request's current status.
     async fn look(&self, record: &mut Record, pod: &PodIdentity, events: &Events) -> Result<(), String> {
         let Some(request) = &record.request else { return Ok(()) };
         let answer = self.cluster.requested_certificate(&pod.namespace, &request.name).await;
         let status = match answer {
             Ok(status) => status,
             Err(ClusterError::NotFound(_)) => {
-                record.request = None; // Somebody removed it; the next time asks anew.
+                record.request = None; // The request was deleted; the next attempt creates a new one.
                 return Ok(());
             }
             Err(error) => return Err(error.to_string()),
@@ -241,7 +241,7 @@ impl Issued {
         }
     }
 
-    /// Tells, once each, that the next certificate is late.
+    /// Warns that the renewal is late, once per event reason.
     fn warn(&mut self, pod: &PodIdentity, events: &Events, now: Timestamp) {
         for (limit, reason, message) in [
             (
@@ -285,8 +285,8 @@ fn new_key(key_type: &str) -> Result<(String, Vec<u8>), String> {
     Ok((pem("PRIVATE KEY", &key), proof))
 }
 
-/// Makes an Ed25519 key in version 2 of PKCS #8 one in version 1, which has no place for the public half: OpenSSL reads
-/// no other.
+/// Converts an Ed25519 key from PKCS #8 version 2 to version 1, which omits the public key: OpenSSL reads only
+/// version 1.
 fn drop_public_half(key: &mut Vec<u8>) {
     const LENGTH: u8 = 48;
     key.truncate(LENGTH.into());
@@ -302,7 +302,7 @@ fn only_certificates(chain: &str) -> String {
     certificates.map(|certificate| pem("CERTIFICATE", &certificate)).collect()
 }
 
-/// Binary data as text, between lines that say what it is.
+/// Encodes DER as PEM with this label.
 pub fn pem(label: &str, der: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
@@ -337,7 +337,7 @@ mod tests {
             }
         }
 
-        /// Issues certificates of that content, to be renewed and to end so many seconds from now.
+        /// Issues certificates with this content. The times of renewal and expiry are in seconds from now.
         fn issue(&self, content: &str, refresh_in: i64, ends_in: i64) {
             let at = |seconds| Time(Timestamp::now() + SignedDuration::from_secs(seconds));
             self.cluster.judge_certificates(json!({

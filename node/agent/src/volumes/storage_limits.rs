@@ -1,8 +1,8 @@
 //! Evicts pods that exceed a limit for local storage: the `sizeLimit` of an emptyDir, or the
 //! `ephemeral-storage` limits for files and logs that containers write.
 //!
-//! Only pods with such limits are known here. They are looked at one after the other while they run, off the threads of
-//! everybody else and at a bounded rate; all other pods cost nothing.
+//! Only pods with such limits are tracked. They are measured one after the other while they run, off the async threads
+//! and at a bounded rate; all other pods cost nothing.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// The pause after each running pod, so that at most 200 are measured per second.
+/// The delay after each running pod, so that at most 200 are measured per second.
 const PAUSE: Duration = Duration::from_millis(5);
 pub(super) const RESOURCE: &str = "ephemeral-storage";
 /// Pods of this priority and above are never evicted, as others depend on them.
@@ -51,7 +51,7 @@ struct Limits {
 struct EmptyDir {
     name: String,
     limit: Option<Quantity>,
-    /// Whether it counts for the pod's own limit, if there is one: memory is no storage.
+    /// Whether the volume counts towards the pod's own limit, if there is one. Volumes in memory do not.
     counts_for_pod: bool,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Everything that goes with the pod, which runs.
+    /// Measures everything on disk that would be deleted with this running pod.
     pub(super) async fn of(
         pod: &PodView,
         observed: &ObservedPod,
@@ -181,7 +181,7 @@ impl Limits {
     }
 }
 
-/// A limit of zero is none.
+/// A limit of zero means no limit.
 fn positive(quantity: &ApiQuantity) -> Option<Quantity> {
     Quantity::try_from(quantity).ok().filter(|limit| *limit > Quantity::ZERO)
 }
@@ -225,7 +225,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     }
 }
 
-/// Measures each of them once, until `stop` is cancelled.
+/// Measures each pod with limits once, until `stop` is cancelled.
 pub async fn look(shared: &Shared, stop: &CancellationToken) {
     for watched in shared.storage_limits.alive() {
         watched.look(shared, stop).await;

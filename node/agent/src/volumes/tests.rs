@@ -127,7 +127,7 @@ async fn a_claim_is_mounted_once_it_is_bound() {
     );
     let paths = set_up_from(claim("Bound"), directory.path(), volume.clone()).await.unwrap();
     assert_eq!(paths["v"], data.path());
-    // The agent has noted it, and can do without the API.
+    // The agent has a state record of the volume, and does not need the API.
     let paths = set_up_from(FakeCluster::default(), directory.path(), volume).await.unwrap();
     assert_eq!(paths["v"], data.path());
 }
@@ -169,7 +169,7 @@ async fn a_projected_certificate_is_kept_until_a_new_one_is_issued() {
     assert_eq!(read("chain.pem"), certificate);
     assert_eq!(read("all.pem"), format!("{key}{certificate}"));
 
-    // The next agent has no record of the certificate, and its own request has no answer yet.
+    // The next agent has no record of the certificate, and its own request is still pending.
     set_up(directory.path(), volume).await.unwrap();
     assert_eq!(read("key.pem"), key);
 }

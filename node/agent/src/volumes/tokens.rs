@@ -24,7 +24,7 @@ pub fn expiration(token: &str) -> Option<Timestamp> {
     Timestamp::from_second(claims(token)?.exp).ok()
 }
 
-/// Whether less than four fifths of the time that was asked for have passed since the token was issued.
+/// Whether less than four fifths of the requested lifetime have passed since the token was issued.
 ///
 /// The token itself says when that was, so that nothing needs to be remembered, not even by the next agent.
 pub fn is_young(token: &str, seconds: i64, now: Timestamp) -> bool {

@@ -34,12 +34,13 @@ pub fn is_safe(path: &str) -> bool {
         && Path::new(path).components().all(|part| matches!(part, Component::Normal(_)))
 }
 
-/// The path of a folder or file in the volume. If there is none, an empty folder is created, as by the kubelet, unless a
-/// file with this name is still to come.
+/// The path of a directory or file in the volume. If there is none, an empty directory is created, as by the kubelet,
+/// unless a file with this name is still to come.
 pub fn part(directory: &Path, path: &str) -> io::Result<PathBuf> {
     let part = directory.join(path);
     if part.is_dir() {
-        // Files are copied or held by whoever mounts them; a folder must still have its files after the next change.
+        // A mounted file is copied or held open, but a mounted directory must still have its files after the next
+        // update.
         let version = fs::read_link(directory.join(DATA))?;
         fs::write(mark(directory, &version), "")?;
         return Ok(directory.join(version).join(path));
@@ -52,7 +53,7 @@ pub fn part(directory: &Path, path: &str) -> io::Result<PathBuf> {
     Ok(nothing)
 }
 
-/// The file that says that a folder of this version is mounted: the version stays as long as the volume.
+/// The marker file that says that a directory of this version is mounted: the version then stays as long as the volume.
 fn mark(directory: &Path, version: &Path) -> PathBuf {
     directory.join(format!("{}.mounted", version.display()))
 }
@@ -116,7 +117,7 @@ fn write_files(directory: &Path, payload: &Payload) -> io::Result<()> {
     Ok(())
 }
 
-/// Links for what is new at the top, and none for what is gone.
+/// Creates links for new top-level names, and removes stale ones.
 fn link_names(directory: &Path, payload: &Payload, is_first: bool) -> io::Result<()> {
     let top = |path: &str| path.split('/').next().unwrap_or_default().to_owned();
     let wanted: BTreeSet<_> = payload.keys().map(|path| top(path)).collect();

@@ -66,14 +66,14 @@ impl Entry {
                 endpoints: backends.usable(&port.name, protocol, policy == "Local").into(),
                 affinity,
                 sleeper: sleeper.clone(),
-                is_counted: is_counted && protocol != Protocol::Sctp, // Only the kernel forwards that.
+                is_counted: is_counted && protocol != Protocol::Sctp, // Only the kernel forwards SCTP.
                 ..Targets::default()
             };
             if service.cluster_ips.is_empty() && protocol == Protocol::Tcp {
                 let number = port.port as u16;
                 let frontend = headless.remove(&number);
                 let frontend = frontend.unwrap_or_else(|| Arc::new(Frontend::new(&self.traffic)));
-                // Only gateways ask for it, and the policy and the sleep of headless Services have no effect.
+                // Only gateways use this frontend; traffic policy and sleeping have no effect for headless Services.
                 frontend.set(Targets { sleeper: None, ..targets("Cluster") });
                 self.headless.insert(number, frontend);
             }
@@ -147,13 +147,13 @@ struct SlicePort {
 struct Backend {
     address: IpAddr,
     is_ready: bool,
-    /// Whether it is on this node.
+    /// Whether the endpoint is on this node.
     is_local: bool,
 }
 
 impl<'a> Backends<'a> {
     fn new(slices: impl Iterator<Item = &'a EndpointSlice> + Clone, settings: &'a Settings) -> Self {
-        // Connections that wait for a new pod need not risk one that is ending.
+        // Connections that can wait for a new pod need not risk a terminating one.
         let can_wait = slices.clone().any(|slice| slice.wakes_up);
         let mut by_port: HashMap<_, Vec<_>> = HashMap::new();
         for slice in slices {
@@ -177,8 +177,8 @@ impl<'a> Backends<'a> {
         Self { settings, by_port }
     }
 
-    /// The endpoints that new connections may go to: the ready ones, or, when there is none, those that are ending
-    /// but still serve, so that a rollout of a single pod drops nothing.
+    /// The endpoints for new connections: the ready ones or, if there are none, those that are terminating but still
+    /// serve, so that a rollout of a single pod drops nothing.
     fn usable(&self, port: &str, protocol: Protocol, only_local: bool) -> Vec<SocketAddr> {
         let of_port = self.by_port.get(&(port, protocol)).into_iter().flatten();
         let all = of_port.flat_map(|port| port.backends.iter().map(|backend| (backend, port.number)));
@@ -214,8 +214,8 @@ fn outside_addresses(service: &Service, settings: &Settings) -> BTreeMap<IpAddr,
     addresses
 }
 
-/// The clients to which `externalTrafficPolicy` does not apply: pods of the cluster, and programs of this machine. Those have one
-/// of its addresses, or the one to which they connect.
+/// The clients to which `externalTrafficPolicy` does not apply: pods of the cluster, and programs on this host. The
+/// latter have one of the host's addresses, or the one to which they connect.
 fn clients_inside(service: &Service, settings: &Settings) -> Arc<[IpNet]> {
     let cluster = cluster_range(service);
     let twin = cluster.and_then(loopback::ipv6_range).map(IpNet::from);
@@ -228,7 +228,7 @@ fn clients_inside(service: &Service, settings: &Settings) -> Arc<[IpNet]> {
 /// The clients that may connect to `address` of a load balancer.
 fn sources(service: &Service, address: IpAddr, settings: &Settings) -> Arc<[IpNet]> {
     let mut sources: Vec<IpNet> = parsed(&service.load_balancer_source_ranges).collect();
-    // A program of the machine that connects to an address of this machine has that address itself.
+    // A host program that connects to a local address also has it as its source address.
     if settings.node_addresses.iter().any(|node| sources.iter().any(|source| source.contains(node))) {
         sources.push(address.into());
     }

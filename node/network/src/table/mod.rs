@@ -37,7 +37,7 @@ pub enum Protocol {
 impl Protocol {
     pub(super) const ALL: [Self; 3] = [Self::Tcp, Self::Udp, Self::Sctp];
 
-    /// As `nft` names it.
+    /// The protocol, as `nft` names it.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -87,7 +87,8 @@ pub(super) struct Table {
     for_listeners: PendingChanges,
 }
 
-/// Ports that are passed on together. More would delay changes of others: the kernel takes them for 50 ms.
+/// The maximum number of ports applied in one batch. More would delay other changes: the kernel needs 50 ms for this
+/// many.
 const PIECE: usize = 1000;
 
 /// The changes since the last call.
@@ -95,13 +96,13 @@ const PIECE: usize = 1000;
 struct PendingChanges {
     /// By service; host ports have none.
     changed: HashMap<Option<ServiceKey>, HashSet<FrontendKey>>,
-    /// Whether it is everything.
+    /// Whether everything must be applied again.
     is_whole: bool,
 }
 
 impl PendingChanges {
-    /// All frontends (and true), or the next [`PIECE`] of what has changed. The smallest services come first, and only those that
-    /// are larger than a piece are divided: so nobody waits for a service with thousands of ports.
+    /// Takes all frontends (and returns true), or the next [`PIECE`] of the changed ones. The smallest services come
+    /// first, and only those larger than a batch are split, so that none waits for a service with thousands of ports.
     fn take(&mut self, all: &AHashMap<FrontendKey, Arc<Frontend>>) -> (bool, Vec<FrontendKey>) {
         if self.is_whole {
             *self = Self::default();
@@ -138,7 +139,7 @@ const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// A socket that should exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SocketRules {
-    /// Other nodes of this machine listen there as well.
+    /// Whether other nodes of this host listen on the same address.
     pub is_shared: bool,
     /// It is no error if the address is taken.
     pub is_best_effort: bool,
@@ -147,12 +148,12 @@ pub(super) struct SocketRules {
 /// Addresses whose sockets may have to change.
 #[derive(Debug)]
 pub(super) struct Listens {
-    /// Whether there must be no others.
+    /// Whether the list is complete, so that all other sockets must be closed.
     pub is_whole: bool,
     pub listens: HashSet<Listen>,
 }
 
-/// A port of the host that leads to one pod.
+/// A host port that is forwarded to one pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct HostPort {
     /// None is every address of the node.
@@ -164,8 +165,8 @@ pub struct HostPort {
 /// The pods with one address, as EndpointSlices name them.
 #[derive(Debug, Default)]
 pub(super) struct PodsAtAddress {
-    /// Namespaces and names. There are several where pods have the node's address (`hostNetwork`), or where a user claims so,
-    /// who must not get the right pod's requests instead of it.
+    /// Namespaces and names. There are several if pods share the node's address (`hostNetwork`), or if a user's slice
+    /// claims the address; that must not take the request counts away from the real pod.
     pub names: BTreeSet<(String, String)>,
     /// Whether all connections to their Services pass a node's proxy, which counts them.
     pub are_counted: bool,
@@ -199,7 +200,7 @@ impl Table {
         self.tell_all();
     }
 
-    /// Has the kernel and the listeners get everything anew.
+    /// Marks everything as pending for nftables and the listeners.
     pub(super) fn tell_all(&mut self) {
         self.for_kernel.is_whole = true;
         self.for_listeners.is_whole = true;
@@ -258,7 +259,7 @@ impl Table {
         self.keys_at(listen).find_map(|frontend_key| self.frontends.get(&frontend_key).cloned())
     }
 
-    /// The frontends that an address may belong to, the first one that exists.
+    /// The keys of the frontends that an address may belong to. The first that exists wins.
     fn keys_at(&self, listen: Listen) -> impl Iterator<Item = FrontendKey> {
         let ip = listen.address.ip();
         let is_node = self.settings.node_addresses.contains(&ip) || ip == LOCALHOST;
@@ -278,7 +279,7 @@ impl Table {
         Some(format!("{}/{}", key.namespace, key.name))
     }
 
-    /// Answers where it is served.
+    /// Sets a host port's target. Returns the addresses at which the port is served.
     pub(super) fn set_host_port(&mut self, host: HostPort, target: SocketAddr) -> Vec<Listen> {
         let frontend = Frontend::default();
         frontend.set(Targets { endpoints: [target].into(), ..Targets::default() });
@@ -287,7 +288,7 @@ impl Table {
         self.listens(FrontendKey::HostPort(host))
     }
 
-    /// Only if it still leads there.
+    /// Removes the host port, only if it still forwards to `target`.
     pub(super) fn remove_host_port(&mut self, host: HostPort, target: SocketAddr) {
         let frontend_key = FrontendKey::HostPort(host);
         if self.frontends.get(&frontend_key).is_some_and(|frontend| frontend.has_endpoint(target)) {
@@ -306,7 +307,7 @@ impl Table {
         Listens { is_whole, listens: changed.into_iter().flat_map(|changed| self.listens(changed)).collect() }
     }
 
-    /// Whether [`Self::take_listens`] or [`Self::take_changes`] has more to tell.
+    /// Whether [`Self::take_listens`] or [`Self::take_changes`] has more to return.
     pub(super) fn has_pending_changes(&self) -> bool {
         let pending = [&self.for_listeners, &self.for_kernel];
         pending.iter().any(|changes| changes.is_whole || !changes.changed.is_empty())
@@ -325,9 +326,9 @@ impl Table {
             return None;
         }
         Some(match frontend_key {
-            // Pods need no listener, and a machine without a route to the address can have none.
+            // Pods need no listener, and a host without a route to the address can have none.
             FrontendKey::Service(_) => SocketRules { is_shared: true, is_best_effort: !ip.is_loopback() },
-            // Other clusters and programs of the machine have its localhost and its own addresses, too.
+            // Other clusters and host programs share the host's localhost and its own addresses.
             FrontendKey::NodePort(..) | FrontendKey::HostPort(HostPort { ip: None, .. }) => {
                 let is_best_effort = ip == LOCALHOST || self.settings.optional_addresses.contains(&ip);
                 SocketRules { is_shared: false, is_best_effort }
@@ -336,7 +337,7 @@ impl Table {
         })
     }
 
-    /// Where a frontend is served by sockets.
+    /// The socket addresses at which a frontend is served.
     fn listens(&self, frontend_key: FrontendKey) -> Vec<Listen> {
         let (port, protocol) = match frontend_key {
             FrontendKey::Service(listen) => return vec![listen],
@@ -444,7 +445,7 @@ impl Table {
 
     /// Makes the frontends of these services anew. Returns whether one of the old ones is gone.
     fn derive(&mut self, keys: BTreeSet<(String, String)>) -> bool {
-        // First everything goes, then everything comes, so that an address may move from one service to another.
+        // Remove all old frontends before adding new ones, so that an address may move from one service to another.
         let (mut kept, mut changed) = (HashMap::new(), Vec::<(ServiceKey, FrontendKey)>::new());
         self.displaced.retain(|key| !keys.contains(key));
         for (namespace, name) in &keys {
@@ -470,7 +471,7 @@ impl Table {
                     self.displaced.insert(sort_key(&key));
                     continue;
                 }
-                // Round robin and affinity go on where they were.
+                // Keep the round-robin position and session affinity.
                 let frontend = kept.remove(&(key.clone(), frontend_key));
                 let frontend = frontend.unwrap_or_else(|| Arc::new(Frontend::new(&entry.traffic)));
                 frontend.set(targets);

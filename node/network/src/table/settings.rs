@@ -16,7 +16,7 @@ pub(crate) struct Settings {
     pub node_addresses: Vec<IpAddr>,
     /// The node addresses at which a port may be taken by others.
     pub optional_addresses: Vec<IpAddr>,
-    /// The authorities that sign the API server's certificate, in DER.
+    /// The CAs that sign the API server's certificate, in DER.
     pub api_authorities: Arc<Vec<Vec<u8>>>,
     /// Where this node reaches the API server.
     pub api_address: Option<SocketAddr>,
@@ -48,9 +48,9 @@ impl Settings {
         }
     }
 
-    /// Whether a Service may lead there. Endpoints are written by users, and this node connects to them with its own rights: they
-    /// must not open what trusts whoever is on the same machine or link. Only in network mode `loopback` pods have loopback
-    /// addresses; in mode `host`, just the API server may have one.
+    /// Whether a Service may forward to this endpoint. Users write endpoints, and this node connects to them with its
+    /// own privileges: they must not expose servers that trust clients on the same host or link. Pods have loopback
+    /// addresses only in network mode `loopback`; in mode `host`, only the API server may have one.
     pub(super) fn allows(&self, endpoint: SocketAddr) -> bool {
         let is_never_allowed = match endpoint.ip() {
             IpAddr::V4(address) => {
@@ -69,8 +69,8 @@ impl Settings {
         self.node_addresses.first().is_some_and(IpAddr::is_loopback)
     }
 
-    /// The endpoint's address for this node. An API server that listens on all addresses calls itself `127.0.0.1`, which on other
-    /// machines leads elsewhere: there it is where the agent reaches it.
+    /// The endpoint's address as seen from this node. An API server that listens on all addresses advertises
+    /// `127.0.0.1`, which is wrong on other hosts: there, the address that the agent uses replaces it.
     pub(super) fn locate(&self, endpoint: SocketAddr) -> SocketAddr {
         let api = self.api_address.filter(|api| api.port() == endpoint.port() && !api.ip().is_loopback());
         api.filter(|_| endpoint.ip().is_loopback() && !self.is_on_loopback()).unwrap_or(endpoint)

@@ -66,7 +66,7 @@ fn reached_by(client: &str, table: &Table, address: &str) -> Vec<String> {
     failed.iter().map(ToString::to_string).collect()
 }
 
-/// The sockets that are wanted of those that may have changed.
+/// The sockets that should be open, among those that may have changed.
 fn sockets(table: &mut Table) -> Vec<String> {
     let listens = table.take_listens().listens;
     let wanted = listens.into_iter().filter(|listen| table.wanted(*listen, false).is_some());
@@ -107,7 +107,7 @@ fn local_policies_keep_to_this_node() {
     assert!(reached(&table, "10.0.0.1:30080").is_empty());
 }
 
-/// The node `amber`, which is the machine 10.0.0.1, and a Service with `externalTrafficPolicy: Local`.
+/// The node `amber` on the host 10.0.0.1, and a Service with `externalTrafficPolicy: Local`.
 fn table_with_local_policy(endpoints: Change) -> Table {
     let reset = Reset {
         node_name: "amber".to_owned(),
@@ -129,7 +129,7 @@ fn an_external_policy_does_not_apply_to_clients_in_the_cluster() {
     let (here, there) = (endpoint("10.5.0.1", "ready"), endpoint("10.6.0.2", "ready"));
     let mut table = table_with_local_policy(slice("back", "a", 8080, vec![here, there.clone()]));
     let external = ["10.0.0.1:30080", "192.168.1.240:80"];
-    // Pods of both nodes, and programs of this machine.
+    // Pods of both nodes, and programs on this host.
     let inside = ["10.5.0.7", "10.6.0.7", "10.0.0.1", "127.0.0.1", "192.168.1.240"];
     for address in external {
         assert_eq!(reached_by("10.0.0.2", &table, address), ["10.5.0.1:8080"]);
@@ -181,7 +181,7 @@ fn an_external_address_leads_to_the_first_service_that_names_it_and_then_to_the_
     assert_eq!(reached(&table, "192.0.2.1:80"), ["10.5.0.11:8080"]);
 }
 
-/// The endpoints of these that a Service leads to, on a node with this address.
+/// The given endpoints that a Service may forward to, on a node with this address.
 fn allowed(node: &str, endpoints: &[&str]) -> Vec<String> {
     let reset = Reset {
         node_addresses: vec![node.to_owned(), "127.0.0.1".to_owned()],
@@ -195,7 +195,7 @@ fn allowed(node: &str, endpoints: &[&str]) -> Vec<String> {
         Settings::from_reset(&reset),
         vec![service("back", "10.4.0.9", both), slice("back", "a", 6000, endpoints)],
     );
-    // The same for the rules of the kernel, which get only what has an address of their family.
+    // Check the nftables rules too, which get only endpoints with an address of their family.
     let found: BTreeSet<_> =
         ["10.4.0.9:80", "[fd00::9]:80"].iter().flat_map(|address| reached(&table, address)).collect();
     let ports = table.take_changes().ports;
@@ -318,7 +318,7 @@ fn requests_of_gateways_to_a_headless_service_go_round() {
     };
     let first = choose(&table);
     assert_ne!(choose(&table), first);
-    // The turn and the clients outlive changes.
+    // The round-robin position and session affinity survive changes.
     let sticky = |service: &mut Service| service.session_affinity = "ClientIP".to_owned();
     table.apply(vec![service("back", "", sticky)]);
     assert_eq!(choose(&table), first);
@@ -342,7 +342,7 @@ fn a_service_with_thousands_of_ports_delays_no_other() {
     }
     table.apply(vec![large, slice_of_large]);
     assert_eq!(table.take_changes().ports.len(), PIECE);
-    // Another one comes between.
+    // Another service changes in between.
     table.apply(vec![service("small", "10.4.0.10", |_| {}), slice("small", "b", 80, ready())]);
     let ports = table.take_changes().ports;
     let is_small = |listen: &Listen| listen.address == "10.4.0.10:80".parse().unwrap();

@@ -13,13 +13,13 @@ use crate::{backend::RunningContainer, container::nanoseconds};
 /// The number of sandboxes that are removed at a time.
 const REMOVALS: usize = 8;
 
-/// Containers and namespaces that exist, by ID. After a restart of the machine, there are no namespaces.
+/// Containers and namespaces that exist, by ID. After a reboot, there are no namespaces.
 pub struct Leftovers {
     containers: HashMap<String, Container>,
     namespaces: HashMap<String, Namespaces>,
 }
 
-/// A container that was started by an earlier process. It may have ended since.
+/// A container that was started by an earlier process. It may have exited since.
 pub struct Adopted {
     pub running: Arc<dyn RunningContainer>,
     /// Nanoseconds since 1970.
@@ -41,7 +41,7 @@ impl Leftovers {
 }
 
 impl Linux {
-    /// The notes about all sandboxes, by ID.
+    /// The state records of all sandboxes, by ID.
     pub fn notes(&self) -> Vec<(String, SandboxNote, Vec<ContainerStatus>)> {
         let read = |folder: fs::DirEntry| {
             let (sandbox, containers) = Notes::read(&folder.path())?;
@@ -79,7 +79,7 @@ impl Linux {
         Some(Adopted { running: Arc::new(Running { container, _lease: lease }), started_at, stdin })
     }
 
-    /// Removes what was not taken over. `is_known` tells the sandboxes that were.
+    /// Removes everything that was not adopted. `is_known` returns whether a sandbox was adopted.
     pub async fn remove_left(&self, mut left: Leftovers, is_known: impl Fn(&str) -> bool) {
         let remove = async |container: Container| {
             if let Err(error) = container.remove().await {
@@ -97,7 +97,7 @@ impl Linux {
                 gone.push((id, namespaces, cgroup));
             }
         }
-        // Network plugins take a while for each, and after a restart of the machine, all are gone.
+        // Network plugins take a while for each sandbox, and after a reboot all sandboxes must be removed.
         let remove = |(id, namespaces, cgroup): (String, _, _)| async move {
             self.remove_sandbox(&id, namespaces, cgroup).await;
         };

@@ -1,12 +1,12 @@
-//! Linux containers: what CRI asks for, in an OCI runtime's terms.
+//! Linux containers: translates CRI requests for an OCI runtime.
 //!
 //! The containers of a pod share the network, IPC and UTS namespaces of its sandbox, with WebAssembly containers beside them: the
 //! sandbox has its namespaces before its first container ([`Linux::open_sandbox`]). All of them outlive this process: the next one
 //! finds them by [`Notes`].
 
 mod leftovers; // Containers of an earlier process.
-mod notes; // For the next process.
-mod plugins; // Networks that others make.
+mod notes; // State records for the next process.
+mod plugins; // Pod networks of CNI plugins.
 mod pod_cgroup; // Limits of whole pods.
 mod session; // The streams of programs.
 mod spec; // From CRI's description to an OCI runtime's.
@@ -50,57 +50,57 @@ pub use notes::{Notes, SandboxNote};
 pub use plugins::{PodPlugins, maps_ports};
 use pod_cgroup::PodCgroup;
 
-/// The names that every pod knows.
+/// The entries in every pod's hosts file.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
 /// The address of the node, which says who makes its network.
 #[derive(Debug, Clone, Copy)]
 pub enum NodeAddress {
-    /// One of the cluster's in network mode `host`. The node has its DNS server there.
+    /// An address of the cluster, in network mode `host`. The node has its DNS server there.
     OfCluster(Ipv4Addr),
-    /// The machine's own, under another kubelet. Naru leaves the machine's network as it is.
+    /// The host's own address, under another kubelet. Naru leaves the host's network as it is.
     OfMachine(Ipv4Addr),
 }
 
 /// Runs Linux containers in network mode `host`.
 pub struct Linux {
     containers: Containers,
-    /// All that were created and not removed, by ID.
+    /// All containers that were created and not removed, by ID.
     created: Mutex<HashMap<String, Container>>,
     /// The path of the pod's cgroup, by sandbox ID. The sandboxes of one pod share it.
     pod_cgroups: Mutex<HashMap<String, PathBuf>>,
     node_address: Ipv4Addr,
     /// `None` under another kubelet.
     host: Option<HostNetwork>,
-    /// They connect pods once they are in charge.
+    /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
     images: ImageStore,
-    /// Each sandbox has a folder here, with its notes and the files that its containers see as `/etc/resolv.conf` and
-    /// `/etc/hostname`.
+    /// Each sandbox has a directory here, with its state records and the files that its containers see as
+    /// `/etc/resolv.conf` and `/etc/hostname`.
     folder: PathBuf,
 }
 
 /// The namespaces, cgroup and files that the Linux containers of one sandbox share.
 pub struct LinuxSandbox {
     pub namespaces: Namespaces,
-    /// With `hostNetwork`, the node's. Not set until the sandbox is connected.
+    /// The network namespace; the node's with `hostNetwork`. Not set until the sandbox is connected.
     pub network: Option<NetworkNamespace>,
     /// The connection of the pod, if plugins have made it.
     pub attachment: Option<Attachment>,
-    /// The path of the cgroup that limits all of them together.
+    /// The path of the cgroup that limits all of the sandbox's Linux containers together.
     pub cgroup: Option<PathBuf>,
     pub notes: Notes,
     folder: PathBuf,
 }
 
-/// The network of a sandbox, by the part that makes it.
+/// How the network of a sandbox is set up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SandboxNetwork {
-    /// Nobody: with `hostNetwork`, it is in the node's own network.
+    /// With `hostNetwork`, the sandbox is in the node's own network.
     Node,
-    /// Naru, under this address.
+    /// Naru connects the sandbox, with this address.
     Own(Ipv4Addr),
-    /// Plugins, which choose the address.
+    /// CNI plugins connect the sandbox, and choose the address.
     Plugins,
 }
 
@@ -139,7 +139,7 @@ impl Linux {
         self.node_address
     }
 
-    /// Leaves the addresses of pods to plugins. What is left to them already stays so.
+    /// Hands pod addresses over to plugins. Idempotent.
     pub async fn leave_pods_to_plugins(&self) -> Result<(), NetworkError> {
         match self.host.as_ref().zip(Block::of(self.node_address)) {
             Some((host, cluster)) => host.claim_without_pods(cluster).await,
@@ -235,7 +235,7 @@ impl Linux {
         used.extend(path.map(|path| (sandbox.to_owned(), path.to_owned())));
     }
 
-    /// Whether no other sandbox uses the cgroup.
+    /// Releases the sandbox's use of the cgroup. Returns whether no other sandbox uses it.
     fn leave_cgroup(&self, sandbox: &str, path: &Path) -> bool {
         let mut used = self.pod_cgroups.lock().unwrap_or_else(PoisonError::into_inner);
         used.remove(sandbox);
@@ -247,7 +247,7 @@ impl Linux {
         self.host.is_some()
     }
 
-    /// Connects the sandbox, and answers its address if it has one of its own.
+    /// Connects the sandbox, and returns its address if it has one of its own.
     async fn connect(
         &self,
         id: &str,
@@ -282,14 +282,14 @@ impl Linux {
         Ok(address)
     }
 
-    /// Removes the namespaces of a sandbox whose containers have ended.
+    /// Removes the namespaces of a sandbox whose containers have exited.
     pub async fn close_sandbox(&self, id: &str, sandbox: &LinuxSandbox) {
         sandbox.notes.unfinished(sandbox.cgroup.as_deref());
         self.remove_sandbox(id, Some(sandbox.namespaces.clone()), sandbox.cgroup.clone()).await;
     }
 
-    /// Disconnects a sandbox whose containers have ended, if plugins have connected it. Its address may be another pod's then. May be
-    /// repeated.
+    /// Disconnects a sandbox whose containers have exited, if plugins have connected it. Its address may be another
+    /// pod's then. Idempotent.
     pub async fn disconnect(&self, id: &str, namespaces: Option<&Namespaces>) {
         let Some(plugins) = &self.plugins else { return };
         let namespace = match namespaces.map(|of_pod| &of_pod.network) {
@@ -329,8 +329,8 @@ impl Linux {
         }
     }
 
-    /// The files of its sandbox that count for this container. Containers can write to them, too. Each counts for the
-    /// first container that has it.
+    /// The sandbox files that count towards this container's disk usage, as containers can write to them. Each counts
+    /// for the first container that mounts it.
     fn sandbox_files_of(&self, container: &Container) -> Vec<PathBuf> {
         let created = self.created();
         let others: Vec<_> = created.values().filter(|other| other.id() < container.id()).collect();
@@ -460,7 +460,7 @@ impl CreatedContainer for Created {
         resources: Option<&LinuxContainerResources>,
     ) -> Result<Arc<dyn RunningContainer>, String> {
         let container = self.container.clone().ok_or("the container was started before")?;
-        // It was created with limits, which may have changed since.
+        // The container was created with limits, which may have changed since.
         if let Some(resources) = resources.map(spec::resources)
             && resources != container.spec().resources
         {
@@ -474,7 +474,7 @@ impl CreatedContainer for Created {
 
 impl Drop for Created {
     fn drop(&mut self) {
-        // Nobody will start it any more. When this process ends, the next one removes it.
+        // The container will never be started. If this process exits, the next one removes it.
         if let Some(container) = self.container.take()
             && let Ok(tasks) = tokio::runtime::Handle::try_current()
         {
@@ -509,7 +509,7 @@ impl RunningContainer for Running {
                 finished_at: status.finished_at,
             },
             Err(error) => {
-                // It must not run beside its successor. This fails if it is gone already.
+                // The container must not run beside its successor. This fails if it is gone already.
                 let _ = self.container.stop(Duration::ZERO).await;
                 let (message, finished_at) = (error.to_reason(), SystemTime::now());
                 ExitStatus { code: 255, reason: ExitReason::Error, message, finished_at }

@@ -1,7 +1,7 @@
-//! Notes for the next runtime process, which takes over the Linux containers of this one.
+//! State records for the next runtime process, which adopts the Linux containers of this one.
 //!
-//! Each sandbox with Linux namespaces has a note, and so has each of its containers, also of WebAssembly. Invariant: what has no note
-//! is half made or half removed, and the next process removes it.
+//! Each sandbox with Linux namespaces has a record, and so has each of its containers, WebAssembly ones included.
+//! Invariant: anything without a record is partly created or removed, and the next process removes it.
 
 use std::{
     fs, io,
@@ -15,7 +15,7 @@ use prost::Message;
 const SANDBOX: &str = "sandbox.note";
 const CONTAINER: &str = ".container.note";
 
-/// The note of a sandbox. While the sandbox is being made or removed, only `cgroup` is set.
+/// The state record of a sandbox. While the sandbox is being created or removed, only `cgroup` is set.
 #[derive(Clone, PartialEq, Message)]
 pub struct SandboxNote {
     #[prost(message, optional, tag = "1")]
@@ -32,10 +32,10 @@ pub struct SandboxNote {
     pub cgroup: String,
 }
 
-/// The notes of one sandbox and its containers.
+/// The state records of one sandbox and its containers.
 pub struct Notes {
     folder: PathBuf,
-    /// Whether changes are still noted. Locked while a note is written, so that the last one is the newest.
+    /// Whether changes are still recorded. Locked while a record is written, so that the last one is the newest.
     is_open: Mutex<bool>,
 }
 
@@ -44,7 +44,8 @@ impl Notes {
         Self { folder, is_open: Mutex::new(true) }
     }
 
-    /// The notes of an earlier process: the sandbox and its containers, oldest first. `None` if they cannot be read.
+    /// The state records of an earlier process: the sandbox and its containers, oldest first. `None` if they cannot be
+    /// read.
     pub fn read(folder: &Path) -> Option<(SandboxNote, Vec<ContainerStatus>)> {
         let sandbox = SandboxNote::decode(&*fs::read(folder.join(SANDBOX)).ok()?).ok()?;
         let is_container = |path: &PathBuf| path.to_string_lossy().ends_with(CONTAINER);
@@ -55,7 +56,7 @@ impl Notes {
         Some((sandbox, containers))
     }
 
-    /// Notes that the next process is to remove the sandbox.
+    /// Records that the next process is to remove the sandbox.
     pub fn unfinished(&self, cgroup: Option<&Path>) {
         let cgroup = cgroup.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
         self.sandbox(&SandboxNote { cgroup, ..SandboxNote::default() });
@@ -69,7 +70,7 @@ impl Notes {
         self.change(|| write(&self.folder, &container_file(&status.id), status));
     }
 
-    /// Replaces the note of a container, unless that was removed meanwhile.
+    /// Replaces the state record of a container, unless it was removed meanwhile.
     pub fn container(&self, id: &str, status: impl FnOnce() -> ContainerStatus) {
         let file = container_file(id);
         self.change(|| {
@@ -79,10 +80,10 @@ impl Notes {
 
     pub fn forget_container(&self, id: &str) {
         let _is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
-        let _ = fs::remove_file(self.folder.join(container_file(id))); // It may never have had one.
+        let _ = fs::remove_file(self.folder.join(container_file(id))); // The container may never have had a record.
     }
 
-    /// From now on, the notes stay as they are.
+    /// Stops recording changes.
     pub fn close(&self) {
         *self.is_open.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
@@ -100,7 +101,7 @@ fn container_file(id: &str) -> String {
     format!("{id}{CONTAINER}")
 }
 
-/// Replaces the file at once, so that nobody ever reads half of it.
+/// Replaces the file atomically.
 fn write(folder: &Path, name: &str, note: &impl Message) -> io::Result<()> {
     let draft = folder.join("draft");
     fs::write(&draft, note.encode_to_vec())?;

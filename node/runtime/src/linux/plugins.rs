@@ -1,7 +1,8 @@
-//! Pods that network plugins of others connect, by the Container Network Interface (CNI).
+//! Pods that third-party network plugins connect, through the Container Network Interface (CNI).
 //!
-//! Plugins are in charge as soon as their folder has a configuration, and stay so while it is missing: otherwise pods would end up in
-//! different networks. What a plugin must be told when a pod goes is kept in the sandbox's folder, which outlives this process.
+//! Plugins are in charge as soon as their directory has a configuration, and stay so if it disappears: otherwise pods
+//! would end up in different networks. The input that a plugin needs when a pod is deleted is kept in the sandbox's
+//! directory, which outlives this process.
 
 use std::{
     path::Path,
@@ -15,9 +16,9 @@ use serde_json::{Map, Value, json};
 
 use super::NodeAddress;
 
-/// In the sandbox's folder.
+/// The file with the pod's attachment, in the sandbox's directory.
 const ATTACHMENT: &str = "network.json";
-/// The capability of plugins that lead ports of the host to pods.
+/// The capability of plugins that forward host ports to pods.
 const PORT_MAPPINGS: &str = "portMappings";
 /// Annotations with limits in bits per second, and what plugins call the direction.
 const BANDWIDTHS: [(&str, &str); 2] =
@@ -29,7 +30,7 @@ pub struct PodPlugins {
 }
 
 impl PodPlugins {
-    /// Under another kubelet, they are in charge from the start: pods wait for their configuration.
+    /// Under another kubelet, plugins are in charge from the start: pods wait for their configuration.
     pub fn new(plugins: Plugins, node: NodeAddress) -> Self {
         Self { plugins, are_in_charge: AtomicBool::new(matches!(node, NodeAddress::OfMachine(_))) }
     }
@@ -55,7 +56,7 @@ impl PodPlugins {
         }
     }
 
-    /// Connects a pod. After an error, [`Self::disconnect`] takes back what was done.
+    /// Connects a pod. After an error, [`Self::disconnect`] undoes the partial work.
     pub async fn connect(
         &self,
         id: &str,
@@ -74,7 +75,7 @@ impl PodPlugins {
         Ok(attachment)
     }
 
-    /// Disconnects the pod whose sandbox has this folder, if plugins have connected it.
+    /// Disconnects the pod whose sandbox has this directory, if plugins have connected it.
     pub async fn disconnect(&self, folder: &Path, namespace: Option<&Path>) -> Result<(), CniError> {
         match Attachment::read(&folder.join(ATTACHMENT)) {
             Some(attachment) => self.plugins.remove(&attachment, namespace).await,
@@ -94,7 +95,7 @@ impl PodPlugins {
         self.plugins.check(attachment, namespace).await
     }
 
-    /// Has plugins give back what they keep for pods that do not exist any more. No pod may be connected meanwhile.
+    /// Has plugins release the resources of pods that no longer exist. No pod may be connected meanwhile.
     pub async fn forget_others(&self, sandboxes: &[String]) -> Result<(), CniError> {
         match self.plugins.network()? {
             Some(network) => self.plugins.collect_garbage(&network, sandboxes).await,
@@ -103,7 +104,7 @@ impl PodPlugins {
     }
 }
 
-/// Whether plugins lead the host's ports to the pod.
+/// Whether plugins forward host ports to the pod.
 pub fn maps_ports(attachment: &Attachment) -> bool {
     attachment.supports(PORT_MAPPINGS)
 }

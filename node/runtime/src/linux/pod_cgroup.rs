@@ -1,7 +1,7 @@
-//! The cgroups above containers: one for each pod, below that of its class of quality of service.
+//! The cgroups above containers: one for each pod, below the cgroup of its QoS class.
 //!
-//! All runtimes of a machine share `/naru`, `/naru/burstable` and `/naru/besteffort`. So the values of these follow from the
-//! machine and its cgroups alone, never from the pods that this process knows.
+//! All runtimes of a host share `/naru`, `/naru/burstable` and `/naru/besteffort`. So their values follow from the host
+//! and its cgroups alone, never from the pods that this process knows.
 
 use std::{fs, path::Path};
 
@@ -15,7 +15,7 @@ const BURSTABLE: &str = "/naru/burstable";
 const BEST_EFFORT: &str = "/naru/besteffort";
 /// The lowest weight that a cgroup can have.
 const LEAST_SHARES: u64 = 2;
-/// The processes and threads of a pod: one that forks without end must not take those of its neighbours.
+/// The maximum number of processes and threads of a pod, so that a fork bomb cannot starve other pods.
 const MAX_PROCESSES: i64 = 8192;
 
 /// The cgroup that limits all Linux containers of a pod together.
@@ -24,7 +24,7 @@ pub struct PodCgroup<'a> {
     path: &'a Path,
 }
 
-/// Keeps a quarter of the machine's processes and threads from pods.
+/// Reserves a quarter of the host's process and thread limit for everything but pods.
 pub fn limit_all_pods(cgroups: &Cgroups) -> Result<(), Error> {
     let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<i64>().ok();
     let of_machine = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
@@ -70,7 +70,7 @@ impl<'a> PodCgroup<'a> {
     /// Kills all processes of the pod, too.
     pub fn remove(&self) -> Result<(), Error> {
         self.cgroup().remove()?;
-        // After a restart of the machine, the cgroup of the class is gone, too, and has no weight to correct.
+        // After a reboot, the cgroup of the class is gone, too, and has no weight to correct.
         let _ = self.weigh_class();
         Ok(())
     }

@@ -67,11 +67,11 @@ pub async fn attach(container: &Container) -> Result<Session, PodError> {
 /// Sets one size after the other, so that the last one stays: `kubectl attach` begins with a wrong one to have the prompt drawn.
 fn resizer(container: Container) -> Resize {
     let (sender, mut sizes) = watch::channel(TerminalSize::default());
-    // It ends with the sender.
+    // The task stops when the sender is dropped.
     tokio::spawn(async move {
         while sizes.changed().await.is_ok() {
             let size = *sizes.borrow_and_update();
-            let _ = container.resize(size).await; // The container may have ended.
+            let _ = container.resize(size).await; // The container may have exited.
         }
     });
     Box::new(move |width, height| _ = sender.send(TerminalSize { width, height }))

@@ -41,7 +41,7 @@ pub fn container(
     let CreateRequest { id, image, config, log_path, .. } = *request;
     let security = config.linux.as_ref().and_then(|linux| linux.security_context.clone()).unwrap_or_default();
     let users = security.namespace_options.as_ref().and_then(|options| options.userns_options.as_ref());
-    // Pod Security lets such a pod run as root, which would be this machine's root.
+    // Pod Security lets such a pod run as root, which would be this host's root.
     if users.is_some_and(|users| users.mode() != NamespaceMode::Node) {
         return Err(
             "user namespaces are not supported: a pod with Linux containers cannot have `hostUsers: false`"
@@ -158,7 +158,7 @@ fn seccomp(profile: Option<&SecurityProfile>) -> Seccomp {
         Some(profile) if profile.profile_type() == ProfileType::Localhost => {
             Seccomp::File(profile.localhost_ref.clone().into())
         }
-        // As in Kubernetes, where nobody asks for a filter.
+        // As in Kubernetes, when no profile is requested.
         _ => Seccomp::Unconfined,
     }
 }
@@ -187,7 +187,7 @@ fn share_namespaces(
     }
 }
 
-/// The limits that CRI gives; what is 0 or empty is none.
+/// Converts CRI's limits; 0 or empty means no limit.
 pub fn resources(given: &LinuxContainerResources) -> Resources {
     let positive = |value: i64| (value != 0).then_some(value);
     let unsigned = |value: i64| u64::try_from(value).ok().filter(|value| *value != 0);
@@ -232,7 +232,7 @@ fn mounts(
                 std::fs::canonicalize(&mount.host_path)
                     .map_err(|error| format!("cannot mount {}: {error}", mount.host_path))?
             }
-            // The OCI runtime mounts from a mount namespace of its own, where the handle leads nowhere.
+            // The OCI runtime mounts from a mount namespace of its own, where the handle is not usable.
             Source::Handle(handle) => {
                 let place = sandbox.file(&format!("mounts-{}", spec.id)).join(mounted.len().to_string());
                 let bound = BoundMount::new(&handle, place);

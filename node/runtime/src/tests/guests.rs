@@ -41,12 +41,12 @@ pub fn spins() -> Vec<u8> {
     wasm(r#"(module (memory (export "memory") 1) (func (export "_start") (loop (br 0))))"#)
 }
 
-/// A command that imports what nobody provides.
+/// A command with an import that the runtime does not provide.
 pub fn wants_too_much() -> Vec<u8> {
     wasm(r#"(module (import "moon" "land" (func)) (memory (export "memory") 1) (func (export "_start")))"#)
 }
 
-/// A wasi:http 0.2 component that answers every request with this status.
+/// A wasi:http 0.2 component that responds to every request with this status.
 pub fn answers(status: u16) -> Vec<u8> {
     wasm(&HTTP.replace("STATUS", &status.to_string()))
 }

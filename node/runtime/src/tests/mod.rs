@@ -1,4 +1,4 @@
-//! Stories about the runtime, told by an agent's clients over its socket, with real wasm.
+//! Tests of the runtime through an agent's clients, over its socket, with real wasm.
 
 mod guests;
 mod node;
@@ -34,7 +34,7 @@ async fn a_command_runs_writes_its_log_and_reports_its_exit() {
     assert_eq!(status.log_path, node.dir.path().join("logs/one/main/0.log").display().to_string());
     let log = fs::read_to_string(&status.log_path).unwrap();
     assert!(log.ends_with("Z stdout F good morning\n"), "{log}");
-    // Its pod is still there, and it starts no second time.
+    // The pod still exists, and the container cannot be started twice.
     assert_eq!(node.start_container(&container).await.unwrap_err().code(), Code::FailedPrecondition);
     assert!(!node.address(&sandbox).await.is_empty());
     node.stop().await;
@@ -62,7 +62,7 @@ async fn a_sleeper_is_woken_and_a_spinner_is_killed() {
     node.stop_container(&spinner, 0).await;
     let status = node.status(&spinner).await;
     assert_eq!((status.state(), status.exit_code), (ContainerState::ContainerExited, 137));
-    // Again changes nothing.
+    // Stopping again changes nothing.
     node.stop_container(&spinner, 0).await;
     node.stop().await;
 }
@@ -103,7 +103,7 @@ async fn limits_change_while_a_container_runs() {
     let told = node.status(&container).await.resources.unwrap().linux.unwrap();
     assert_eq!((told.cpu_quota, told.cpu_shares, told.memory_limit_in_bytes), (5_000, 512, 1 << 20));
 
-    // A twentieth of a CPU from now on: a tenth of a second takes two.
+    // A twentieth of a CPU from now on: 0.1 s of CPU time takes 2 s.
     let (before, started) = (used().await, Instant::now());
     while used().await < before + Duration::from_millis(100) {
         assert!(started.elapsed() < Duration::from_mins(1), "it does not compute");
@@ -248,7 +248,7 @@ async fn a_pod_has_its_address_until_it_is_removed() {
     }
     let list = node.pods.clone().list_pod_sandbox(cri::ListPodSandboxRequest::default()).await.unwrap();
     assert!(list.into_inner().items.is_empty());
-    // The same pod may come again.
+    // The same pod can be created again.
     node.run_sandbox("pod-0").await;
 }
 
@@ -276,7 +276,7 @@ async fn a_caller_that_hangs_up_leaves_the_name_free() {
     node.import("hello", &guests::says("x", 0)).await;
     let sandbox = node.run_sandbox("one").await;
     for _ in 0..20 {
-        // Cut off at some moment; it may have been in time.
+        // The call is cancelled at some point, or may complete in time.
         let _ =
             tokio::time::timeout(Duration::from_micros(700), node.create(&sandbox, "main", "hello")).await;
     }
@@ -437,7 +437,7 @@ async fn exec_runs_the_module_again_and_a_service_has_nothing_to_run() {
     assert_eq!(exec(&ended, &["x"], 0).await.unwrap_err().code(), Code::FailedPrecondition);
 }
 
-/// All answers to a stream of requests.
+/// All responses to a stream of requests.
 async fn streamed(node: &Node, requests: Vec<Request>) -> Result<(String, Option<i32>), tonic::Status> {
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
     for request in requests {

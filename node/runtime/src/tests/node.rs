@@ -195,7 +195,7 @@ impl Node {
         self.pods.clone().list_containers(request).await.unwrap().into_inner().containers
     }
 
-    /// The events until the one that is wanted, this included: each with its subject's kind of event.
+    /// Collects events up to and including the one of type `last` for `subject`.
     pub async fn events_until(
         events: &mut tonic::Streaming<cri::ContainerEventResponse>,
         subject: &str,
@@ -214,7 +214,7 @@ impl Node {
     }
 }
 
-/// The status that a GET on this address is answered with.
+/// The response status of a GET request to this address.
 pub async fn get(address: &str) -> Result<u16, std::io::Error> {
     let stream = TcpStream::connect(address.parse::<SocketAddr>().unwrap()).await?;
     let handshake =

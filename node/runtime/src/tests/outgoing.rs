@@ -24,7 +24,7 @@ use super::{
 };
 use crate::pods::Pods;
 
-/// Answers with the version and the authority of the request.
+/// Responds with the HTTP version and the URI authority of the request.
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let service = hyper::service::service_fn(|request: Request<Incoming>| async move {
         let host = request.headers().get("host").and_then(|host| host.to_str().ok());
@@ -51,7 +51,7 @@ async fn plain_server() -> SocketAddr {
     address
 }
 
-/// A server with a certificate for `names` that nobody else signed, which is returned, too.
+/// A server with a self-signed certificate for `names`, which is returned, too.
 async fn tls_server(names: &[&str]) -> (SocketAddr, Vec<u8>) {
     let (listener, address) = listen().await;
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
@@ -77,7 +77,7 @@ async fn tls_server(names: &[&str]) -> (SocketAddr, Vec<u8>) {
     (address, certificate.to_vec())
 }
 
-/// The node knows one service, on port 443, and who signs the API's certificate.
+/// Configures the node with one service, on port 443, and the CA of the API's certificate.
 async fn know(pods: &Pods, service: (&str, &str), address: &str, endpoint: SocketAddr, authority: Vec<u8>) {
     let key = Some(ServiceKey { namespace: service.0.to_owned(), name: service.1.to_owned() });
     let reset = Reset { api_authorities: vec![authority], ..reset() };
@@ -156,7 +156,7 @@ async fn the_cluster_s_authority_is_trusted_for_its_api_and_for_nothing_else() {
     let error = ask(&pod, "https://back.shop.svc/", "").await.unwrap_err();
     assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
 
-    // One that speaks no TLS.
+    // A server without TLS.
     know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
     let error = ask(&pod, "https://back.shop.svc/", "").await.unwrap_err();
     assert!(matches!(error, NetworkError::Tls(_)), "{error}");

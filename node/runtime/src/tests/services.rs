@@ -80,7 +80,7 @@ async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is
     }
     seen.sort_unstable();
     assert_eq!(seen, [201, 201, 202, 202]);
-    // A container that ended is passed over before anybody says so.
+    // A container that exited is skipped before its endpoint is removed.
     node.stop_container(&first, 5).await;
     for _ in 0..4 {
         assert_eq!(get(&address).await.unwrap(), 202);
@@ -103,7 +103,7 @@ async fn a_pod_counts_all_of_its_requests_if_it_has_http_services_alone() {
     node.stop().await;
 }
 
-/// The pods of a runtime without a socket, with the images `one` and `two`, which answer with 201 and 202.
+/// The pods of a runtime without a socket, with the images `one` and `two`, which respond with 201 and 202.
 pub struct Runtime {
     pub pods: Arc<Pods>,
     pub wasm: Arc<Wasm>,
@@ -187,7 +187,7 @@ async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
     let counts = pods.network.traffic_of_services()[0].counts.unwrap();
     assert_eq!((counts.requests, counts.errors), (5, 0));
 
-    // An endpoint that refuses is passed over, also before anybody says that it is gone.
+    // An endpoint that refuses connections is skipped, even before it is removed.
     let gone = service_address(&range());
     let stream = futures::stream::iter(updates(&service, &[endpoints[0].clone(), gone]).into_iter().map(Ok));
     let (sender, _answers) = tokio::sync::mpsc::channel(8);

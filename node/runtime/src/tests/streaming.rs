@@ -1,4 +1,4 @@
-//! CRI's Exec and PortForward, as other kubelets and crictl use them: the client opens the URL of the answer.
+//! CRI's Exec and PortForward, as other kubelets and crictl use them: the client opens the URL in the response.
 
 use futures::{SinkExt, StreamExt};
 use k8s_cri::v1 as cri;
@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::{guests, node::Node};
 
-/// Opens the URL of an answer as a WebSocket with channels.
+/// Opens the URL from a response as a WebSocket with channels.
 async fn open(url: &str, protocol: &str) -> Result<WebSocketStream<TcpStream>, tungstenite::Error> {
     let mut request = url.replacen("http", "ws", 1).into_client_request()?;
     let stream = TcpStream::connect(request.uri().authority().unwrap().as_str()).await?;

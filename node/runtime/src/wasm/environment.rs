@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-/// Room for all variables, in bytes. Programs that come from WASI 0.1 have one page of 64 KiB for them and other things, and
-/// trap at every start with more.
+/// The maximum size of all variables, in bytes. Programs that come from WASI 0.1 have one page of 64 KiB for them and
+/// other things, and trap at every start with more.
 const MAX_SIZE: usize = 32 << 10;
 /// Each variable needs two pointers with their lengths besides its text.
 const OVERHEAD: usize = 16;

@@ -1,12 +1,13 @@
-//! The files of a container apart from its volumes: a root folder, and folders for single files that are mounted.
+//! The files of a container apart from its volumes: a root directory, and directories for single files that are
+//! mounted.
 //!
 //! Programs expect to be able to write to `/tmp` and to their working directory. In Kubernetes they can, and the files
-//! last as long as the container runs. So a command gets a folder at `/`, with the other mounts over it.
+//! last as long as the container runs. So a command gets a directory at `/`, with the other mounts over it.
 //!
-//! WASI only opens folders. So a mounted file gets a second name in a folder that the guest has:
-//! - in the root folder, if both are writable, as for most termination messages;
-//! - in a folder with all read-only files of the same folder, which is mounted in its place;
-//! - else, as inside of another mount, in a folder of its own, which is mounted at the file's path.
+//! WASI only opens directories. So a mounted file is hard-linked into a directory that the guest has:
+//! - the root directory, if both are writable, as for most termination messages;
+//! - a directory with all read-only files of the same parent, which is mounted in the parent's place;
+//! - else, as inside another mount, a directory of its own, which is mounted at the file's path.
 
 use std::{
     collections::BTreeMap,
@@ -19,20 +20,20 @@ use naru_wasi_shim::{Folder, Mount};
 
 use crate::mounts::{Mounted, Source};
 
-/// The folder with all of it, removed when this goes.
+/// The directory with all of a container's own files, removed on drop.
 pub struct ContainerFiles {
     folder: PathBuf,
-    /// The number of folders beside the root.
+    /// The number of directories beside the root.
     made: usize,
     is_made: bool,
 }
 
-/// The description of the root folder.
+/// The description of the root directory.
 pub struct Root<'a> {
     pub read_only: bool,
     /// Made if it is missing, as by runtimes of Linux containers.
     pub working_dir: Option<&'a str>,
-    /// Files to copy there.
+    /// Files to copy into the root directory.
     pub files: &'a [Mounted],
 }
 
@@ -41,7 +42,7 @@ impl ContainerFiles {
         Self { folder, made: 0, is_made: false }
     }
 
-    /// The mounts of a WASI program. They include the root folder, unless something else is mounted there.
+    /// The mounts of a WASI program. They include the root directory, unless something else is mounted there.
     ///
     /// # Errors
     /// A text for the user.
@@ -70,7 +71,7 @@ impl ContainerFiles {
         if let Some(root) = root {
             self.make_root(&root_folder, root)
                 .map_err(|error| format!("cannot make the container's root folder: {error}"))?;
-            // Programs that are not told where they start take the first one.
+            // Programs that are given no working directory use the first mount.
             mounts.insert(0, mount(root_folder.clone(), "/", root.read_only));
         }
         for (parent, file) in writable {
@@ -142,7 +143,7 @@ fn failed(file: &Mounted, error: &io::Error) -> String {
     format!("cannot mount the file {}: {error}", file.container_path)
 }
 
-/// A guest's path below a folder of the host, which it must not leave: it may come from an image.
+/// A guest's path below a host directory, which it must not escape: it may come from an image.
 fn below(folder: &Path, path: &str) -> io::Result<PathBuf> {
     let parts =
         Path::new(path).components().filter(|part| !matches!(part, Component::RootDir | Component::CurDir));
@@ -178,7 +179,7 @@ mod tests {
         mounts.iter().map(|mount| (mount.guest_path.as_str(), mount.read_only)).collect()
     }
 
-    /// A folder with the files `a` to `f`, each with its name as text.
+    /// A directory with the files `a` to `f`, each with its name as text.
     fn files() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         for name in ["a", "b", "c", "d", "e", "f"] {

@@ -1,6 +1,6 @@
 //! The wasi:http containers of this process, by the addresses that they serve on.
 //!
-//! Requests and connections to them are function calls. Containers are removed from here when they are asked to stop, so
+//! Requests and connections to them are function calls. Containers are removed from here when they begin to stop, so
 //! that new requests go to other endpoints.
 
 use std::{
@@ -41,7 +41,7 @@ impl LocalContainers {
     }
 }
 
-/// Requests of gateways.
+/// Serves requests from gateways.
 impl LocalServices for LocalContainers {
     fn serves(&self, endpoint: SocketAddr) -> bool {
         self.containers.read().unwrap_or_else(PoisonError::into_inner).contains_key(&endpoint)
@@ -83,7 +83,7 @@ impl ServesConnections for Served {
     }
 }
 
-/// Counts the requests of a container's client for a Service, too.
+/// An observer that also counts a request to a local container in the traffic of its Service.
 pub fn count_for(service: &Arc<Traffic>) -> RequestObserver {
     let service = Arc::clone(service);
     Arc::new(move |event| count(&service, event))

@@ -1,7 +1,7 @@
 //! A container's output, in the log format that CRI defines.
 //!
-//! `<RFC 3339 time> <stdout|stderr> <F|P> <text>`: F ends a line, P is a part of a long one. Invariant: a container
-//! that never stops writing takes no more than twice [`MAX_FILE`] of disk and a line's length of memory. One that never
+//! `<RFC 3339 time> <stdout|stderr> <F|P> <text>`: F ends a line, P marks a partial line. Invariant: a container that
+//! never stops writing takes no more than twice [`MAX_FILE`] of disk and a line's length of memory. One that never
 //! writes has no file.
 
 use std::{
@@ -22,23 +22,23 @@ use tokio::sync::Notify;
 
 use crate::error::PodError;
 
-/// A longer line is written in parts.
+/// A line with more bytes is split into several entries.
 const MAX_LINE: usize = 16 * 1024;
-/// A file that grows larger is put aside as `<path>.1`, in place of the one before it. The agent rotates earlier, with
-/// more files, but looks only now and then.
+/// A file with more bytes is rotated to `<path>.1`, replacing the previous one. The agent rotates earlier and keeps
+/// more files, but only checks periodically.
 const MAX_FILE: u64 = 16 << 20;
 /// The number of log files that stay open between writes. The others are opened for each write, so that sockets have
 /// enough file descriptors even if thousands of containers write.
 const MAX_OPEN: usize = 1024;
-/// Bytes that may wait for somebody who is attached; a container never waits for them.
+/// Bytes that may be buffered for an attached client; a container never blocks on a client.
 const MAX_WAITING: usize = 1 << 20;
 
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
 pub struct LogFile {
-    /// Without one, nobody wants the output.
+    /// The log file. `None` if the output is not logged.
     path: Option<PathBuf>,
-    /// A folder above the file, in which pods may put links.
+    /// A directory above the file, in which pods may create symlinks.
     root: PathBuf,
     max_file: u64,
     /// Held while lines are written to the file.
@@ -49,7 +49,7 @@ pub struct LogFile {
 struct State {
     file: Option<File>,
     size: u64,
-    /// The beginnings of lines that did not end yet.
+    /// The incomplete last line of each stream.
     unfinished: [Vec<u8>; 2],
     has_failed: bool,
     /// Clients that get a copy of all further output.
@@ -61,21 +61,21 @@ pub struct Attached(Arc<Waiting>);
 
 #[derive(Default)]
 struct Waiting {
-    /// Held for a few lines.
+    /// The buffered output. Locked only briefly.
     pieces: Mutex<Pieces>,
     news: Notify,
 }
 
 #[derive(Default)]
 struct Pieces {
-    /// Successive writes to the same stream are one piece.
+    /// Successive writes to the same stream are merged into one chunk.
     queue: VecDeque<(LogStream, Vec<u8>)>,
     size: usize,
     is_lost: bool,
 }
 
 impl Attached {
-    /// `None` when the reader was so slow that something was lost.
+    /// The next chunk. `None` if the reader was so slow that output was lost.
     pub async fn next(&self) -> Option<(LogStream, Vec<u8>)> {
         loop {
             if let Some(piece) = self.take() {
@@ -88,7 +88,7 @@ impl Attached {
         }
     }
 
-    /// The next piece, if there is one already.
+    /// The next chunk, if one is already buffered.
     pub fn take(&self) -> Option<(LogStream, Vec<u8>)> {
         let mut pieces = self.0.pieces();
         let (stream, bytes) = pieces.queue.pop_front()?;
@@ -98,7 +98,7 @@ impl Attached {
 }
 
 impl Waiting {
-    /// False when there is no room: nothing more is written here.
+    /// Buffers output. Returns false if the buffer is full; the client then gets no further output.
     fn put(&self, stream: LogStream, bytes: &[u8]) -> bool {
         let mut pieces = self.pieces();
         pieces.is_lost = pieces.size + bytes.len() > MAX_WAITING;
@@ -121,11 +121,11 @@ impl Waiting {
 }
 
 impl LogFile {
-    /// The file at `path`, which begins with `root`. It is created with its folders when the first line comes. Without a path, the
-    /// output goes to attached clients only.
+    /// The log file at `path`, which is below `root`. It is created with its parent directories on the first line.
+    /// Without a path, the output goes to attached clients only.
     ///
     /// # Errors
-    /// Nothing can be at `path`, for example because a part of it is a file.
+    /// No file can be created at `path`, for example because one of its components is a file.
     pub fn new(root: &Path, path: Option<&Path>) -> Result<Self, PodError> {
         let log = Self::with_max_file(root, path, MAX_FILE);
         let failed =
@@ -144,7 +144,7 @@ impl LogFile {
         guest_files::open_to_append(&self.root, path, 0o666)
     }
 
-    /// Goes on in a new file at the same path: the old one was renamed.
+    /// Continues in a new file at the same path, after the old one was renamed.
     pub fn reopen(&self) -> io::Result<()> {
         let mut state = self.state();
         state.close();
@@ -157,7 +157,7 @@ impl LogFile {
     pub fn attach(&self) -> Attached {
         let waiting = Arc::new(Waiting::default());
         let mut state = self.state();
-        // A prompt that waits for an answer was written before anybody could attach.
+        // A prompt for input may have been written before any client could attach.
         for stream in [LogStream::Stdout, LogStream::Stderr] {
             waiting.put(stream, state.unfinished(stream));
         }
@@ -165,7 +165,7 @@ impl LogFile {
         Attached(waiting)
     }
 
-    /// Writes what no newline ended, and closes the file.
+    /// Writes any unterminated lines and closes the file.
     pub fn finish(&self) {
         let mut state = self.state();
         let mut lines = Vec::new();
@@ -186,7 +186,7 @@ impl LogFile {
         }
         match self.try_put(state, lines) {
             Ok(()) => state.has_failed = false,
-            // The container goes on; its output is lost until the disk takes it again.
+            // The container keeps running; its output is lost until writes succeed again.
             Err(error) if !state.has_failed => {
                 tracing::warn!(path = ?self.path, %error, "a container's output is lost");
                 state.has_failed = true;
@@ -232,7 +232,7 @@ impl LogWriter for LogFile {
             return;
         }
         let mut lines = Vec::new();
-        let now = LazyCell::new(timestamp); // Most pieces of a line need none.
+        let now = LazyCell::new(timestamp); // Most partial lines need no timestamp.
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             let (text, is_end) = match piece.strip_suffix(b"\n") {
                 Some(text) => (text, true),
@@ -318,7 +318,7 @@ mod tests {
         log.path.as_deref().unwrap()
     }
 
-    /// The lines without their times, which are checked.
+    /// The log's lines without their timestamps, which are validated.
     fn lines(path: &Path) -> Vec<String> {
         let text = fs::read_to_string(path).unwrap();
         assert!(text.is_empty() || text.ends_with('\n'));

@@ -1,7 +1,7 @@
-//! Containers of WebAssembly: what CRI asks for, in the shim's terms.
+//! WebAssembly containers: translates CRI requests for the shim.
 
 mod environment; // The environment, limited to what programs can hold.
-mod files; // Files that a container has on disk of its own.
+mod files; // A container's own files on disk.
 mod local_containers; // Containers that requests reach by a function call.
 mod log; // Log files in CRI's format.
 mod name_servers; // DNS queries of guests.
@@ -52,12 +52,12 @@ const REUSE: &str = "wasm.naru.dev/max-requests-per-instance";
 /// The port of a wasi:http container that declares none.
 const DEFAULT_PORT: u16 = 8080;
 const HOSTS: &str = "/etc/hosts";
-/// Bytes of a hosts file that are read.
+/// The maximum number of bytes read from a hosts file.
 const MAX_HOSTS: u64 = 1 << 20;
 /// Files that kubelet mounts for Linux programs. Guests learn the same from host functions.
 const NOT_FOR_WASM: [&str; 3] = [HOSTS, "/etc/hostname", "/etc/resolv.conf"];
-/// A wasi:http container does not end by itself, and each mount costs each of its requests: it gets this file only
-/// under a name that somebody chose.
+/// A wasi:http container does not exit by itself, and each mount adds to the cost of every request. So it gets the
+/// termination log only at a non-default path.
 const NOT_FOR_SERVICES: &str = "/dev/termination-log";
 
 /// Runs WebAssembly containers in this process.
@@ -67,7 +67,7 @@ pub struct Wasm {
     network: Network,
     pub local_containers: Arc<LocalContainers>,
     outgoing: Arc<Outgoing>,
-    /// Each container may have a folder here.
+    /// The parent of the per-container directories.
     folder: PathBuf,
 }
 
@@ -128,7 +128,7 @@ impl Backend for Wasm {
             .filter(|dir| !dir.is_empty())
             .or_else(|| image.working_dir.clone());
         let mut files = ContainerFiles::new(self.folder.join(id));
-        // The root folder of a command. A service has none, as each mount costs each of its requests.
+        // The root directory of a command. A service has none, as each mount adds to the cost of every request.
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let read_only = security.is_some_and(|security| security.readonly_rootfs);
         let root = Root { read_only, working_dir: working_dir.as_deref(), files: &hosts };
@@ -162,7 +162,7 @@ impl Backend for Wasm {
     }
 
     async fn remove(&self, _container_id: &str) -> Result<(), PodError> {
-        Ok(()) // The container's files were removed when it ended.
+        Ok(()) // The container's files were removed when it exited.
     }
 
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64 {
@@ -241,7 +241,7 @@ struct RunningWasm {
     /// The addresses on which a wasi:http container serves.
     addresses: Vec<SocketAddr>,
     log: Arc<LogFile>,
-    /// Whether the input ends with the first client that attaches to it. `None` without an input.
+    /// Whether stdin closes when the first attached client disconnects. `None` without stdin.
     stdin_once: Option<bool>,
     _files: ContainerFiles,
 }
@@ -370,7 +370,8 @@ fn args(image: &Image, name: &str, command: Vec<String>, args: Vec<String>) -> V
     all
 }
 
-/// By what the user wrote, if the agent says so: one file may be imported under several names.
+/// Derives the program's name from the image name that the user wrote, if the agent passes it: one file may be imported
+/// under several names.
 fn program_name(image: &Image, name: &str) -> String {
     let by_digest = name.starts_with("sha256:");
     let name = if by_digest { image.names.first().map_or("main", String::as_str) } else { name };
@@ -385,7 +386,7 @@ fn mounts(config: &ContainerConfig, is_http: bool) -> Result<(Vec<Mounted>, Vec<
         let path = mount.container_path.as_str();
         let is_covered = config.mounts[index + 1..].iter().any(|later| later.container_path == path);
         if is_covered {
-            // A later mount covers it.
+            // A later mount shadows this one.
         } else if path == HOSTS && !is_http {
             hosts.push(Mounted::resolve(mount)?);
         } else if !(NOT_FOR_WASM.contains(&path) || is_http && path == NOT_FOR_SERVICES) {
@@ -480,7 +481,7 @@ mod tests {
         check(&[], &["y"], &["/app.wasm", "y"]);
         check(&["/other"], &[], &["/other"]);
         check(&["/other"], &["y"], &["/other", "y"]);
-        // An imported file has neither. It is called what the pod calls it.
+        // An imported file has no entrypoint or cmd. Its program is named after the image in the pod's spec.
         let name = "example.com/hello:v2";
         assert_eq!(args(&image(&[], &[]), name, vec![], vec![]), ["hello"]);
         assert_eq!(args(&image(&[], &[]), name, vec![], vec!["y".to_owned()]), ["hello", "y"]);

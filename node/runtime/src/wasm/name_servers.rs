@@ -1,6 +1,6 @@
 //! The DNS client of guests whose pod does not use the node's DNS: with `dnsPolicy: None` or `Default`, or under another kubelet.
 //!
-//! Queries take the same way as the guest's own datagrams, so Services and NetworkPolicies apply to them.
+//! Queries take the same route as the guest's own datagrams, so Services and NetworkPolicies apply to them.
 
 use std::{
     io,
@@ -22,11 +22,11 @@ use tokio::{
 use super::{outgoing::Source, pod_network::PodNet};
 use crate::sandbox::Sandbox;
 
-/// The time that a server has for an answer before the next one is asked.
+/// The timeout of a query, after which the next server is tried.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The number of times that each server is asked: datagrams get lost.
+/// The number of times that each server is queried: datagrams get lost.
 const ATTEMPTS: usize = 2;
-/// Look-ups of one container at the same time. Each has two sockets.
+/// The maximum number of concurrent lookups per container. Each has two sockets.
 const MAX_LOOKUPS: usize = 16;
 
 /// The name servers of one container.
@@ -38,7 +38,7 @@ pub struct NameServers {
 }
 
 impl NameServers {
-    /// `None` if the node answers for this pod.
+    /// `None` if the pod uses the node's DNS.
     pub fn new(sandbox: &Sandbox) -> Option<Self> {
         let servers = Some(sandbox.dns.servers.clone()).filter(|servers| !servers.is_empty())?;
         Some(Self {
@@ -68,7 +68,7 @@ impl NameServers {
         Err(NetworkError::NoSuchName(name.to_owned()))
     }
 
-    /// The addresses in the first answer of a server.
+    /// The addresses from the first server that responds.
     ///
     /// # Errors
     /// No server could be reached. One that fails or refuses the query counts as knowing no address.
@@ -88,7 +88,7 @@ impl NameServers {
     }
 }
 
-/// Asks by UDP, and by TCP if the answer does not fit.
+/// Sends a query over UDP, and again over TCP if the response is truncated.
 async fn ask(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Message> {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
@@ -114,9 +114,9 @@ async fn ask(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Mess
     Message::from_vec(&answer).map_err(io::Error::other)
 }
 
-/// The endpoint that stands for `server`, and where the pod's connections to it begin.
+/// The endpoint behind `server`, and the source of the pod's connections to it.
 async fn way_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::Result<(SocketAddr, Source)> {
-    // The machine's cache, such as systemd-resolved. Guests reach nothing else on its localhost.
+    // The host's DNS cache, such as systemd-resolved. Guests reach nothing else on the host's loopback.
     if server.ip().is_loopback() && pod.name_servers.as_ref().is_some_and(|servers| servers.is_on_machine) {
         return Ok((server, Source::Node));
     }
@@ -143,7 +143,7 @@ fn open<T>(
     }
 }
 
-/// Whether another server would say the same.
+/// Whether the response is definitive, so that no other server needs to be queried.
 fn is_final(answer: &Message) -> bool {
     matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }

@@ -37,15 +37,16 @@ use super::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A pooled connection that is not used so long is closed, so that endpoints can end.
+/// A pooled connection is closed after this idle time, so that endpoints can shut down.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long connections from a pod's own address take new requests. NetworkPolicies judge a connection only when it opens, and a guest
-/// cannot close a pooled one: without this limit, another node's new policy would never stop a busy client.
+/// How long connections from a pod's own address accept new requests. NetworkPolicies are checked only when a
+/// connection opens, and a guest cannot close a pooled one: without this limit, another node's new policy would never
+/// stop a busy client.
 const MAX_REUSE: Duration = Duration::from_secs(5);
 const MAX_IDLE: usize = 32;
-/// The number of such clients whose connections are kept for the next request.
+/// The number of per-endpoint clients whose connections are kept for the next request.
 const MAX_CLIENTS: usize = 256;
-/// The number of other endpoints that are tried after a refusal.
+/// The number of other endpoints that are tried after a connection is refused.
 const MAX_RETRIES: usize = 4;
 
 /// The pools of connections that all pods of the node share. A connection belongs to an endpoint's address, or for
@@ -53,19 +54,19 @@ const MAX_RETRIES: usize = 4;
 pub struct Outgoing {
     local_containers: Arc<LocalContainers>,
     plain: Client<HttpConnector, HttpBody>,
-    /// HTTP/2 by prior knowledge, and connections from a pod's own address: a client per endpoint. The request names its authority
-    /// there, so that the pool of one client for all would take endpoints of the same name for the same.
+    /// One client per endpoint, for HTTP/2 with prior knowledge and for connections from a pod's own address. These
+    /// requests keep their URI authority, so a shared pool would confuse endpoints that have the same name.
     clients: Mutex<HashMap<Kind, UsedClient>>,
     public_tls: OnceLock<Result<ClientConfig, String>>,
-    /// For the cluster's API, with the authorities that it trusts.
+    /// TLS settings for the cluster's API, with the trusted CAs.
     api_tls: Mutex<Option<Trust>>,
 }
 
-/// Requests that can share connections.
+/// A pool key: requests with equal keys can share connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Kind {
     endpoint: SocketAddr,
-    /// The pod's address, if the connection has it.
+    /// The pod's address, if it is the connection's source.
     source: Option<IpAddr>,
     is_http2: bool,
 }
@@ -77,7 +78,7 @@ struct UsedClient {
     last_used: Instant,
 }
 
-/// Authorities in DER, and the settings that trust them.
+/// CA certificates in DER, and the TLS settings that trust them.
 type Trust = (Arc<Vec<Vec<u8>>>, ClientConfig);
 
 impl Outgoing {
@@ -112,7 +113,7 @@ impl Outgoing {
                 Err(error) => return Err(refusal.unwrap_or(error)),
             };
             let endpoint = destination.endpoint;
-            // A request without a body can be sent again to another endpoint when nobody took it.
+            // A request without a body can be retried on another endpoint if it was not accepted.
             let again =
                 (request.body().is_end_stream() && failed.len() < MAX_RETRIES).then(|| copy_of(&request));
             match (self.send_to(pod, destination, &authority, request).await, again) {
@@ -126,7 +127,7 @@ impl Outgoing {
         }
     }
 
-    /// Sends a request to one endpoint, and counts it if it came there by a Service.
+    /// Sends a request to one endpoint, and counts it if it was routed through a Service.
     async fn send_to(
         &self,
         pod: &PodNet,
@@ -137,7 +138,7 @@ impl Outgoing {
         let Destination { endpoint, service, source, api_authorities } = to;
         let is_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| !is_tls) {
-            // It counts its pod's requests itself.
+            // The container counts its pod's requests itself.
             return container.handle_observed(request, service.as_ref().map(count_for)).await;
         }
         let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));
@@ -177,7 +178,7 @@ impl Outgoing {
         finish(endpoint, client.request(request).await)
     }
 
-    /// The client of an endpoint. A new one takes the place of the one that was not used for the longest time.
+    /// The client of an endpoint. A new client evicts the least recently used one.
     fn client(&self, kind: Kind) -> Result<Client<To, HttpBody>, NetworkError> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -186,7 +187,7 @@ impl Outgoing {
                 known.last_used = now;
                 return Ok(known.client.clone());
             }
-            // Requests that are under way keep their connections.
+            // Requests in flight keep their connections.
             clients.remove(&kind);
         }
         if clients.len() >= MAX_CLIENTS
@@ -200,7 +201,7 @@ impl Outgoing {
         Ok(client)
     }
 
-    /// The first address of the name that leads anywhere decides.
+    /// Resolves a request's destination, using the first routable address of its host name.
     async fn destination(
         &self,
         pod: &PodNet,
@@ -256,24 +257,24 @@ struct Destination {
     /// The counter of the Service that the request is for.
     service: Option<Arc<Traffic>>,
     source: Source,
-    /// The authorities for the certificate of the cluster's API. `None` for others, where the host's trusted authorities
-    /// count.
+    /// The CAs for the certificate of the cluster's API. `None` for other destinations, which use the host's trusted
+    /// CAs.
     api_authorities: Option<Arc<Vec<Vec<u8>>>>,
 }
 
-/// Where a connection begins.
+/// The source of a connection.
 pub(super) enum Source {
-    /// At the node, so that pods can share connections.
+    /// The node, so that pods can share connections.
     Node,
-    /// At the pod's own address.
+    /// The pod's own address.
     Pod(IpAddr),
-    /// In the pod's namespace, where it leads to this address.
+    /// The pod's network namespace, with the address to connect to inside it.
     Namespace(Namespace, SocketAddr),
 }
 
 impl Source {
-    /// If there are NetworkPolicies or network plugins, the kernel and other nodes have to see which pod it is. In mode `loopback`,
-    /// there is nobody who would look. A pod's IPv6 address leads nowhere outside the cluster.
+    /// With NetworkPolicies or network plugins, the kernel and other nodes must see which pod is the source. In mode
+    /// `loopback`, nothing checks the source. A pod's IPv6 address is not routable outside the cluster.
     pub(super) fn of(pod: &PodNet, endpoint: SocketAddr) -> Self {
         let is_watched = pod.has_plugins || pod.network.has_policies();
         let is_reachable = endpoint.is_ipv4() || loopback::ipv4(endpoint.ip()).is_some();
@@ -288,11 +289,11 @@ impl Source {
     }
 }
 
-/// Connects to one endpoint, whatever the request calls it.
+/// Connects to one endpoint, regardless of the request's host name.
 #[derive(Clone)]
 struct To {
     endpoint: Uri,
-    /// In a pod's namespace, to this address instead.
+    /// If set, connects to this address inside a pod's namespace instead.
     inside: Option<(Namespace, SocketAddr)>,
     connector: HttpConnector,
 }
@@ -361,8 +362,8 @@ async fn send_tls(
     finish(endpoint, client.request(request).await)
 }
 
-/// Whether the request asks for HTTP/2: gRPC has no other version, and trailers are what guests need it for. A guest has no
-/// other way to choose.
+/// Whether the request needs HTTP/2: gRPC has no other version, and guests need it for trailers. A guest has no other
+/// way to choose.
 fn needs_http2(request: &Request<HttpBody>) -> bool {
     let starts_with = |name, start: &[u8]| {
         let value = request.headers().get(name).map(HeaderValue::as_bytes);
@@ -432,7 +433,8 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     std::iter::successors(Some(error), |error| <dyn Error>::source(*error))
 }
 
-/// An I/O error hides the one that it was made of, and names that one's source as its own.
+/// Finds the TLS error in a chain. An I/O error hides the error that it wraps, and reports that error's source as its
+/// own.
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     causes(error).find_map(|cause| {
         let mut inner = Some(cause);
@@ -477,7 +479,7 @@ fn tls() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, S
     builder.map_err(|error| error.to_string())
 }
 
-/// The host's trusted authorities, read once.
+/// TLS settings with the host's trusted CAs, which are read once.
 fn public_tls() -> Result<ClientConfig, String> {
     use hyper_rustls::ConfigBuilderExt;
     let builder = tls()?.with_native_roots().map_err(|error| format!("no trusted authorities: {error}"))?;

@@ -1,4 +1,4 @@
-//! The network of one pod, as the shim asks for it.
+//! The shim's interface to the network of one pod.
 
 use std::{
     collections::HashMap,
@@ -15,11 +15,12 @@ use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, Reque
 
 use super::{local_containers::count, name_servers::NameServers, outgoing::Outgoing};
 
-/// The time for which a datagram may be answered, as in Linux' connection tracking.
+/// How long replies to a datagram are allowed, as in Linux' connection tracking.
 const ANSWER_TIME: Duration = Duration::from_mins(2);
-/// The number of senders that a container's programs may answer at a time, if its policies forbid other datagrams to them.
+/// The number of senders that a container's programs may reply to at a time, if its policies forbid other datagrams to
+/// them.
 const MAX_SENDERS: usize = 4096;
-/// The number of a Service's endpoints that are looked at for one that the policies allow.
+/// The number of a Service's endpoints that are tried to find one that the policies allow.
 const MAX_TRIES: usize = 5;
 
 #[derive(Clone)]
@@ -30,19 +31,19 @@ pub struct PodNet {
     /// Whether network plugins have connected the pod. They must see all that it sends.
     pub has_plugins: bool,
     pub dns: Arc<DnsView>,
-    /// `None` if the node answers its look-ups.
+    /// `None` if the pod uses the node's DNS.
     pub name_servers: Option<Arc<NameServers>>,
     pub outgoing: Arc<Outgoing>,
-    /// Shared with the pod's Linux containers, once there may be some.
+    /// The network namespace shared with the pod's Linux containers, set once it may have any.
     pub namespace: Arc<OnceLock<Namespace>>,
-    /// The requests that the pod gets.
+    /// Counts the pod's incoming requests.
     pub traffic: Arc<Traffic>,
     /// The senders of datagrams, each with the time of its last one. Locked for a look-up, never over `.await`.
     pub senders: Arc<Mutex<HashMap<SocketAddr, Instant>>>,
 }
 
 impl PodNet {
-    /// The same network with further names, in the format of `/etc/hosts`.
+    /// A copy of this network with additional host names, in the format of `/etc/hosts`.
     pub fn with_hosts(&self, text: &str) -> Self {
         Self { dns: Arc::new(DnsView { hosts: hosts(text), ..(*self.dns).clone() }), ..self.clone() }
     }
@@ -64,7 +65,8 @@ impl PodNet {
         }
     }
 
-    /// Refuses what NetworkPolicies forbid. The guest learns it at once, and need not wait as for a packet that was dropped.
+    /// Rejects traffic that NetworkPolicies forbid. The guest gets an error at once, instead of timing out as on a
+    /// dropped packet.
     fn check(&self, protocol: Protocol, endpoint: SocketAddr) -> Result<SocketAddr, NetworkError> {
         let is_allowed = self.network.may_connect(self.address, protocol, endpoint)
             || protocol == Protocol::Udp && self.is_answer(endpoint);
@@ -177,7 +179,7 @@ impl NetworkNamespace for PodNet {
     }
 }
 
-/// Each line has an address and its names; what follows `#` is for people.
+/// Parses a hosts file. Each line has an address and its names; `#` starts a comment.
 fn hosts(text: &str) -> Vec<(String, IpAddr)> {
     let mut hosts = Vec::new();
     for line in text.lines() {

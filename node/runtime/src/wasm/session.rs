@@ -32,7 +32,7 @@ struct Program {
     container: Container,
     stdout: PipeReader,
     stderr: PipeReader,
-    /// The last output of a program that has ended.
+    /// The remaining output of a program that has exited.
     last: Option<vec::IntoIter<Output>>,
 }
 
@@ -65,7 +65,7 @@ impl Input for ProgramInput {
     }
 }
 
-/// Connects to the container's own program. `stdin_once` is `None` for one without an input.
+/// Attaches to the container's main program. `stdin_once` is `None` if it has no stdin.
 pub fn attach(container: &Container, stdin_once: Option<bool>, log: Attached) -> Session {
     let own = OwnProgram { container: container.clone(), log, is_over: false };
     let output = stream::unfold(own, |mut own| async { Some((own.next().await?, own)) });
@@ -107,7 +107,7 @@ fn output((stream, bytes): (LogStream, Vec<u8>)) -> Output {
 
 struct ContainerInput {
     container: Container,
-    /// It ends with the first client.
+    /// Whether stdin closes when the first client disconnects.
     is_once: bool,
 }
 

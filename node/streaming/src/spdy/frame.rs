@@ -1,4 +1,4 @@
-//! SPDY/3.1 frames: eight bytes that say what follows, then that.
+//! SPDY/3.1 frames: an eight-byte header, then the payload.
 
 use std::io;
 
@@ -6,7 +6,7 @@ pub const HEADER_BYTES: usize = 8;
 const VERSION: u16 = 3;
 const CONTROL: u32 = 1 << 31;
 const FLAG_FIN: u8 = 1;
-/// `REFUSED_STREAM`: nothing was done with it.
+/// `REFUSED_STREAM`: the stream was not processed.
 const REFUSED: u32 = 3;
 
 const SYN_STREAM: u16 = 1;
@@ -16,7 +16,7 @@ const PING: u16 = 6;
 const GO_AWAY: u16 = 7;
 const HEADERS: u16 = 8;
 
-/// The head of a frame; `length` bytes follow it.
+/// A frame header; `length` bytes follow it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     Data { stream: u32, is_last: bool, length: usize },
@@ -31,7 +31,7 @@ pub enum Control<'a> {
         stream: u32,
         block: &'a [u8],
     },
-    /// More headers, which must be read as compression goes on across blocks.
+    /// More headers. They must be decompressed, because the compression state spans blocks.
     Headers {
         block: &'a [u8],
     },
@@ -67,7 +67,7 @@ impl<'a> Control<'a> {
         let number =
             || payload.first_chunk().map(|bytes| u32::from_be_bytes(*bytes) & !CONTROL).ok_or_else(short);
         Ok(match kind {
-            // Behind the number: the stream that it belongs to, its priority and its slot.
+            // After the stream ID come the associated stream's ID, the priority and the slot.
             SYN_STREAM => Self::SynStream { stream: number()?, block: payload.get(10..).ok_or_else(short)? },
             SYN_REPLY | HEADERS => Self::Headers { block: payload.get(4..).ok_or_else(short)? },
             RST_STREAM => Self::Reset { stream: number()? },
@@ -87,7 +87,7 @@ fn header(word: u32, is_last: bool, length: usize) -> [u8; HEADER_BYTES] {
     [a, b, c, d, if is_last { FLAG_FIN } else { 0 }, length[0], length[1], length[2]]
 }
 
-/// The head of a frame with `length` bytes of data, at most 16 MiB.
+/// The header of a frame with `length` bytes of data, at most 16 MiB.
 pub fn data_header(stream: u32, is_last: bool, length: usize) -> [u8; HEADER_BYTES] {
     header(stream, is_last, length)
 }
@@ -118,7 +118,7 @@ pub fn ping(id: u32) -> Vec<u8> {
     control(PING, &[&id.to_be_bytes()])
 }
 
-/// The connection ends without an error and takes no new streams.
+/// A GOAWAY frame: the connection closes without an error and accepts no new streams.
 pub fn go_away() -> Vec<u8> {
     control(GO_AWAY, &[&[0; 8]])
 }

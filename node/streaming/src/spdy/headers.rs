@@ -8,7 +8,7 @@ use super::frame::invalid;
 
 /// The largest header block that is accepted, in bytes after decompression.
 const MAX_BLOCK: usize = 64 << 10;
-/// No headers.
+/// An empty header block.
 pub const NONE: [u8; 4] = [0; 4];
 
 /// The words of the dictionary. In it, each comes after its length.
@@ -155,7 +155,7 @@ impl Compressor {
     }
 }
 
-/// Names and values; of a name's several values, the first.
+/// Parses names and values. Only the first value of each name is kept.
 pub fn parse(mut block: &[u8]) -> io::Result<Vec<(String, String)>> {
     let short = || invalid("headers that are cut off");
     let number = |block: &mut &[u8]| {

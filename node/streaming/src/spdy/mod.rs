@@ -6,7 +6,7 @@
 #[cfg(test)]
 pub mod client;
 mod frame; // Frames, as bytes.
-mod headers; // Their compressed headers.
+mod headers; // Compressed header blocks.
 
 use std::{
     collections::HashMap,
@@ -31,11 +31,11 @@ use super::channel::{self, Outgoing, Queue, Stream};
 const MAX_STREAMS: usize = 1024;
 /// The largest control frame that is accepted, in bytes.
 const MAX_CONTROL: usize = 64 << 10;
-/// The size of the pieces in which data is passed on, in bytes.
+/// The size of the chunks in which data is forwarded, in bytes.
 const PIECE: usize = 32 << 10;
 
-/// Speaks SPDY until the client goes or something is queued that closes the connection. What the client opens is
-/// accepted and given to `streams`.
+/// Serves SPDY until the client disconnects or a queued message closes the connection. Streams that the client opens
+/// are accepted and sent to `streams`.
 pub async fn serve(
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
@@ -57,9 +57,9 @@ pub async fn serve(
 struct Open(HashMap<u32, OpenStream>);
 
 struct OpenStream {
-    /// None once the client ended its side.
+    /// None once the client has closed its side.
     input: Option<mpsc::Sender<Bytes>>,
-    /// Gone when nobody serves the stream any more.
+    /// The token is dropped when the stream is no longer served.
     is_reset: Weak<CancellationToken>,
 }
 
@@ -108,7 +108,7 @@ async fn read(
                         let reset = open.0.remove(&stream).and_then(|stream| stream.is_reset.upgrade());
                         reset.inspect(|is_reset| is_reset.cancel());
                     }
-                    // Answers to pings of ours would be even; we send none.
+                    // Responses to our own pings would have even IDs; we send none.
                     Control::Ping { id } if id % 2 == 1 => {
                         if queue.push(Outgoing::Pong { id }).await.is_err() {
                             return Ok(());
@@ -122,7 +122,7 @@ async fn read(
 }
 
 impl Open {
-    /// Hands on the data of one frame. What comes for a stream that is not open is read and dropped.
+    /// Forwards the data of one frame. Data for a stream that is not open is read and dropped.
     async fn data(
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
@@ -135,13 +135,13 @@ impl Open {
             reader.read_exact(&mut piece).await?;
             length -= piece.len();
             if let Some(input) = input {
-                let _ = input.send(piece.into()).await; // Nobody may want it any more.
+                let _ = input.send(piece.into()).await; // The receiver may have been dropped.
             }
         }
         Ok(())
     }
 
-    /// False when nobody takes streams any more.
+    /// Opens a stream. Returns false if the receiver of new streams was dropped.
     async fn begin(
         &mut self,
         (stream, is_last): (u32, bool),

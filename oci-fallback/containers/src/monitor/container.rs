@@ -1,4 +1,4 @@
-//! Watches over one container: its streams, its log, further processes in it, and its end.
+//! Monitors one container: its streams, its log, its exec processes, and its exit.
 
 use std::{
     collections::BTreeMap,
@@ -40,15 +40,17 @@ use crate::{
     system::unmount,
 };
 
-/// How long a user may leave the container's output unread before it is cut off. Until then, the container waits.
+/// How long a client may leave the container's output unread before it is disconnected. Until then, the container
+/// blocks.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a user who has connected may take for the request.
+/// How long a connected client may take to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Orphans of a container in the PID namespace of this machine become our children, and nothing tells us.
+/// How often children are reaped. Orphans of a container in the host's PID namespace become our children without
+/// notice.
 const REAP_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes that are read at a time from the container or for it.
 const CHUNK: usize = 16 << 10;
-/// Chunks that are read after the container's end: a MiB, the most that a pipe holds.
+/// Chunks that are read after the container exits: a MiB, the most that a pipe holds.
 const LAST_CHUNKS: usize = 64;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -61,7 +63,7 @@ pub(crate) struct Settings {
     pub stdin: Stdin,
     pub log: Option<PathBuf>,
     pub log_root: Option<PathBuf>,
-    /// Other processes of the container do not end with its first one.
+    /// The container's other processes do not exit with its main process.
     pub shares_pids: bool,
 }
 
@@ -84,7 +86,7 @@ fn short_path(name: &str) -> String {
     format!("/proc/{}/cwd/{name}", std::process::id())
 }
 
-/// The container's folder.
+/// The container's directory.
 fn here() -> &'static Path {
     Path::new(".")
 }
@@ -97,13 +99,13 @@ struct Monitor {
     process: OwnedFd,
     exit: Option<WaitStatus>,
     log: Log,
-    /// Standard output (or the terminal) and standard error, until their ends.
+    /// Standard output (or the terminal) and standard error, each until EOF.
     outputs: [Option<File>; 2],
     input: Option<Input>,
     terminal: Option<File>,
     sessions: BTreeMap<u64, Session>,
     next_session: u64,
-    /// Children that ended before it was known who they are.
+    /// Children that exited before their PIDs were known.
     strangers: Vec<(Pid, WaitStatus)>,
     buffer: Vec<u8>,
 }
@@ -111,12 +113,12 @@ struct Monitor {
 /// The container's standard input.
 struct Input {
     file: File,
-    /// Written next. Nobody is asked for more before that.
+    /// The bytes to write next. No more input is read from clients until they are written.
     pending: Vec<u8>,
     ends: bool,
 }
 
-/// An event for which a user of the container waits.
+/// An event that a client of the container waits for.
 enum Session {
     Wait(UnixStream),
     Attached(Attached),
@@ -124,12 +126,12 @@ enum Session {
     Exec(Exec),
 }
 
-/// A further process in the container.
+/// An exec process in the container.
 struct Exec {
     user: UnixStream,
     pid: Pid,
     process: OwnedFd,
-    /// With gVisor, its ID in the container's own kernel. `pid` then only waits for it.
+    /// With gVisor, the process's PID in the container's own kernel. The process `pid` then only waits for it.
     internal_pid: Option<Pid>,
 }
 
@@ -138,14 +140,14 @@ struct Attached {
     outputs: [Option<Sink>; 2],
 }
 
-/// Where output goes besides the log.
+/// A destination of output besides the log.
 struct Sink {
     file: File,
     pending: Vec<u8>,
     waits_since: Instant,
 }
 
-/// A call of the OCI runtime that is under way.
+/// A call of the OCI runtime that is in flight.
 struct Call {
     user: UnixStream,
     pid: Pid,
@@ -156,7 +158,7 @@ struct Call {
     exec: Option<String>,
 }
 
-/// Something that can be read or written now.
+/// A file descriptor that is ready for reading or writing.
 #[derive(Clone, Copy)]
 enum Ready {
     User,
@@ -165,7 +167,7 @@ enum Ready {
     Session(u64),
     SessionInput(u64),
     SessionOutput(u64, usize),
-    /// A child has ended. All are looked after together.
+    /// A child has exited. All children are reaped together.
     Child,
 }
 
@@ -254,10 +256,10 @@ impl Monitor {
         })
     }
 
-    /// Returns when the container has ended and nothing is left of it but its folder.
+    /// Returns when the container has exited and only its directory is left.
     fn watch(mut self) {
         let is_starting = |session: &Session| matches!(session, Session::Call(call) if call.exec.is_none());
-        // Whoever starts a container that ends at once still gets an answer.
+        // A start request gets a response even if the container exits at once.
         while self.exit.is_none() || self.sessions.values().any(is_starting) {
             for ready in self.wait_for_something() {
                 self.handle(ready);
@@ -274,7 +276,7 @@ impl Monitor {
             files.push((Ready::Child, PollFd::new(&self.process, PollFlags::IN)));
         }
         for (index, output) in self.outputs.iter().enumerate() {
-            // The container waits for slow users.
+            // The container blocks on slow clients.
             if let Some(output) = output.as_ref().filter(|_| !self.is_blocked(index)) {
                 files.push((Ready::Output(index), PollFd::new(output, PollFlags::IN)));
             }
@@ -297,7 +299,7 @@ impl Monitor {
                     }
                     for (index, sink) in attached.outputs.iter().enumerate() {
                         let Some(sink) = sink else { continue };
-                        // Without flags, only the end of the other side is told.
+                        // Without flags, poll only reports that the other side has closed.
                         let flags = if sink.pending.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
                         files.push((Ready::SessionOutput(id, index), PollFd::new(&sink.file, flags)));
                     }
@@ -381,7 +383,7 @@ impl Monitor {
             }
             Ready::Input => self.write_input(),
             Ready::Session(id) => {
-                // Nobody would read what the process writes, or learn how it ends.
+                // Nobody would read the process's output or its exit status.
                 if let Some(Session::Exec(exec)) = self.sessions.remove(&id) {
                     self.kill(&exec);
                 }
@@ -404,12 +406,12 @@ impl Monitor {
         let _ = kill_process(exec.pid, Signal::KILL);
         if let Some(pid) = exec.internal_pid {
             let mut command = self.settings.oci_runtime.command(Path::new("/dev/null"), "kill");
-            // `reap` collects it.
+            // `reap` collects this child.
             let _ = command.args(["--pid", &pid.to_string(), &self.settings.id, "KILL"]).spawn();
         }
     }
 
-    /// Passes on what the container has written. Returns whether there may be more.
+    /// Forwards the container's output. Returns whether there may be more.
     fn read_output(&mut self, index: usize) -> bool {
         let Some(output) = &mut self.outputs[index] else { return false };
         let stream = if index == 0 { Stream::Stdout } else { Stream::Stderr };
@@ -425,7 +427,7 @@ impl Monitor {
                 true
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => false,
-            // The end; for terminals, it is an error.
+            // EOF, which terminals report as an error.
             _ => {
                 self.log.finish(stream, SystemTime::now());
                 self.outputs[index] = None;
@@ -460,7 +462,7 @@ impl Monitor {
         let Some(input) = &mut self.input else { return };
         if !flush(&mut input.file, &mut input.pending) || (input.ends && input.pending.is_empty()) {
             self.input = None;
-            // What users still send would wait forever.
+            // Further input from clients would block forever.
             for session in self.sessions.values_mut() {
                 if let Session::Attached(attached) = session {
                     attached.input = None;
@@ -547,7 +549,7 @@ impl Monitor {
         }
     }
 
-    /// Starts the OCI runtime without waiting for it. The answer comes in `call_ended`.
+    /// Starts the OCI runtime without waiting for it. The result is handled in `call_ended`.
     fn call(
         &self,
         mut command: Command,
@@ -591,7 +593,7 @@ impl Monitor {
                 _ => self.strangers.push((pid, status)),
             }
         }
-        // Only a call that is under way can still tell that one of them is ours.
+        // Only a call in flight can still identify one of the unknown children as ours.
         if !self.sessions.values().any(|session| matches!(session, Session::Call(_))) {
             self.strangers.clear();
         }
@@ -634,18 +636,18 @@ impl Monitor {
         }
     }
 
-    /// Writes down how the container ended, and cleans up.
+    /// Records the container's exit status, and cleans up.
     fn finish(mut self) {
         let Some(status) = self.exit else { return };
         let cgroup = Cgroups::find().map(|cgroups| cgroups.cgroup(&self.settings.cgroup));
         let has_oom_kills = cgroup.is_ok_and(|cgroup| cgroup.oom_kills() > 0);
         let exit = exit_status(status, has_oom_kills);
-        // Its other processes may still write.
+        // The container's other processes may still write.
         if self.settings.shares_pids {
             self.delete();
         }
         for index in 0..self.outputs.len() {
-            // What a pipe can hold, and no more: a process elsewhere may still write to it.
+            // Read no more than a pipe can hold: a process elsewhere may still write to it.
             let _ = (0..LAST_CHUNKS).take_while(|_| self.read_output(index)).count();
             let stream = if index == 0 { Stream::Stdout } else { Stream::Stderr };
             self.log.finish(stream, SystemTime::now());
@@ -704,7 +706,7 @@ impl Sink {
         is_read
     }
 
-    /// Gives a user the last of the output, with the usual patience.
+    /// Sends a client the remaining output, with the usual timeout.
     fn drain(mut self) {
         while !self.pending.is_empty() {
             let ready = poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(&timespec(PATIENCE)));
@@ -715,7 +717,7 @@ impl Sink {
     }
 }
 
-/// Writes as much as is taken now. Returns whether the other side is still there.
+/// Writes as much as possible without blocking. Returns whether the other side is still open.
 fn flush(file: &mut File, pending: &mut Vec<u8>) -> bool {
     while !pending.is_empty() {
         match file.write(pending) {
@@ -729,11 +731,11 @@ fn flush(file: &mut File, pending: &mut Vec<u8>) -> bool {
 }
 
 fn reply(user: &UnixStream, reply: &Reply) {
-    let _ = protocol::send(user.as_fd(), reply, &[]); // The user may be gone.
+    let _ = protocol::send(user.as_fd(), reply, &[]); // The client may have disconnected.
 }
 
 fn receive_terminal(console: &UnixListener) -> io::Result<File> {
-    // It was sent before the OCI runtime ended, so this does not wait.
+    // The terminal was sent before the OCI runtime exited, so this does not block.
     console.set_nonblocking(true)?;
     let (stream, _) = console.accept()?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;

@@ -1,7 +1,7 @@
-//! The first process of a PID namespace that several containers share: the kernel gives it all orphans.
+//! The init process of a PID namespace that several containers share: the kernel reparents all orphans to it.
 //!
-//! Containers see it as `/proc/1`, and with the capability `SYS_PTRACE` they can go wherever it can: to its root, its open
-//! files, and its memory. So it has an empty root, no files, no privileges, and no system call but to sleep.
+//! Containers see it as `/proc/1`, and with the capability `SYS_PTRACE` they can access whatever it can: its root, its
+//! open files, and its memory. So it has an empty root, no files, no privileges, and no system call but to sleep.
 
 use std::{
     env, fs,
@@ -16,11 +16,11 @@ use crate::{
     system::{detach, discard_children, drop_privileges, mount, sleep_for_good, unshare},
 };
 
-/// Owns nothing. Kubernetes' own pause containers have this user, too.
+/// A user that owns nothing. Kubernetes' own pause containers have this user, too.
 const NOBODY: u32 = 65535;
 
-/// Sleeps until it is killed, which ends all processes of the namespace. Closes its standard output as soon as containers
-/// may see it; until then, it writes there why it failed.
+/// Sleeps until it is killed, which kills all processes of the namespace. Closes its standard output as soon as
+/// containers may see it; until then, it reports failures there.
 pub(super) fn run() -> ExitCode {
     discard_children();
     let error = isolate().map_or_else(|error| error.to_reason(), |error| error.to_string());
@@ -44,11 +44,11 @@ fn isolate() -> Result<io::Error, Error> {
     Ok(sleep_for_good(&files))
 }
 
-/// Leaves all file systems of this machine.
+/// Leaves all file systems of the host.
 fn enter_empty_root() -> io::Result<()> {
     let (here, root) = (Path::new("."), Path::new("root"));
     unshare(libc::CLONE_NEWNS)?;
-    // Nothing that is mounted or unmounted from here on concerns others.
+    // From here on, mounts and unmounts do not propagate to other namespaces.
     mount("".as_ref(), "/".as_ref(), "", libc::MS_REC | libc::MS_PRIVATE, "")?;
     fs::create_dir(root)?;
     let flags = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;

@@ -1,4 +1,4 @@
-//! A log file in CRI's format: `TIME STREAM F|P TEXT`, where `P` is a line that goes on in the next entry.
+//! A log file in CRI's format: `TIME STREAM F|P TEXT`, where `P` is a line that continues in the next entry.
 
 use std::{
     fs::File,
@@ -24,19 +24,19 @@ pub(super) struct Log {
     /// See [`ContainerSpec::log_root`](crate::ContainerSpec::log_root).
     root: Option<PathBuf>,
     file: Option<File>,
-    /// The beginning of a line whose end has not come yet, for each stream.
+    /// The incomplete last line of each stream.
     unfinished: [Vec<u8>; 2],
 }
 
 impl Log {
-    /// Without a path, nothing is kept.
+    /// Opens the log. Without a path, the output is discarded.
     pub fn open(path: Option<PathBuf>, root: Option<PathBuf>) -> io::Result<Self> {
         let mut log = Self { path, root, file: None, unfinished: Default::default() };
         log.reopen()?;
         Ok(log)
     }
 
-    /// Goes on in a new file if the old one was renamed.
+    /// Continues in a new file if the old one was renamed.
     pub fn reopen(&mut self) -> io::Result<()> {
         if let Some(path) = &self.path {
             let root = self.root.as_deref().or(path.parent()).unwrap_or(path);
@@ -81,12 +81,12 @@ impl Log {
         }
     }
 
-    /// Closes the file, so that its disk can be unmounted as soon as the container's end is known.
+    /// Closes the file, so that its disk can be unmounted as soon as the container's exit is known.
     pub fn close(&mut self) {
         self.file = None;
     }
 
-    /// Only whole entries: after a full disk, the log goes on with a line of its own.
+    /// Appends only whole entries: after a full disk, the log continues on a new line.
     fn append(&mut self, entries: &[u8]) {
         let Some(file) = &mut self.file else { return };
         if entries.is_empty() {

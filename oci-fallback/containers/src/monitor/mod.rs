@@ -3,8 +3,8 @@
 //! It is a single thread without async code, to be small: there is one for each container of a node. Helpers for
 //! namespaces are the same program in another role.
 
-mod container; // Watches over one container.
-mod init; // The first process of a shared PID namespace.
+mod container; // Monitors one container.
+mod init; // The init process of a shared PID namespace.
 mod log; // The container's log file.
 
 use std::{io::Write, path::Path, process::ExitCode};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{folder, namespaces, protocol::Reply};
 
-/// A monitor's job, as its folder has it.
+/// A monitor's job, as stored in its directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Role {
     Container(container::Settings),
@@ -42,7 +42,7 @@ pub fn run(dir: &Path) -> ExitCode {
     }
 }
 
-/// Tells the creator how it went. It may be gone already.
+/// Reports the result to the creating process, which may have exited already.
 fn report(reply: &Reply) -> ExitCode {
     let mut line = serde_json::to_vec(reply).expect("replies are plain data");
     line.push(b'\n');

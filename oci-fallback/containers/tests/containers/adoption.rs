@@ -13,7 +13,7 @@ use naru_linux_containers::{Container, Containers, Error, ExecSpec, State, Stdin
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 
-/// Names the folder of the world in which `creator` is to make containers.
+/// The variable that names the fixture directory in which `creator` creates containers.
 const DIR: &str = "NARU_TEST_DIR";
 
 /// Not a test by itself: the process that is killed.
@@ -72,7 +72,7 @@ async fn a_creator_can_be_killed_at_any_moment() {
 async fn containers_survive_their_creator() {
     let Some(world) = World::open().await else { return };
     let World { containers, dir } = world;
-    drop(containers); // The folder is for one process at a time.
+    drop(containers); // Only one process can use the directory at a time.
     let mut creator = start_creator(&dir);
     eventually("four containers", || dir.join("ready").exists() || creator.try_wait().unwrap().is_some())
         .await;
@@ -81,7 +81,7 @@ async fn containers_survive_their_creator() {
     creator.kill().unwrap(); // SIGKILL
     creator.wait().unwrap();
 
-    // One container ends while nobody looks, and one loses its monitor.
+    // One container exits while its creator is gone, and one loses its monitor.
     fs::write(dir.join("state/containers/ended/rootfs/end"), "").unwrap();
     eventually("an exit code", || dir.join("state/containers/ended/exit.json").exists()).await;
     let lost_folder = dir.join("state/containers/lost").to_string_lossy().into_owned();
@@ -139,7 +139,7 @@ async fn waiting_goes_on_until_a_killed_monitor_has_lost_its_lock() {
     let Some(world) = World::open().await else { return };
     let (container, process, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::KILL);
-    // This keeps the moment in which the monitor's socket is closed and its lock is not.
+    // Prolongs the window in which the monitor's socket is closed but its lock is still held.
     let lock = fs::File::open(world.dir.join("state/containers/sleeper/lock")).unwrap();
     lock.lock().unwrap();
     let mut waiting = std::pin::pin!(container.wait());

@@ -1,4 +1,4 @@
-//! Real containers, run by the OCI runtimes of this machine.
+//! Real containers, run by the OCI runtimes of this host.
 
 mod adoption;
 mod world;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use world::{World, eventually, processes_with};
 
-/// Enough for every output here.
+/// An output limit in bytes that is enough for all of these tests.
 const LIMIT: usize = 1 << 16;
 
 #[tokio::test]
@@ -83,13 +83,13 @@ async fn processes_run_beside_the_first_one() {
     let error = container.exec(ExecSpec::new(["missing"])).await.err().unwrap().to_string();
     assert!(error.contains("executable file not found"), "{error}");
 
-    // A process whose output goes nowhere ends with its user.
+    // An exec process is killed when its handle is dropped.
     let process = container.exec(ExecSpec::new(["sleep", "4242"])).await.unwrap();
     eventually("the process", || processes_with("sleep\u{0}4242").len() == 1).await;
     drop(process);
     eventually("the end of the process", || processes_with("sleep\u{0}4242").is_empty()).await;
 
-    // What it leaves in the background does not hold up its output.
+    // Background children of an exec process do not delay its output.
     let output = container
         .exec(ExecSpec::new(["sh", "-c", "sleep 1000 & echo done"]))
         .await
@@ -182,7 +182,7 @@ async fn stopping_asks_first_and_kills_then() {
     assert_eq!(polite.stop(Duration::from_secs(30)).await.unwrap().code, 5);
     assert_eq!(deaf.stop(Duration::from_millis(300)).await.unwrap().signal, Some(9));
     assert_eq!(deaf.stop(Duration::from_millis(300)).await.unwrap().signal, Some(9));
-    // One that never started.
+    // A container that never started.
     let idle = world.containers.create(world.script("idle", "true")).await.unwrap();
     assert_eq!(idle.stop(Duration::ZERO).await.unwrap().signal, Some(9));
     world.close().await;
@@ -225,7 +225,7 @@ async fn an_ordinary_container_is_confined() {
         no namespaces\ntmp is full\nCapEff:\t0000000000000000\nCapBnd:\t0000000000000400\nSeccomp:\t2\nto the log\n100\n80\n";
     assert_eq!(output, expected, "{log}");
 
-    // And a privileged one is not.
+    // A privileged container is not confined.
     let mut spec = world
         .script(
             "two",
@@ -259,7 +259,7 @@ async fn limits_change_while_a_container_runs() {
     let output =
         container.exec(ExecSpec::new(["cat", "/sys/fs/cgroup/memory/memory.limit_in_bytes"])).await.unwrap();
     let output = output.output(LIMIT).await.unwrap();
-    assert!(output.code != 0 || output.stdout == b"33554432\n", "{output:?}"); // Version 2 has no such file.
+    assert!(output.code != 0 || output.stdout == b"33554432\n", "{output:?}"); // cgroup v2 has no such file.
     world.close().await;
 }
 
@@ -309,7 +309,7 @@ async fn containers_share_namespaces_without_one_another() {
         spec.mounts.push(Mount::bind(namespaces.shm.clone().unwrap(), "/dev/shm"));
         spec
     };
-    // It leaves a process behind, which ends with it.
+    // The container leaves a background process, which is killed when the container exits.
     let one = world
         .run(member("one", "echo hello > /dev/shm/file; sleep 4243 & echo ready; read line; sleep 1000"))
         .await;
@@ -329,7 +329,7 @@ async fn the_first_process_of_shared_pids_shows_nothing_of_the_machine() {
     let Some(world) = World::open().await else { return };
     let spec = NamespacesSpec { name: "pod".into(), pid: true, ..NamespacesSpec::default() };
     let namespaces = world.containers.create_namespaces(spec).await.unwrap();
-    // Looks around as `kubectl debug` lets its users, and leaves an orphan behind.
+    // Inspects the other processes as users of `kubectl debug` can, and leaves an orphan behind.
     let script =
         "cd /proc/1 && ls -A root/ && ls -A cwd/ && ls -A fd/ && wc -l < mountinfo && ls task && cat comm
         tr '\\0' ' ' < cmdline | grep -c /
@@ -356,12 +356,12 @@ async fn the_first_process_of_shared_pids_shows_nothing_of_the_machine() {
 #[tokio::test]
 async fn folders_are_measured_and_removed_however_deep_a_container_nests_them() {
     let Some(world) = World::open().await else { return };
-    // Deeper than any path can name, and than a thread's stack has room for.
+    // Directories nested too deeply for any path, and for recursion on a thread's stack.
     let script = "path=$(yes d | head -n 1900 | tr '\\n' /); mkdir top
         for step in $(seq 11); do mkdir -p new/$path && mv top new/$path && mv new top || exit 1; done";
     let container = world.run(world.script("one", script)).await;
     assert_eq!(container.wait().await.unwrap().code, 0, "{}", world.log("one"));
-    // So deep that it counts as more than any limit.
+    // The tree is so deep that its size counts as above any limit.
     assert!(container.writable_layer(CancellationToken::new()).await.unwrap() > 1 << 40);
     container.remove().await.unwrap();
     world.close().await;
@@ -381,7 +381,7 @@ async fn a_container_among_all_processes_takes_its_own_along() {
 #[tokio::test]
 async fn hostile_containers_harm_themselves() {
     let Some(world) = World::open().await else { return };
-    // Forks without end. The first process does not fork again, because a shell that can't ends.
+    // A fork bomb. The init process does not fork again, because a shell exits if a fork fails.
     let mut spec = world.script("forks", "bomb() { bomb | bomb & }; (bomb) & exec sleep 4245");
     spec.resources.pids_limit = Some(30);
     let forks = world.run(spec).await;
@@ -416,7 +416,7 @@ async fn a_user_who_does_not_read_holds_a_container_up_only_for_a_while() {
 
 #[tokio::test]
 async fn crun_does_the_same() {
-    // It refuses hybrid cgroups, so it does not get to see their second half.
+    // crun rejects hybrid cgroups, so the v2 hierarchy is hidden from it.
     let script = "#!/bin/sh\nexec unshare -m sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec crun \"$@\"' crun \"$@\"\n";
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("crun");

@@ -1,4 +1,4 @@
-//! A state folder, a small image, and the promise that nothing is left of either.
+//! The test fixture: a state directory, a small image, and a check that nothing is leaked.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ pub fn settings(dir: &Path) -> Settings {
     settings
 }
 
-/// One for each test, named after its folder.
+/// The test's own cgroup, named after its directory.
 fn cgroup(dir: &Path) -> PathBuf {
     Path::new("/")
         .join(format!("naru-{}", dir.file_name().unwrap().to_str().unwrap().trim_start_matches('.')))
@@ -69,7 +69,7 @@ impl World {
         eventually(&format!("{text:?} in the log of {id}"), || self.log(id).contains(text)).await;
     }
 
-    /// Removes what the containers left, which must be nothing but empty folders.
+    /// Removes what the containers left, which must be only empty directories.
     pub async fn close(self) {
         let (containers, namespaces) = self.containers.adopt().await.unwrap();
         for container in containers {

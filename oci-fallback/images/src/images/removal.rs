@@ -37,7 +37,7 @@ pub(super) fn save_or_remove(folders: &Folders, index: &mut Index, digest: &str)
     Ok(())
 }
 
-/// Removes images whose names went while a container used them, if none does now.
+/// Removes images that lost their names while a container used them, and are now unused.
 pub(super) fn remove_nameless(
     folders: &Folders,
     index: &mut Index,
@@ -65,7 +65,7 @@ pub(super) fn remove_orphans(folders: &Folders, index: &mut Index) -> Result<(),
     Ok(())
 }
 
-/// Removes interrupted downloads that nobody goes on with now.
+/// Removes interrupted downloads that no pull is resuming.
 pub(super) fn remove_partials(index: &mut Index, folders: &Folders) -> Result<(), PullError> {
     for path in unneeded(&folders.partials, &index.leased.keys().map(String::as_str).collect())? {
         remove_file(&path)?;
@@ -73,7 +73,7 @@ pub(super) fn remove_partials(index: &mut Index, folders: &Folders) -> Result<()
     Ok(())
 }
 
-/// Removes the image that was not used for the longest time, unless it is in use.
+/// Removes the least recently used image, unless it is in use.
 pub(super) fn remove_oldest(
     index: &mut Index,
     folders: &Folders,
@@ -96,7 +96,7 @@ pub(super) fn remove_oldest(
     Ok(Some(image))
 }
 
-/// The entries of a folder that aren't `needed`. Names are digests without `sha256:`, and may have an extension.
+/// The entries of a directory that aren't `needed`. Names are digests without `sha256:`, and may have an extension.
 fn unneeded(folder: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -109,7 +109,7 @@ fn unneeded(folder: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBu
     Ok(found)
 }
 
-/// Moves an unpacked layer away, so that it can be deleted without haste.
+/// Moves an unpacked layer away, so that it can be deleted later.
 fn discard(layer: &Path, folders: &Folders, trash: &mut Vec<PathBuf>) -> std::io::Result<()> {
     let temporary = folders.temporary();
     match fs::rename(layer, &temporary) {
@@ -120,7 +120,7 @@ fn discard(layer: &Path, folders: &Folders, trash: &mut Vec<PathBuf>) -> std::io
     Ok(())
 }
 
-/// Deletes folders, however deep an image nests them. What remains is removed when the store opens the next time.
+/// Deletes directories, however deeply an image nests them. Leftovers are removed the next time the store opens.
 pub(super) fn delete(trash: Vec<PathBuf>) {
     for path in trash {
         match naru_files::guest_files::remove(&path) {

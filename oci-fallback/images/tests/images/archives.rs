@@ -1,4 +1,4 @@
-//! OCI layouts and `docker save` archives, beside those of skopeo.
+//! OCI layouts and `docker save` archives, checked against skopeo.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ fn layers() -> [Vec<u8>; 2] {
     [tar_of(&[file("a", b"1"), file("b", b"1")]), tar_of(&[file("b", b"2")])]
 }
 
-/// Layers don't change, whatever an archive calls and compresses them.
+/// Layers don't change, however an archive names and compresses them.
 #[track_caller]
 fn check(store: &ImageStore, image: &Image, names: &[&str]) {
     assert_eq!(image.names, names);

@@ -7,8 +7,8 @@ use tar::EntryType;
 
 use crate::support::*;
 
-/// Imports a layer beside a folder that it must not touch. `expected` is a part of the error; nothing means
-/// that the archive is harmless once unpacked.
+/// Imports a layer beside a directory that it must not touch. `expected` is a substring of the error; empty means that
+/// the archive is harmless once unpacked.
 #[track_caller]
 fn check(items: impl FnOnce(&str) -> Vec<Item>, expected: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -110,7 +110,7 @@ fn what_unpacks_to_too_much_ends_at_a_limit() {
 fn deep_folders_and_long_links_end_at_a_limit() {
     let deep =
         |top: usize| file("x", b"").attribute("path", format!("{top}/{}x", "a/".repeat(300)).as_bytes());
-    // New folders cost as many steps as there are, not the square of that.
+    // The steps for new directories are linear in their number, not quadratic.
     check(|_| (0..3).map(deep).collect(), "");
     check(|_| (0..4).map(deep).collect(), "more than 1000 folders");
     let again = |_: &str| {

@@ -65,7 +65,7 @@ fn a_layer_has_all_that_an_archive_can_say() {
     assert_eq!((&value[..length], stat("srv/lines").uid()), (b"x\n\ny".as_slice(), 3_000_000));
     assert_eq!(fs::read(layer.join("usr/lib/through")).unwrap(), b"inside");
     assert_eq!(fs::read(layer.join("twice")).unwrap(), b"second");
-    // Others on this machine can't reach the set-uid program.
+    // Other users of this host can't reach the set-uid program.
     assert_eq!(fs::metadata(dir.path().join("layers")).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
@@ -73,7 +73,7 @@ fn a_layer_has_all_that_an_archive_can_say() {
 fn files_of(image: &Image) -> String {
     let layers = linux(image).layers.iter().rev().map(|layer| layer.display().to_string());
     let lower = layers.collect::<Vec<_>>().join(":");
-    // One layer alone needs an upper one, or a second.
+    // overlayfs mounts a single layer only with an upper layer or a second lower one.
     let script = format!(
         "mount -t tmpfs none /mnt && mkdir /mnt/empty /mnt/all && mount -t overlay none -o lowerdir={lower}:/mnt/empty \
          /mnt/all && cd /mnt/all && find . -type f -printf '%P ' -exec cat {{}} \\; -printf '\\n' | sort"

@@ -1,4 +1,4 @@
-//! Registries that lie, stop or dawdle.
+//! Registries that lie, disconnect or stall.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -16,7 +16,7 @@ use crate::support::*;
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
-/// The content that a request asks for.
+/// The requested content.
 struct Asked {
     path: String,
     /// The first byte that is wanted.
@@ -24,14 +24,14 @@ struct Asked {
     authorization: Option<String>,
 }
 
-/// The registry's answer. The header always announces the whole body.
+/// The registry's response. The header always announces the whole body.
 struct Answer {
     status: &'static str,
     headers: String,
     body: Vec<u8>,
-    /// The connection ends after so many bytes of the body.
+    /// The number of body bytes after which the connection is closed.
     cut: usize,
-    /// Pause after each byte.
+    /// The delay after each byte.
     pause: Option<Duration>,
 }
 
@@ -85,7 +85,7 @@ impl Registry {
         format!("{}/hello:v1", self.address)
     }
 
-    /// How often a layer was asked for, from which bytes on.
+    /// The start offset of each request for a layer.
     fn asked_from(&self) -> Vec<String> {
         self.asked.lock().unwrap().clone()
     }
@@ -128,7 +128,7 @@ fn respond(
     Ok(())
 }
 
-/// The answer of a registry that can begin in the middle.
+/// The response of a registry that supports range requests.
 fn part(asked: &Asked, content: &[u8]) -> Answer {
     let range = format!("content-range: bytes {}-{}/{}\r\n", asked.from, content.len() - 1, content.len());
     Answer { headers: range, ..Answer::new("206 Partial Content", &content[asked.from..]) }
@@ -336,7 +336,7 @@ async fn a_token_is_fetched_from_where_the_registry_says() {
         |password: &str| PullAuth::Basic { username: "naru".to_owned(), password: password.to_owned() };
     let error = store.pull(&registry.name(), basic("wrong")).await.unwrap_err();
     assert!(error.to_string().contains("unauthorized"), "{error}");
-    // Signed in, it gets an index without images.
+    // Once authenticated, the store gets an index without images.
     let error = store.pull(&registry.name(), basic("secret")).await.unwrap_err();
     assert!(matches!(error, PullError::Unsupported { .. }), "{error}");
 }

@@ -39,7 +39,7 @@ fn images_go_by_their_last_use_and_layers_with_the_last_image() {
     assert!(recent.is_empty(), "all were added or used just now");
     let removed = store.remove_unused(["third:v1"], u64::MAX, Duration::ZERO).unwrap();
     assert_eq!(names(&removed), ["second:v1", "fourth:v1", "first:v1"]);
-    // What is left is whole.
+    // The remaining images are intact.
     let left = store.list();
     assert_eq!(names(&left), ["third:v1"]);
     assert!(linux(&left[0]).layers.iter().all(|layer| layer.exists()));
@@ -73,7 +73,7 @@ fn a_running_container_keeps_its_layers_when_the_image_goes() {
     assert!(has_files());
     drop(lease);
     assert!(!has_files() && store.list().is_empty());
-    // Deleting goes on in the background.
+    // Deletion continues in the background.
     let deadline = std::time::Instant::now() + Duration::from_secs(10);
     while entries(&dir.path().join("tmp")) > 0 {
         assert!(std::time::Instant::now() < deadline, "removed layers are never deleted");

@@ -1,4 +1,4 @@
-//! The shop's back end: answers with its stock as JSON.
+//! The shop's back end: responds with its stock as JSON.
 
 use std::error::Error;
 
@@ -12,7 +12,7 @@ const STOCK: &[u8] = br#"[{"item":"oar","count":12},{"item":"rope","count":40},{
 
 impl wasip2::exports::http::incoming_handler::Guest for Back {
     fn handle(_request: IncomingRequest, response_out: ResponseOutparam) {
-        // Most often a client that went away.
+        // Usually the client has disconnected.
         if let Err(error) = respond(response_out, STOCK) {
             eprintln!("the answer was cut short: {error}");
         }
@@ -26,11 +26,11 @@ fn respond(response_out: ResponseOutparam, json: &[u8]) -> Result<(), Box<dyn Er
     let body = response.body().expect("the body is taken once");
     ResponseOutparam::set(response_out, Ok(response));
     let stream = body.write().expect("the stream is taken once");
-    // One call takes no more than that.
+    // One write accepts at most 4096 bytes.
     for part in json.chunks(4096) {
         stream.blocking_write_and_flush(part)?;
     }
-    // A body ends when its stream is gone.
+    // The stream must be dropped to finish the body.
     drop(stream);
     Ok(OutgoingBody::finish(body, None)?)
 }

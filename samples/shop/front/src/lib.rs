@@ -1,4 +1,4 @@
-//! The shop's front: asks the back end for its stock by Service name and shows it.
+//! The shop's front end: requests the stock from the back end by Service name and shows it.
 //!
 //! `BACK_URL` says where the back end is (`back.shop`, without the scheme), `SHOP_NAME` what the shop is called; the
 //! manifest takes both from a ConfigMap.
@@ -22,14 +22,14 @@ impl wasip2::exports::http::incoming_handler::Guest for Front {
             Ok(stock) => (200, format!("Welcome to {shop}! In stock: {stock}\n")),
             Err(why) => (502, format!("{shop} is closed: {back} does not answer: {why}\n")),
         };
-        // Most often a client that went away.
+        // Usually the client has disconnected.
         if let Err(error) = respond(response_out, status, text.as_bytes()) {
             eprintln!("the answer was cut short: {error}");
         }
     }
 }
 
-/// The back end's answer, or why there is none.
+/// The back end's response, or why there is none.
 fn stock(back: &str) -> Result<String, String> {
     let (authority, path) = back.split_once('/').unwrap_or((back, ""));
     let request = OutgoingRequest::new(Fields::new());
@@ -61,11 +61,11 @@ fn respond(response_out: ResponseOutparam, status: u16, text: &[u8]) -> Result<(
     let body = response.body().expect("the body is taken once");
     ResponseOutparam::set(response_out, Ok(response));
     let stream = body.write().expect("the stream is taken once");
-    // One call takes no more than that.
+    // One write accepts at most 4096 bytes.
     for part in text.chunks(4096) {
         stream.blocking_write_and_flush(part)?;
     }
-    // A body ends when its stream is gone.
+    // The stream must be dropped to finish the body.
     drop(stream);
     Ok(OutgoingBody::finish(body, None)?)
 }

@@ -137,8 +137,7 @@ async fn a_namespace_waits_for_its_objects_on_aggregated_servers() {
     shop.send_modify(|shop| shop.carts.clear());
     until_gone(&kubectl, "fair").await;
 
-    // A server that does not answer may still have objects, so the namespace stays until its APIService is
-    // deleted.
+    // A server that does not respond may still have objects, so the namespace stays until its APIService is deleted.
     shop.send_modify(|shop| shop.works = false);
     kubectl
         .run(&["wait", "--for=condition=Available=False", "apiservice/v1.shop.example.com", "--timeout=60s"])

@@ -13,7 +13,7 @@ use nix::sched::{CloneFlags, setns};
 
 use super::{pods_are_ready, targets};
 
-/// A Linux server that answers with the name of its node. Its last argument is the name of the pod.
+/// A Linux server that responds with the name of its node. Its last argument is the name of the pod.
 const NAMING_SERVER: &str = "\
 apiVersion: v1
 kind: Pod
@@ -40,11 +40,12 @@ metadata: {name: naming}
 spec: {selector: {app: naming}, ports: [{port: 80}]}
 ";
 
-/// Policies, and whether the clients reach the servers. Each answer differs from the one before. Only the naming servers are `NAMING`.
+/// Policies, and whether the clients reach the servers. Each result differs from the one before. Only the naming
+/// servers are `NAMING`.
 const POLICIES: [(&str, bool); 4] = [
     ("{podSelector: CLIENTS, policyTypes: [Egress], egress: [DNS, {to: [{podSelector: NAMING}]}]}", false),
     ("{podSelector: CLIENTS, policyTypes: [Egress], egress: [DNS, {to: [{podSelector: SERVERS}]}]}", true),
-    // Only the servers' node knows of this refusal, and the clients' node has open connections from the step before.
+    // Only the servers' node knows of this denial, and the clients' node has open connections from the step before.
     ("{podSelector: SERVERS, ingress: [{from: [{podSelector: NAMING}]}]}", false),
     ("{podSelector: SERVERS, ingress: [{from: [{podSelector: CLIENTS}]}]}", true),
 ];
@@ -60,7 +61,7 @@ pub async fn check(kubectl: &Kubectl, one: &Machine, other: &Machine) {
     check_policies(kubectl, one, other).await;
 }
 
-/// Waits until the nodes that answer twenty requests of a Linux container on `from` are right.
+/// Waits until the expected nodes respond to twenty requests of a Linux container on `from`.
 async fn answers_are(
     how: &str,
     kubectl: &Kubectl,
@@ -128,7 +129,7 @@ async fn check_udp(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     assert_eq!((seen, size), (kubectl.pod_field(&format!("naming-{}", from.name), ".status.podIP"), 4000));
 }
 
-/// Policies hold for clients and servers of both sorts, by address and through Services.
+/// Policies apply to wasm and Linux clients and servers, by address and through Services.
 async fn check_policies(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     let targets = targets(kubectl, to);
     let linux = format!("linux-{}", from.name);
@@ -161,7 +162,7 @@ async fn check_policies(kubectl: &Kubectl, from: &Machine, to: &Machine) {
         let head = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: tested}";
         kubectl.apply(&format!("{head}\nspec: {spec}\n"));
         eventually(&format!("clients reach servers ({expected}) with {spec}"), async || {
-            // All at once, since a refusal may take until a timeout.
+            // All requests run concurrently, since a denied one may last until its timeout.
             let wrong: Vec<_> = std::thread::scope(|scope| {
                 let is_wrong = |&(client, number): &(&str, usize)| {
                     (reaches(client, number) != expected)

@@ -18,7 +18,7 @@ pub async fn check(client: &Machine, one: &Machine, other: &Machine) {
     ingress_answers_at(client, &[one, other]).await;
     check_taken_ports(client, one, other).await;
 
-    // Only one node has an endpoint, and the other one leads there unless the policy forbids it.
+    // Only one node has an endpoint, and the other one forwards to it unless the policy forbids that.
     let on_one = format!("--field-selector=spec.nodeName={}", one.name);
     kubectl.run(&["label", "pods", &on_one, "chosen=one"]).ok();
     let only_one = "selector: {chosen: one}, ports: [{port: 82, targetPort: 8080}]";
@@ -34,13 +34,13 @@ pub async fn check(client: &Machine, one: &Machine, other: &Machine) {
     balance(&kubectl, "pinned", 83, &format!("loadBalancerIP: {}", other.address));
     answers_at(client, "service/pinned", 83, &[other]).await;
 
-    // No machine has this address: the client's route leads to a node.
+    // No host has this address: the client routes it to a node.
     apply_service(&kubectl, "external", &format!("externalIPs: [192.0.2.1], {only_one}"));
     client.run("ip", &["route", "add", "192.0.2.1", "via", &other.address.to_string()]).ok();
     answers(client, "192.0.2.1:82").await;
 }
 
-/// Waits until the Ingress has the addresses of exactly these nodes, and each of them answers.
+/// Waits until the Ingress has the addresses of exactly these nodes, and each of them responds.
 pub async fn ingress_answers_at(client: &Machine, nodes: &[&Machine]) {
     answers_at(client, "ingress/web", 80, nodes).await;
 }

@@ -1,4 +1,4 @@
-//! The way of a request through a gateway: matches, streams, timeouts, retries, mirrors and bad clients, all on one cluster.
+//! Request handling in a gateway: matches, streams, timeouts, retries, mirrors and bad clients, all on one cluster.
 
 use std::{
     convert::Infallible,
@@ -53,7 +53,7 @@ async fn requests_go_as_their_routes_say() {
 }
 
 impl Scene {
-    /// Adds a route for the host `name`, and waits until it acts and both backends answer.
+    /// Adds a route for the host `name`, and waits until it takes effect and both backends respond.
     async fn add(&self, name: &str, rules: &str) {
         let probe =
             |path: &str, to: &str| format!("{{matches: [{{path: {{type: Exact, value: {path}}}}}], {to}}}");
@@ -99,7 +99,7 @@ impl Scene {
         stream
     }
 
-    /// The whole answer to a GET that is sent as it is written. Each of `headers` ends with a line break.
+    /// The whole response to a GET that is sent verbatim. Each of `headers` ends with a line break.
     async fn get_raw(&self, host: &str, path: &str, headers: &str) -> String {
         let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n");
         let mut answer = String::new();
@@ -151,7 +151,7 @@ async fn methods_and_expressions_match(scene: &Scene) {
 }
 
 async fn the_oldest_of_equal_routes_wins(scene: &Scene) {
-    // By name, the newer one would win.
+    // By name, the newer route would win.
     scene.add("rival", &format!("{{{TO_ONE}}}")).await;
     let created = jiff::Timestamp::now().as_second();
     eventually("times of creation differ", async || {
@@ -235,7 +235,7 @@ async fn backends_get_the_protocol_that_they_speak(scene: &Scene) {
     assert_eq!(scene.entrance.seen(request).await["headers"]["cookie"], "a=1; b=2");
 }
 
-/// Each part is only sent when the last one has come back. Retries and mirrors must not wait for the end.
+/// Each chunk is only sent when the previous one has come back. Retries and mirrors must not wait for the end.
 async fn bodies_stream_both_ways(scene: &Scene) {
     let kept = format!("retry: {{attempts: 1}}, filters: [{}]", mirror_to("two", 100));
     scene
@@ -326,7 +326,7 @@ async fn failed_requests_are_repeated_with_their_bodies(scene: &Scene) {
 
 async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
     let copies = Echo::start("copies").await;
-    // The kernel accepts its connections, and nobody reads from them.
+    // The kernel accepts this listener's connections, and nobody reads from them.
     let deaf = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ports =
         [copies.address, deaf.local_addr().unwrap()].map(|address| format!("port: {}", address.port()));
@@ -345,7 +345,7 @@ async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
     let post = |path: &str| scene.entrance.request("POST", "mirrors", path);
     let upload = post("/deaf/back").body(vec![0; 16 << 20]).send().await.unwrap();
     assert_eq!(upload.bytes().await.unwrap().len(), 16 << 20);
-    // More than the gateway lets wait for one mirror, or for all.
+    // More requests than the gateway queues for one mirror, or for all.
     for _ in 0..300 {
         assert_eq!(post("/deaf").send().await.unwrap().status(), 200);
     }
@@ -393,7 +393,8 @@ async fn filters_of_a_backend_act(scene: &Scene) {
     assert_eq!(scene.seen("GET", "filters", "/rewritten-twice/x").await["path"], "/new/x");
 }
 
-/// The encoding counts, the backend sees no length, and the connection ends (RFC 9112, section 6.1).
+/// Transfer-Encoding takes precedence, the backend sees no length, and the connection is closed (RFC 9112, section
+/// 6.1).
 async fn a_request_with_two_lengths_smuggles_nothing(scene: &Scene) {
     scene.add("lengths", &format!("{{{TO_ONE}}}")).await;
     let body = "2\r\nok\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nhost: lengths\r\n\r\n";
@@ -488,7 +489,7 @@ async fn slow_clients_delay_nobody(scene: &Scene) {
         slow.push(scene.send_raw(&head("/")).await);
         slow.push(scene.send_raw(&format!("{}\r\nthe beginning", head("/"))).await);
     }
-    // This one reads nothing of its answer. The gateway stops reading, too, instead of keeping it all.
+    // This client reads nothing of its response. The gateway stops reading, too, instead of buffering it all.
     let mut deaf = scene.send_raw(&format!("{}\r\n", head("/back"))).await;
     let (part, mut sent) = (vec![0; 1 << 20], 0);
     while let Ok(written) = tokio::time::timeout(Duration::from_secs(1), deaf.write_all(&part)).await {

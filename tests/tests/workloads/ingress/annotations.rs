@@ -19,7 +19,7 @@ pub async fn check(kubectl: &Kubectl, port: u16) {
     let scene = Scene { kubectl, port, client: client.timeout(Duration::from_secs(10)).build().unwrap() };
     kubectl.run(&["delete", "ingress", "wild"]).ok();
     scene.until("unknown", "/", "404").await;
-    // Their events come after a while, so the other checks run in between.
+    // The events of faulty Ingresses take a while, so the other checks run in between.
     add_faulty(&scene);
     the_longest_path_wins_also_among_expressions(&scene).await;
     a_rewrite_does_not_lead_out_of_its_folder(&scene).await;
@@ -67,7 +67,7 @@ impl Scene<'_> {
         self.client.request(method, format!("http://127.0.0.1:{}{path}", self.port)).header("host", host)
     }
 
-    /// The backend and the path that it got, or the status if no backend answers.
+    /// The backend and the path that it got, or the status if no backend responds.
     async fn outcome(&self, host: &str, path: &str) -> String {
         let response = self.request(Method::GET, host, path).send().await.unwrap();
         let status = response.status();

@@ -1,5 +1,5 @@
-//! The authorizers of a file (`--authorization-config`). They are asked in the file's order until one allows
-//! or denies; one without an opinion leaves the decision to the next.
+//! The authorizers of a file (`--authorization-config`). They are called in the file's order until one allows or
+//! denies; one without an opinion leaves the decision to the next.
 //!
 //! **Invariant:** requests of `system:masters` and of the control plane itself never come here. So no file
 //! can stop the cluster from working, or administrators from repairing the file.
@@ -49,7 +49,7 @@ impl AuthorizationDecision {
     }
 
     /// # Errors
-    /// The refusal, in Kubernetes' words, or an internal error if an authorizer failed.
+    /// The denial, in Kubernetes' words, or an internal error if an authorizer failed.
     pub fn enforce(self, user: &User, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         if self.is_allowed() {
             Ok(())
@@ -142,7 +142,7 @@ impl Chain {
         local.any(|is_allowed| is_allowed)
     }
 
-    /// Asks the authorizers in their order until one decides.
+    /// Calls the authorizers in their order until one decides.
     pub async fn decide(
         &self,
         rules: &Authorizer,
@@ -252,7 +252,7 @@ mod tests {
         Authorizer::of_defaults().configured_by(Some(place.path())).expect("usable")
     }
 
-    /// Asks whether `user` may list pods. Returns `Allow`, `Deny` or `None`, with the reason or error.
+    /// Checks whether `user` may list pods. Returns `Allow`, `Deny` or `None`, with the reason or error.
     async fn ask(authorizer: &Authorizer, user: &User) -> String {
         let asked = Attributes { verb: "get", resource: "pods", namespace: "shop", ..Attributes::default() };
         let AuthorizationDecision { outcome, reason, error } = authorizer.decide(user, &asked).await;
@@ -302,7 +302,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_slow_authorization_webhook_does_not_block_all_threads() {
         let server = Server::start(|_, review| {
-            // A late answer, so that callers really have to wait.
+            // A late response, so that callers really have to wait.
             std::thread::sleep(Duration::from_millis(50));
             json!({ "apiVersion": review["apiVersion"], "kind": review["kind"], "status": { "allowed": true } })
         })
@@ -315,7 +315,7 @@ mod tests {
         let taken: Vec<_> = std::iter::from_fn(|| BLOCKING_PERMITS.try_acquire().ok()).collect();
         let refused = authorizer.explain(&jane, &asked("list"));
         assert!(!refused.is_allowed() && refused.error.starts_with("too many requests"), "{refused:?}");
-        // Callers that await the answer do not need a permit.
+        // Callers that await the response do not need a permit.
         assert!(authorizer.authorize(&jane, &asked("list")).await.is_ok());
         drop(taken);
     }

@@ -1,4 +1,4 @@
-//! An authorization webhook: gets a `SubjectAccessReview` if its conditions are true. Its answers are cached.
+//! An authorization webhook: gets a `SubjectAccessReview` if its conditions are true. Its responses are cached.
 
 use std::time::{Duration, Instant};
 
@@ -23,10 +23,10 @@ pub struct AccessReviews {
     pub conditions: Conditions,
     /// The decision if the webhook fails.
     pub on_failure: Decision,
-    /// How long answers are cached; zero for not at all.
+    /// How long responses are cached; zero disables the cache.
     pub allowed_for: Duration,
     pub refused_for: Duration,
-    /// Cached answers, by a digest of the request.
+    /// Cached responses, by a digest of the request.
     pub answers: ResponseCache<[u8; 32], SubjectAccessReviewStatus>,
     pub failures: LogLimiter,
 }

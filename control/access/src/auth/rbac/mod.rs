@@ -146,7 +146,7 @@ impl Rbac {
         let mut watches =
             [watch(CLUSTER_ROLES)?, watch(CLUSTER_ROLE_BINDINGS)?, watch(ROLES)?, watch(ROLE_BINDINGS)?];
         self.refresh(&view);
-        drop(view); // It would keep outdated objects in memory.
+        drop(view); // The snapshot would keep outdated objects in memory.
         loop {
             let [roles, bindings, local_roles, local_bindings] = &mut watches;
             let event = tokio::select! {

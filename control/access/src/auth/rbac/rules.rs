@@ -1,4 +1,4 @@
-//! RBAC rules: whether one allows a request, and whether some include all rights of others.
+//! RBAC rules: whether a rule allows a request, and whether one set of rules covers another.
 
 use std::collections::BTreeSet;
 
@@ -134,8 +134,7 @@ fn covers_resource(rules: &[String], resource: &str) -> bool {
             .is_some_and(|(_, subresource)| rules.iter().any(|of| of.strip_prefix("*/") == Some(subresource)))
 }
 
-/// Lists missing rights as Kubernetes does in a refusal: one per line, with rules merged that differ only in
-/// their verb.
+/// Lists missing rights as Kubernetes does in an error: one per line, with rules merged that differ only in their verb.
 pub fn describe(missing: &[PolicyRule]) -> String {
     let mut merged: Vec<PolicyRule> = Vec::new();
     for piece in missing {

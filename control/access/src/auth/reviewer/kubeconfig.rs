@@ -70,7 +70,7 @@ pub fn read(path: &Path) -> Result<ExternalServer, String> {
         // The parser's own message might quote a password.
         let config = naru_model::json::from_value::<Kubeconfig>(&value);
         let config = config.map_err(|_| "a field is missing or of another type")?;
-        // Relative paths in a kubeconfig start from its folder.
+        // Paths in a kubeconfig are relative to its directory.
         config.server(path.parent().unwrap_or(path))
     };
     read().map_err(|why| format!("cannot use the kubeconfig {}: {why}", path.display()))

@@ -1,4 +1,4 @@
-//! A cache for the answers of webhooks, which are valid for a limited time.
+//! A cache for the responses of webhooks, which are valid for a limited time.
 
 use std::{
     collections::HashMap,
@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Number of answers that are kept.
+/// Maximum number of cached responses.
 const MAX_KEPT: usize = 8192;
 
 pub struct ResponseCache<Q, A> {
@@ -26,14 +26,14 @@ impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cached answer, if it is still valid at `now`.
+    /// The cached response, if it is still valid at `now`.
     pub fn get(&self, question: &Q, now: Instant) -> Option<A> {
         let kept = self.kept();
         let (ends, answer) = kept.get(question)?;
         (now < *ends).then(|| answer.clone())
     }
 
-    /// Caches an answer from `now` on for `period`; not at all if that is zero.
+    /// Caches a response from `now` on for `period`; not at all if that is zero.
     pub fn keep(&self, question: Q, answer: A, now: Instant, period: Duration) {
         let Some(ends) = now.checked_add(period).filter(|ends| *ends > now) else { return };
         let mut kept = self.kept();
@@ -61,7 +61,7 @@ mod tests {
         for question in 2..=MAX_KEPT {
             cache.keep(question, "c", now, 2 * minute);
         }
-        // Expired answers are removed first.
+        // Expired responses are removed first.
         cache.keep(MAX_KEPT + 1, "d", now + minute, minute);
         assert_eq!(cache.get(&2, now + minute), Some("c"));
         cache.keep(MAX_KEPT + 2, "e", now + minute, minute);

@@ -30,11 +30,11 @@ use crate::{
 /// The label of a Secret whose token is no longer accepted.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
-/// How long a pod's token stays valid after the pod's deletion time, for what the pod still does at its end. Also the time by which
-/// the clocks of members may differ.
+/// How long a pod's token stays valid after the pod's deletion time, for requests during its shutdown. Also the
+/// tolerated clock skew between members.
 const LEEWAY_SECONDS: i64 = 60;
-/// The lifetime that kubelets request for tokens of pods. Such a token is valid for a year, but its use after
-/// the requested time is noted in the audit log.
+/// The lifetime that kubelets request for tokens of pods. Such a token is valid for a year, but its use after the
+/// requested time is recorded in the audit log.
 const KUBELET_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 
@@ -90,7 +90,7 @@ struct Claims {
     sub: String,
 }
 
-/// The `aud` claim: one text or a list, both are common.
+/// The `aud` claim: a string or a list, both are common.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Audiences {
@@ -171,7 +171,7 @@ impl TokenIssuer {
         })
     }
 
-    /// The uses of tokens in Secrets that are to be written down.
+    /// The uses of Secret-based tokens that are not recorded yet.
     pub fn uses(&self) -> &TokenUses {
         &self.uses
     }
@@ -268,7 +268,7 @@ impl TokenIssuer {
         if claims.iss != self.issuer {
             return Err("the token has another issuer".into());
         }
-        // Another member of the control plane may have issued it, by its own clock.
+        // Another member of the control plane may have issued the token, by its own clock.
         if now.as_second() + LEEWAY_SECONDS < claims.nbf {
             return Err("the token is not valid yet".into());
         }

@@ -7,12 +7,12 @@ use sha2::{Digest as _, Sha256};
 use crate::auth::User;
 
 pub(super) const TYPE: &str = "bootstrap.kubernetes.io/token";
-/// The Secret of a token is named by this and the token's id.
+/// The prefix of a token's Secret name, followed by the token's id.
 pub(super) const NAME_PREFIX: &str = "bootstrap-token-";
 pub(super) const ID_LENGTH: usize = 6;
 pub(super) const SECRET_LENGTH: usize = 16;
 const GROUP: &str = "system:bootstrappers";
-/// The user of a token is named by this and the token's id.
+/// The prefix of a token's user name, followed by the token's id.
 const USER_PREFIX: &str = "system:bootstrap:";
 
 /// The user of the token `abcdef.0123456789abcdef`, if its Secret allows authentication.

@@ -23,7 +23,7 @@ pub struct Mapping {
     pub user_rules: Vec<Rule>,
 }
 
-/// The source of a part of the user.
+/// The source of a user attribute: a claim or an expression.
 #[derive(Debug)]
 pub enum Source {
     Claim { name: String, prefix: String },
@@ -34,7 +34,7 @@ pub enum Source {
 #[derive(Debug)]
 pub struct Rule {
     pub expression: Expression,
-    /// The error if it does not.
+    /// The error message if the condition is not met.
     pub message: String,
 }
 
@@ -89,7 +89,7 @@ impl Expression {
     /// Returns the expression if its result is a boolean.
     ///
     /// # Errors
-    /// That its result is of another type.
+    /// The result is of another type.
     pub fn condition(self) -> Result<Self, String> {
         if *self.program.result() == Type::Bool { Ok(self) } else { Err("must evaluate to bool".into()) }
     }
@@ -267,7 +267,7 @@ fn text(claims: &Json, claim: &str) -> Result<String, String> {
     }
 }
 
-/// Reads one text or a list of texts; empty ones are left out.
+/// Reads a string or a list of strings; empty ones are left out.
 fn texts(found: &Value) -> Result<Vec<String>, String> {
     let one = |of: &Value| match of {
         Value::String(text) => Some(text.to_string()),

@@ -18,7 +18,7 @@ pub struct AuthenticationConfiguration {
     pub anonymous: Option<Anonymous>,
 }
 
-/// Whether requests without credentials are those of `system:anonymous`.
+/// Whether requests without credentials are authenticated as `system:anonymous`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Anonymous {

@@ -1,11 +1,12 @@
-//! Tokens with which machines join a cluster.
+//! Tokens with which hosts join a cluster.
 //!
-//! The token that a user copies to the new machine is `ID.SECRET.PIN`. `ID.SECRET` is a bootstrap token, as in Kubernetes. The PIN is the
-//! digest of the CA certificate, by which the machine recognizes the cluster before it sends the secret. A token is good for
-//! any number of machines until it expires, unless it is limited to one member.
+//! The token that a user copies to the new host is `ID.SECRET.PIN`. `ID.SECRET` is a bootstrap token, as in Kubernetes.
+//! The PIN is the digest of the CA certificate, by which the host recognizes the cluster before it sends the secret. A
+//! token is valid for any number of hosts until it expires, unless it is limited to one member.
 //!
-//! The join of that member may be interrupted. So its machine chooses a [`JoinAttempt`] and keeps it, the token's Secret records it, and
-//! only requests with the same one may follow. A name or an address would not do, as anybody can claim those.
+//! The join of that member may be interrupted. So its host chooses a [`JoinAttempt`] and keeps it, the token's Secret
+//! records it, and only requests with the same attempt may follow. A name or an address would not do, as anybody can
+//! claim those.
 
 use std::{fmt, str::FromStr};
 
@@ -25,7 +26,7 @@ const FOR_ONE: &str = "naru-for-one-member";
 const USED_BY: &str = "naru-used-by";
 const USED_IN: &str = "naru-used-in";
 
-/// The role of a machine that joins with a token.
+/// The role of a host that joins with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinPurpose {
     Node,
@@ -131,7 +132,7 @@ impl fmt::Display for JoinToken {
     }
 }
 
-/// Without the secret, as this may get into a log.
+/// Omits the secret, as the output may be logged.
 impl fmt::Debug for JoinToken {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "JoinToken({})", self.id)
@@ -152,7 +153,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// A random word that is the same in all requests of one machine to become a member.
+/// A random id that is the same in all of one host's requests to become a member.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub struct JoinAttempt(pub String);
 
@@ -164,7 +165,7 @@ impl JoinAttempt {
     /// The token's Secret with the record that the member `name` uses it up in this attempt. `None` if there is nothing to record.
     ///
     /// # Errors
-    /// A sentence for the user if another machine has used the token up.
+    /// A sentence for the user if another host has used the token up.
     pub fn use_up(&self, secret: &Secret, name: &str) -> Result<Option<Secret>, String> {
         if text(secret, FOR_ONE).is_none() {
             return Ok(None);
@@ -187,7 +188,7 @@ impl JoinAttempt {
     }
 }
 
-/// Without the word, as this may get into a log.
+/// Omits the id, as the output may be logged.
 impl fmt::Debug for JoinAttempt {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("JoinAttempt")
@@ -198,12 +199,12 @@ impl fmt::Debug for JoinAttempt {
 pub struct StoredToken {
     pub id: String,
     secret: String,
-    /// `None` if no machine can join with it.
+    /// `None` if no host can join with the token.
     pub purpose: Option<JoinPurpose>,
-    /// `None` if it never expires.
+    /// The expiry time; `None` if the token never expires.
     pub ends: Option<Timestamp>,
     pub description: String,
-    /// The member that has used it up, if it was for one.
+    /// The member that has used the token up, if it was limited to one member.
     pub used_by: Option<String>,
 }
 

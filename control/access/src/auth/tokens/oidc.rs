@@ -39,23 +39,23 @@ pub struct OidcSettings {
     /// The audience that tokens must have.
     pub client_id: String,
     pub username_claim: String,
-    /// Text before user names. `None` means the issuer and `#`, or nothing if the claim is `email`; `-` means
+    /// The prefix of user names. `None` means the issuer and `#`, or nothing if the claim is `email`; `-` means
     /// nothing.
     pub username_prefix: Option<String>,
     pub groups_claim: Option<String>,
     pub groups_prefix: String,
     /// Claims with the values that a token must have.
     pub required_claims: Vec<(String, String)>,
-    /// Certificate authorities for the connection to the provider; `None` for those of this machine.
+    /// CA certificates for the connection to the provider; `None` for this host's.
     pub ca_file: Option<PathBuf>,
     pub algorithms: Vec<String>,
 }
 
 impl OidcSettings {
-    /// The same settings in the structure of the configuration file.
+    /// Converts these settings to the structure of the configuration file.
     ///
     /// # Errors
-    /// That `ca_file` cannot be read.
+    /// `ca_file` cannot be read.
     pub(super) fn authenticator(&self) -> Result<JwtAuthenticator, String> {
         let by = |claim: &str, prefix: &str| ClaimOrExpression {
             claim: claim.into(),
@@ -94,12 +94,12 @@ impl OidcSettings {
         }
     }
 
-    /// The certificate authorities as PEM; "" for those of this machine.
+    /// The CA certificates as PEM; "" for this host's.
     fn authority(&self) -> Result<String, String> {
         let Some(path) = &self.ca_file else { return Ok(String::new()) };
         let unusable = |why: &str| format!("cannot use the OIDC authority {}: {why}", path.display());
         match std::fs::read_to_string(path) {
-            // An empty file would mean this machine's authorities, which nobody wants who names a file.
+            // An empty file would select this host's CAs, which is not the intent of naming a file.
             Ok(pem) if pem.is_empty() => Err(unusable("it is empty")),
             Ok(pem) => Ok(pem),
             Err(error) => Err(unusable(&error.to_string())),
@@ -187,7 +187,7 @@ impl Oidc {
     /// Fetches the provider's keys, even if some are known.
     ///
     /// # Errors
-    /// Why they cannot be fetched.
+    /// Why the keys cannot be fetched.
     pub async fn refresh(&self) -> Result<(), String> {
         let mut fetched = self.fetched.lock().await;
         *fetched = Some(Instant::now());

@@ -1,4 +1,4 @@
-//! All trusted identity providers: that of the flags, or those of a configuration file, which may change.
+//! All trusted identity providers, from the flags or from a configuration file, which may change.
 
 use std::{
     path::{Path, PathBuf},
@@ -79,7 +79,7 @@ impl Providers {
     /// The user of a token, checked at the time `now`; `None` if its issuer is not one of the providers.
     pub async fn authenticate(&self, token: &Token<'_>, now: Timestamp) -> Option<Result<User, String>> {
         let provider = self.issuer_of(token)?;
-        // Boxed, so that the futures of other tokens need not have room for this.
+        // Boxed, to keep the futures of other tokens small.
         let user = Box::pin(provider.user(token, now)).await;
         Some(user.inspect_err(|why| self.refused(provider.issuer(), why)))
     }
@@ -93,8 +93,8 @@ impl Providers {
         current.iter().find(|provider| provider.issuer() == iss).cloned()
     }
 
-    /// Logs now and then why a provider's token was rejected. Whoever sets up a provider has no other trace,
-    /// as clients are only told that they are not authorized.
+    /// Logs why a provider's token was rejected, with a rate limit. Operators have no other trace, as clients are only
+    /// told that they are not authorized.
     fn refused(&self, issuer: &str, why: &str) {
         if let Some(count) = self.refused.count_event() {
             tracing::warn!(
@@ -115,7 +115,7 @@ impl Providers {
                 self.take_over(&text, file).await;
                 std::future::pending::<String>().await
             };
-            // If the file changes again, attempts with the old text end.
+            // If the file changes again, attempts with the old text are cancelled.
             text = tokio::select! {
                 newer = config::next_text(&file.path, &text) => newer,
                 never = trying => never,
@@ -123,7 +123,7 @@ impl Providers {
         }
     }
 
-    /// Switches to the providers in `text` once all of them answer. Until then the previous ones stay.
+    /// Switches to the providers in `text` once all of them respond. Until then the previous ones stay.
     async fn take_over(&self, text: &str, file: &File) {
         let read = read(text, &self.own_issuer).and_then(|(providers, anonymous)| {
             if anonymous == file.anonymous {

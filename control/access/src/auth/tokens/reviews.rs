@@ -1,5 +1,5 @@
-//! Tokens that a webhook reviews (`--authentication-token-webhook-config-file`). It is called last, for
-//! tokens that nothing else accepts, and its answers are cached.
+//! Tokens that a webhook reviews (`--authentication-token-webhook-config-file`). It is called last, for tokens that
+//! nothing else accepts, and its responses are cached.
 
 use std::{
     path::PathBuf,
@@ -19,7 +19,7 @@ use crate::{
     log_limit::LogLimiter,
 };
 
-/// Timeout for an answer, as in Kubernetes.
+/// Timeout for a response, as in Kubernetes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The webhook for tokens that nothing else accepts.
@@ -29,14 +29,14 @@ pub struct TokenReviewSettings {
     pub kubeconfig: PathBuf,
     /// `v1` or `v1beta1`.
     pub version: String,
-    /// How long answers are cached; zero for not at all.
+    /// How long responses are cached; zero disables the cache.
     pub period: Duration,
 }
 
 pub struct TokenReviews {
     reviewer: Reviewer,
     period: Duration,
-    /// Cached answers by a digest of token and audiences; `None` for a rejected token.
+    /// Cached responses by a digest of token and audiences; `None` for a rejected token.
     answers: ResponseCache<[u8; 32], Option<AuthenticatedToken>>,
     failures: LogLimiter,
 }

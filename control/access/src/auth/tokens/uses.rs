@@ -1,6 +1,7 @@
 //! The day on which the token of a Secret was last used.
 //!
-//! A label of the Secret has it, so that unused tokens can be found. The controller `token_uses` writes the labels.
+//! The day is stored in a label of the Secret, so that unused tokens can be found. The controller `token_uses` writes
+//! the labels.
 
 use std::{
     collections::HashMap,
@@ -37,11 +38,11 @@ impl TokenUses {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that the token of `secret` was used at `now`, unless its label says so already.
+    /// Records that the token of `secret` was used at `now`, unless its label says so already.
     pub fn note(&self, secret: &Secret, now: Timestamp) {
         let day = now.strftime("%Y-%m-%d").to_string();
         let labels = secret.metadata.labels.as_ref();
-        // Dates in this form sort as texts.
+        // Dates in this format sort correctly as strings.
         if labels.and_then(|labels| labels.get(LAST_USED)).is_some_and(|used| *used >= day) {
             return;
         }
@@ -52,7 +53,7 @@ impl TokenUses {
         self.came.notify_one();
     }
 
-    /// Takes the uses that were noted since the last call, or waits for the first.
+    /// Takes the uses that were recorded since the last call, or waits for the first.
     pub async fn next(&self) -> Vec<TokenUse> {
         loop {
             let uses: Vec<_> = std::mem::take(&mut *self.waiting()).into_values().collect();

@@ -1,4 +1,4 @@
-//! Helpers of the checks: the fields of containers that they look at, and the wording of violations.
+//! Helpers of the checks: the container fields that they read, and the wording of violations.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ pub(super) fn named(names: &[&str]) -> String {
     format!("{} {}", plural("container", names.len()), quoted(names))
 }
 
-/// Names who sets a field: `pod`, `container "a"`, or `pod and containers "a", "b"`; "" for nobody.
+/// Describes where a field is set: `pod`, `container "a"`, or `pod and containers "a", "b"`; "" for nowhere.
 pub(super) fn setters(is_pod: bool, names: &[&str]) -> String {
     match (is_pod, names) {
         (false, []) => String::new(),

@@ -7,7 +7,7 @@ use naru_model::validation::{FieldErrors, Path};
 /// The prefix of the labels, and of the annotations in audit events.
 pub(super) const LABEL: &str = "pod-security.kubernetes.io/";
 
-/// From the least to the most strict.
+/// The Pod Security levels, from the least to the most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Privileged,
@@ -58,7 +58,7 @@ impl Policy {
     /// Reads the labels, and adds unreadable ones to `errors`. An unreadable `enforce` counts as the
     /// strictest level, an unreadable `warn` or `audit` as none. Without `warn`, warnings follow `enforce`.
     pub fn of(labels: &BTreeMap<String, String>, errors: &mut FieldErrors) -> Self {
-        // A short cut: every pod comes here, and few namespaces have such labels.
+        // A fast path: this runs for every pod, and few namespaces have such labels.
         if !labels.keys().any(|label| label.starts_with(LABEL)) {
             return Self { enforce: Rule::NONE, audit: Rule::NONE, warn: Rule::NONE };
         }

@@ -20,7 +20,7 @@ pub(in crate::admission) struct Policy<R> {
     pub name: String,
     criteria: Result<Criteria, String>,
     param_kind: Option<ParamKind>,
-    /// `failurePolicy: Ignore`: requests go on if the policy cannot be evaluated.
+    /// `failurePolicy: Ignore`: requests proceed if the policy cannot be evaluated.
     pub is_optional: bool,
     pub conditions: Conditions,
     variables: Arc<[(String, Expression)]>,

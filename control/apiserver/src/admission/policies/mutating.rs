@@ -152,7 +152,7 @@ fn check_names(value: &Value, expected: &str) -> Result<(), String> {
 /// changed. Policies do not apply to deletions.
 ///
 /// # Errors
-/// The refusal, if a policy with `failurePolicy: Fail` cannot be evaluated or applied.
+/// The rejection, if a policy with `failurePolicy: Fail` cannot be evaluated or applied.
 pub(in crate::admission) fn mutate(
     hooks: &[Hook<Rules>],
     context: &PolicyContext<'_>,

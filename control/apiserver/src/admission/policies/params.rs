@@ -27,7 +27,7 @@ impl Finder<'_> {
     /// The resource of a policy's `paramKind`.
     ///
     /// # Errors
-    /// In Kubernetes' words, that no such resource exists.
+    /// No such resource exists; worded as in Kubernetes.
     pub fn resource(&self, kind: &ParamKind) -> Result<&Served, String> {
         let version = kind.api_version.as_deref().unwrap_or_default();
         let (group, version) = version.split_once('/').unwrap_or(("", version));

@@ -27,7 +27,7 @@ const MAX_MESSAGE_BYTES: usize = 5 << 10;
 const MAX_ANNOTATION_BYTES: usize = 10 << 10;
 /// The audit annotation for a violated policy whose binding has the action `Audit`.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
-/// Number of violations in that annotation.
+/// Maximum number of violations in the audit annotation.
 const MAX_FAILURES: usize = 50;
 
 /// The expressions of a validating policy.
@@ -49,7 +49,7 @@ struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Violation {
     message: String,
-    /// The `reason` of the refusal; `Invalid` if the policy names none.
+    /// The `reason` of the rejection; `Invalid` if the policy names none.
     reason: Option<String>,
     /// The position of the expression in `spec.validations`.
     index: usize,
@@ -149,7 +149,7 @@ impl Rule {
 /// Evaluates the validating policies for a request; `content` is the state after it.
 ///
 /// # Errors
-/// The refusal by the first violated policy whose binding has the action `Deny`.
+/// The rejection by the first violated policy whose binding has the action `Deny`.
 pub(in crate::admission) fn validate(
     hooks: &[Hook<Rules>],
     context: &PolicyContext<'_>,

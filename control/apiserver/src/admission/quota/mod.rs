@@ -49,8 +49,8 @@ impl<'a> Charges<'a> {
     }
 }
 
-/// The updates of the namespace's quotas that must be written together with `new`, which replaces `old` in an
-/// update. With `turn`, they build on writes that are still on their way to disk.
+/// The updates of the namespace's quotas that must be written together with `new`, which replaces `old` in an update.
+/// With `turn`, they build on writes that are still in flight.
 pub fn charge(
     view: &Snapshot,
     turn: Option<&QuotaTurn<'_>>,
@@ -106,14 +106,14 @@ pub fn charge(
     Ok(charges)
 }
 
-/// Whether an update of this kind of object can increase its use.
+/// Whether an update of this kind of object can increase its usage.
 pub fn may_grow(object: &dyn AnyObject) -> bool {
     object.get::<Pod>().is_some()
         || object.get::<Service>().is_some()
         || object.get::<PersistentVolumeClaim>().is_some()
 }
 
-/// The quota with `asked` added to its use; `None` if that does not change it.
+/// The quota with `asked` added to its usage; `None` if that does not change it.
 fn charged(
     view: &Snapshot,
     resource: &str,

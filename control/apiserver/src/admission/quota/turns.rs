@@ -38,11 +38,11 @@ struct Queue {
     turn: TurnLock<()>,
     /// Locked for a few lines.
     chain: Mutex<Chain>,
-    /// Notified whenever a transaction has ended.
+    /// Notified whenever a transaction has finished.
     ended: Notify,
 }
 
-/// Transactions on their way to disk that build on each other.
+/// In-flight transactions that build on each other.
 #[derive(Default)]
 struct Chain {
     /// Number of this chain; it rises when a chain ends, successfully or not.
@@ -52,12 +52,12 @@ struct Chain {
     quotas: BTreeMap<Key, Arc<PendingQuota>>,
     /// The objects that the transactions write.
     objects: BTreeSet<Key>,
-    /// Counts of all transactions that were proposed, and that have ended.
+    /// Counts of all proposed transactions, and of all finished ones.
     proposed: u64,
     ended: u64,
 }
 
-/// A quota as a transaction on its way to disk will leave it.
+/// A quota as an in-flight transaction will leave it.
 pub struct PendingQuota {
     pub quota: ResourceQuota,
     pub draft: Fingerprint,
@@ -76,9 +76,8 @@ impl Default for QuotaQueues {
 }
 
 impl QuotaQueues {
-    /// Waits for a turn in the namespace of `call`. Returns `None` at once if no quota applies. With
-    /// `is_patient`, a refusal that rests on unfinished writes is not final: the writer steps back and tries
-    /// again.
+    /// Waits for a turn in the namespace of `call`. Returns `None` at once if no quota applies. With `is_patient`, a
+    /// rejection that depends on in-flight writes is not final: the writer gives up its turn and retries.
     pub async fn take_turn(
         &self,
         view: &Snapshot,
@@ -95,33 +94,33 @@ impl QuotaQueues {
     }
 }
 
-/// The turn of one writer. Dropping it lets the next one go.
+/// The turn of one writer. Dropping it lets the next writer proceed.
 pub struct QuotaTurn<'a> {
     _guard: TurnGuard<'a, ()>,
     queue: &'a Arc<Queue>,
-    /// The quotas when the turn began. A view taken later also shows all writes that had ended by then.
+    /// The quotas when the turn began. A view taken later also shows all writes that had finished by then.
     pending: BTreeMap<Key, Arc<PendingQuota>>,
     is_patient: bool,
 }
 
 impl QuotaTurn<'_> {
-    /// The quota `key` as unfinished writes will leave it; `None` if none of them changes it.
+    /// The quota `key` as in-flight writes will leave it; `None` if none of them changes it.
     pub fn pending_quota(&self, key: &Key) -> Option<&PendingQuota> {
         self.pending.get(key).map(|pending| &**pending)
     }
 
-    /// Whether an unfinished write already changes the object `key`. A second one would fail, along with all
-    /// that build on it.
+    /// Whether an in-flight write already changes the object `key`. A second one would fail, along with all that build
+    /// on it.
     pub fn is_being_written(&self, key: &Key) -> bool {
         self.queue.chain().objects.contains(key)
     }
 
-    /// Whether the writer should retry after a refusal, because that rests on unfinished writes.
+    /// Whether the writer should retry after a rejection, because it depends on in-flight writes.
     pub fn would_step_back(&self) -> bool {
         self.is_patient && !self.pending.is_empty()
     }
 
-    /// Gives up the turn, and waits until all transactions proposed so far have ended.
+    /// Gives up the turn, and waits until all transactions proposed so far have finished.
     pub async fn step_back(self) {
         let queue = self.queue.clone();
         let proposed = queue.chain().proposed;
@@ -156,7 +155,7 @@ impl Queue {
     }
 }
 
-/// A transaction on its way to disk. It counts as failed if this is dropped without [`PendingWrite::written`].
+/// An in-flight transaction. It counts as failed if this is dropped without [`PendingWrite::written`].
 pub struct PendingWrite {
     number: u64,
     queue: Arc<Queue>,

@@ -11,7 +11,7 @@ use naru_access::audit::Level;
 /// The round and position in which a webhook was called: `round_0_index_2`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CallPosition {
-    /// 0, or 1 for the round in which webhooks see what others changed.
+    /// 0, or 1 for the reinvocation round.
     pub round: usize,
     pub index: usize,
 }
@@ -56,7 +56,7 @@ pub(super) fn patch(request: &AdmissionRequest<'_>, hook: &Hook, position: CallP
     });
 }
 
-/// Records that a request went on although the webhook failed. `kind` is `mutation` or `validating`.
+/// Records that a request proceeded although the webhook failed. `kind` is `mutation` or `validating`.
 pub(super) fn failed_open(request: &AdmissionRequest<'_>, hook: &Hook, kind: &str, position: CallPosition) {
     request.call.annotate(Level::Metadata, || {
         (format!("failed-open.{kind}.webhook.admission.k8s.io/{position}"), hook.name.clone())

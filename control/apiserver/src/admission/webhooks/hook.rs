@@ -84,21 +84,21 @@ pub(in crate::admission) struct Hook {
     criteria: Result<Criteria, String>,
     client: Result<Webhook, String>,
     conditions: Conditions,
-    /// `failurePolicy: Ignore`: requests go on if the webhook cannot be called.
+    /// `failurePolicy: Ignore`: requests proceed if the webhook cannot be called.
     is_optional: bool,
     /// `reinvocationPolicy: IfNeeded`: the webhook is called again if others change the object after it.
     pub is_reinvocable: bool,
     /// Whether the webhook has no side effects in dry runs.
     takes_dry_runs: bool,
     is_mutating: bool,
-    /// The version of `AdmissionReview` that it gets.
+    /// The version of `AdmissionReview` that the webhook gets.
     version: &'static str,
 }
 
 /// Why a webhook gave no response.
 #[derive(Debug)]
 pub(super) enum CallError {
-    /// The call failed, or the answer is invalid.
+    /// The call failed, or the response is invalid.
     Failed(String),
     /// The request cannot be sent to this webhook.
     Refused(ApiError),
@@ -192,8 +192,7 @@ impl Hook {
         Ok(response)
     }
 
-    /// Handles a call without a response. If `failurePolicy` is `Ignore`, the request goes on and `note`
-    /// records that.
+    /// Handles a call without a response. If `failurePolicy` is `Ignore`, the request proceeds and `note` records that.
     pub(super) fn apply_failure_policy(&self, why: CallError, note: impl FnOnce()) -> Result<(), ApiError> {
         match why {
             CallError::Refused(error) => Err(error),

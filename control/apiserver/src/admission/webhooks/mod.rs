@@ -31,7 +31,7 @@ use crate::registry::{Preparation, apply_patch};
 
 /// The object or message that webhooks and policies may change.
 pub(super) enum Mutable<'m> {
-    /// Something is deleted: only refusals count.
+    /// A deletion: it can be rejected, but not mutated.
     Nothing,
     Object {
         object: &'m mut Box<dyn AnyObject>,
@@ -84,17 +84,17 @@ pub(super) struct Reinvocations<K = usize> {
     done: Vec<K>,
     /// The members of `done` after which something has changed.
     due: BTreeSet<K>,
-    /// The state after the last one of the first round.
+    /// The object's state at the end of the first round.
     left: Option<bytes::Bytes>,
 }
 
 impl<K: Ord> Reinvocations<K> {
-    /// Records a change of the object: all that ran before want to see it.
+    /// Records a change of the object: the webhooks or policies recorded so far are due for reinvocation.
     pub fn note_change(&mut self) {
         self.due.extend(self.done.drain(..));
     }
 
-    /// Records one that wants to see later changes.
+    /// Records a webhook or policy that wants to see later changes.
     pub fn note_done(&mut self, hook: K) {
         self.done.push(hook);
     }
@@ -108,8 +108,7 @@ impl<K: Ord> Reinvocations<K> {
         self.is_second && !self.due.contains(hook)
     }
 
-    /// Begins the second round. If `content` differs from the end of the first, all of `done` want to see
-    /// it.
+    /// Begins the second round. If `content` differs from the end of the first, all of `done` are reinvoked.
     pub fn begin_again(&mut self, content: Content<'_>) {
         self.is_second = true;
         if json(content) != self.left {

@@ -1,4 +1,4 @@
-//! The description of a request that webhooks and policies are asked about.
+//! The description of a request that webhooks and policies evaluate.
 
 use std::{collections::BTreeMap, sync::Arc};
 

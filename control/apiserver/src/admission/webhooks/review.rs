@@ -1,4 +1,4 @@
-//! `AdmissionReview`: builds requests and reads answers.
+//! `AdmissionReview`: builds requests and reads responses.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
@@ -13,11 +13,11 @@ use crate::admission::matching::Operation;
 
 const GROUP: &str = "admission.k8s.io";
 
-/// A webhook's answer.
+/// A webhook's response.
 #[derive(Debug, Default)]
 pub(super) struct AdmissionResponse {
     pub is_allowed: bool,
-    /// The reason for a refusal.
+    /// The reason for a rejection.
     pub status: Option<Status>,
     /// The operations of a JSON patch.
     pub patch: Option<Value>,
@@ -25,7 +25,7 @@ pub(super) struct AdmissionResponse {
     audit_annotations: Map<String, Value>,
 }
 
-/// Why an answer is invalid.
+/// Why a response is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidResponse {
     #[error("received invalid webhook response: {0}")]
@@ -153,10 +153,10 @@ fn user(user: &User) -> Value {
     info
 }
 
-/// Reads the answer to the review `uid`.
+/// Reads the response to the review `uid`.
 ///
 /// # Errors
-/// The problem with the answer, in Kubernetes' words.
+/// The problem with the response, in Kubernetes' words.
 pub(super) fn read_response(
     mut answer: Value,
     version: &str,
@@ -167,7 +167,7 @@ pub(super) fn read_response(
         return Err("webhook response was absent".to_owned().into());
     };
     let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
-    // In v1beta1, type and uid of the answer are not checked.
+    // In v1beta1, type and uid of the response are not checked.
     if version == "v1" {
         let answered = text(response.get("uid"));
         if answered != uid {
@@ -238,7 +238,7 @@ fn read_patch(patch: &str) -> Result<Option<Value>, InvalidResponse> {
 }
 
 impl AdmissionResponse {
-    /// Passes on the webhook's warnings to the client and its annotations to the audit log.
+    /// Forwards the webhook's warnings to the client and its annotations to the audit log.
     pub fn note(&mut self, webhook: &str, request: &AdmissionRequest<'_>) {
         request.call.warn(std::mem::take(&mut self.warnings));
         for (key, value) in &self.audit_annotations {
@@ -247,7 +247,7 @@ impl AdmissionResponse {
         }
     }
 
-    /// The refusal by the webhook `name`, with the status that it returned.
+    /// The rejection by the webhook `name`, with the status that it returned.
     pub fn refusal(self, name: &str) -> ApiError {
         const BAD_REQUEST: i32 = 400;
         let mut status = self.status.unwrap_or_default();

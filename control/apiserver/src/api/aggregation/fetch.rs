@@ -15,7 +15,7 @@ use naru_store::Store;
 const CHECK_PATIENCE: Duration = Duration::from_secs(5);
 const MAX_LIST_BYTES: usize = 4 << 20;
 
-/// A request, with the limits for its answer.
+/// A request, with the limits for its response.
 pub struct RemoteRequest<'a> {
     pub method: Method,
     pub path: &'a str,
@@ -24,7 +24,7 @@ pub struct RemoteRequest<'a> {
     pub accept: &'static str,
     /// The user that sends the request.
     pub user: User,
-    /// The ETag of the answer that is already known; "" for none.
+    /// The ETag of the response that is already known; "" for none.
     pub etag: &'a str,
     pub patience: Duration,
     pub max_bytes: usize,
@@ -46,7 +46,7 @@ impl<'a> RemoteRequest<'a> {
     }
 }
 
-/// An answer with any status.
+/// A response with any status.
 pub struct Answer {
     /// The URL that was requested.
     pub url: String,
@@ -57,10 +57,10 @@ pub struct Answer {
 }
 
 impl Remote {
-    /// Sends a request and reads its answer.
+    /// Sends a request and reads its response.
     ///
     /// # Errors
-    /// That no complete answer came within the limits.
+    /// No complete response arrived within the limits.
     pub(super) async fn fetch(
         &self,
         request: RemoteRequest<'_>,

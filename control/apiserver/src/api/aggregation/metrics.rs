@@ -20,7 +20,7 @@ use crate::{
 
 /// The user that sends these requests, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:horizontal-pod-autoscaler";
-/// Timeout for an answer; shorter than the time between two decisions.
+/// Timeout for a response; shorter than the time between two decisions.
 const PATIENCE: Duration = Duration::from_secs(10);
 const MAX_BYTES: usize = 64 << 20;
 

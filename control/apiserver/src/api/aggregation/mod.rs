@@ -1,9 +1,8 @@
-//! API aggregation: passes on requests for groups and versions that other API servers serve, as their
-//! APIServices say.
+//! API aggregation: forwards requests for groups and versions that other API servers serve, as their APIServices say.
 //!
-//! Requests are authenticated and authorized here. They are passed on with headers that name the user, which
-//! the other server trusts because of our client certificate. [`Follower`] keeps the list of servers, and
-//! checks which are available. Other requests only pay for one look at an empty list.
+//! Requests are authenticated and authorized here. They are forwarded with headers that name the user, which the other
+//! server trusts because of our client certificate. [`Follower`] keeps the list of servers, and checks which are
+//! available. Other requests only pay for one check of an empty list.
 
 mod discovery; // Adds other servers to discovery.
 mod documents; // OpenAPI v2 documents.
@@ -59,7 +58,7 @@ const EXTRA: &str = "x-remote-extra-";
 /// The other API servers of the cluster.
 pub struct Aggregator {
     remotes: ArcSwap<Vec<Arc<Remote>>>,
-    /// Their parts of the OpenAPI v2 document.
+    /// The other servers' parts of the OpenAPI v2 document.
     parts: ArcSwap<documents::Parts>,
     /// Notified when the list of servers changes.
     changed: Notify,
@@ -97,7 +96,7 @@ impl Aggregator {
         Self { remotes: ArcSwap::default(), parts: ArcSwap::default(), changed: Notify::new(), identity }
     }
 
-    /// The server of a group and version; `None` if that is this one or none.
+    /// The server of a group and version; `None` if it is served locally or not at all.
     pub fn find(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
         let remotes = self.remotes.load();
         remotes.iter().find(|remote| remote.group() == group && remote.version() == version).cloned()
@@ -108,7 +107,7 @@ impl Aggregator {
         self.remotes.load().iter().any(|remote| remote.group() == group)
     }
 
-    /// Whether another server answers requests for this path.
+    /// Whether another server handles requests for this path.
     pub fn is_for(&self, path: &str) -> bool {
         let mut segments = path.trim_matches('/').splitn(4, '/');
         match (segments.next(), segments.next(), segments.next()) {
@@ -196,10 +195,10 @@ fn ready(slice: &EndpointSlice, port_name: &str) -> Vec<(String, u16)> {
     endpoints.filter_map(|of| Some((of.addresses.first()?.clone(), port))).collect()
 }
 
-/// Answers a request below `/apis/GROUP/VERSION` of another server.
+/// Handles a request below `/apis/GROUP/VERSION` of another server.
 ///
-/// The request takes a seat until the other server answers, except if it becomes a stream. A body that is
-/// long, or of unknown length, is passed on as it arrives, and holds no seat during that time.
+/// The request takes a seat until the other server responds, except if it becomes a stream. A body that is long, or of
+/// unknown length, is forwarded as it arrives, and holds no seat during that time.
 pub async fn answer(mut exchange: Exchange<'_>, remote: &Remote) -> Result<Response<Body>, ApiError> {
     enter(&mut exchange).await?;
     let (method, resource) = (&exchange.parts.method, resource_of(exchange.parts.uri.path()));
@@ -215,7 +214,7 @@ pub async fn answer(mut exchange: Exchange<'_>, remote: &Remote) -> Result<Respo
     pass_on(exchange, remote).await
 }
 
-/// Passes on a request that is already authorized.
+/// Forwards a request that is already authorized.
 pub async fn pass_on(exchange: Exchange<'_>, remote: &Remote) -> Result<Response<Body>, ApiError> {
     let unavailable = |message: &str| ApiError::Unavailable(format!("service unavailable: {message}"));
     if let Err(why) = &remote.resources {

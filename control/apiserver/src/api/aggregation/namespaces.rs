@@ -19,10 +19,10 @@ use naru_store::Store;
 
 /// The user that sends these requests, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:namespace-controller";
-/// Timeout for one answer.
+/// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
 const MAX_BYTES: usize = 64 << 20;
-/// Asks for metadata only, or for whole objects from servers that cannot do that.
+/// Requests metadata only, or whole objects from servers that cannot do that.
 const ACCEPT: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// The objects that the servers of an [`Aggregator`] have in a namespace, for the namespace controller.
@@ -59,7 +59,7 @@ struct Metadata {
     deletion_timestamp: Option<Value>,
 }
 
-/// The answer of a server.
+/// The response of a server.
 enum Reply {
     Body(Bytes),
     /// 404 or 405: the server does not support the request, or the object does not exist.
@@ -222,7 +222,7 @@ fn request(path: &str) -> RemoteRequest<'_> {
     }
 }
 
-/// The message of a server's `Status`, or that of Go's client for other answers.
+/// The message of a server's `Status`, or that of Go's client for other responses.
 pub(super) fn refusal(status: StatusCode, body: &[u8], verb: &str, resource: &str) -> String {
     let told: Value = serde_json::from_slice(body).unwrap_or_default();
     if told["kind"] == "Status"

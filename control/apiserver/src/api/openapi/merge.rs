@@ -188,7 +188,7 @@ mod tests {
         json!({ "$ref": format!("#/definitions/{name}") })
     }
 
-    /// A path whose answer has this type.
+    /// A path whose response has this type.
     fn path(type_name: &str) -> Value {
         json!({ "get": { "responses": { "200": { "schema": reference(type_name) } } } })
     }

@@ -61,7 +61,7 @@ enum Scope {
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
-/// Status codes and descriptions of successful answers.
+/// Status codes and descriptions of successful responses.
 fn success(action: &str, is_custom: bool) -> &'static [(&'static str, &'static str)] {
     match action {
         "post" => &[("200", "OK"), ("201", "Created"), ("202", "Accepted")],
@@ -271,7 +271,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The media types of an answer, the default one first.
+    /// The media types of a response, the default one first.
     fn answer_types(&self, action: &str) -> &'static [&'static str] {
         let has_protobuf = !self.resource.kind.is_custom();
         match (action, has_protobuf) {
@@ -299,7 +299,7 @@ impl Writer<'_> {
         parameter
     }
 
-    /// Sets a plain string as the answer, in any media type.
+    /// Sets a plain string as the response, in any media type.
     pub(super) fn set_text_answer(&self, operation: &mut Value) {
         let schema = json!({ "type": "string" });
         let answer = match self.dialect {

@@ -1,5 +1,4 @@
-//! Encodes the v2 document in the protobuf message `openapi.v2` of gnostic, which is all that kubectl asks
-//! for.
+//! Encodes the v2 document in the protobuf message `openapi.v2` of gnostic, which is all that kubectl requests.
 //!
 //! Only definitions are complete. Paths are left out, as no client reads them in this encoding.
 

@@ -1,5 +1,5 @@
-//! Paths that are not a resource's: discovery, the version, and the documents for checking service account
-//! tokens. Generated clients have a class for each.
+//! Non-resource paths: discovery, the version, and the documents for checking service account tokens. Generated clients
+//! have a class for each.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,14 +20,14 @@ const JSON: &[&str] = &["application/json"];
 const KEY_SET: &[&str] = &["application/jwk-set+json"];
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
-/// A path that is not a resource's.
+/// A non-resource path.
 struct Root {
     /// The path without slashes at its ends, as in the index of OpenAPI v3.
     path: String,
     operation_id: String,
     tag: String,
     description: &'static str,
-    /// The type of the answer; `None` for a string.
+    /// The type of the response; `None` for a string.
     answer: Option<String>,
     media_types: &'static [&'static str],
 }
@@ -122,12 +122,12 @@ fn of(served: &[Arc<Served>]) -> Vec<Root> {
     roots
 }
 
-/// The paths of the v3 documents about them, below `/openapi/v3/`.
+/// The paths of the v3 documents about non-resource paths, below `/openapi/v3/`.
 pub(super) fn document_paths(served: &[Arc<Served>]) -> Vec<String> {
     of(served).into_iter().map(|root| root.path).collect()
 }
 
-/// These paths with their operations; only those of the document `only`, if that is given.
+/// The non-resource paths with their operations; only those of the document `only`, if that is given.
 pub(super) fn paths(served: &[Arc<Served>], dialect: Dialect, only: Option<&str>) -> Vec<(String, Value)> {
     let roots = of(served);
     let wanted = roots.iter().filter(|root| only.is_none_or(|only| root.path == only));

@@ -42,7 +42,7 @@ pub(super) fn of(served: &[Arc<Served>], dialect: Dialect) -> Map<String, Value>
         }
     }
     if served.iter().any(|resource| resource.info.verbs.contains(&"patch")) {
-        // Generated clients have a type for it.
+        // Generated clients have a type for the body of a patch.
         let description = "The body of a PATCH request, whose content type says how it is to be read.";
         schemas.insert(PATCH.into(), json!({ "description": description, "type": "object" }));
     }

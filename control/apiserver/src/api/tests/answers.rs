@@ -1,4 +1,4 @@
-//! The form, id and timing of answers, whatever the request.
+//! The form, id and timing of responses, whatever the request.
 
 use super::*;
 use naru_access::auth::TokenReviewSettings;
@@ -32,7 +32,7 @@ async fn responses_to_writes_have_the_accepted_form() {
     is_row(&tried.expect(201), "b");
     is_row(&send("PUT", &a, JSON, TABLE, &map).await.expect(200), "a");
     is_metadata(&send("PATCH", &a, MERGE, METADATA, &json!({ "data": { "b": "2" } })).await.expect(200), "a");
-    // A deleted object is answered with a `Status`, one that waits for finalizers with its metadata.
+    // The response is a `Status` for a deleted object, and the metadata for one that waits for finalizers.
     let gone = send("DELETE", &a, JSON, METADATA, &json!({})).await.expect(200);
     assert_eq!((&gone["kind"], &gone["status"]), (&json!("Status"), &json!("Success")));
     let mut held = config_map("held", json!({}));
@@ -122,7 +122,7 @@ async fn requests_time_out_but_watches_do_not() {
 
 #[tokio::test]
 async fn authentication_counts_against_the_request_timeout() {
-    // A token review webhook that never answers.
+    // A token review webhook that never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let folder = tempfile::tempdir().expect("a folder");
     let authority = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).expect("a certificate");

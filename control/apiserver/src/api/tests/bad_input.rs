@@ -1,4 +1,4 @@
-//! Every request gets an answer without a server error, and refused requests change nothing.
+//! Every request gets a response without a server error, and refused requests change nothing.
 
 use std::time::Instant;
 

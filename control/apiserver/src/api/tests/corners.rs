@@ -349,7 +349,7 @@ async fn a_change_that_admission_reverts_does_not_increase_the_generation() {
     assert_eq!(same["metadata"]["generation"], 1);
 }
 
-/// A client that still sends its body when it is refused must get the answer, and keep its connection.
+/// A client that still sends its body when it is refused must get the response, and keep its connection.
 #[tokio::test]
 async fn a_refused_request_can_finish_its_body_and_keep_the_connection() {
     let cluster = Cluster::start().await;

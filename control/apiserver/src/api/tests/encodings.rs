@@ -1,4 +1,4 @@
-//! Answers in protobuf, in YAML, and compressed.
+//! Responses in protobuf, in YAML, and compressed.
 
 use std::io::Read as _;
 
@@ -9,7 +9,7 @@ use naru_apimachinery::protobuf;
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// Content type and body of an answer.
+/// Content type and body of a response.
 async fn raw(cluster: &Cluster, method: &str, path: &str, accept: &str, body: Bytes) -> (String, Bytes) {
     let response = cluster.send(method, path, JSON, accept, body).await;
     let content_type = response.headers()[header::CONTENT_TYPE].to_str().expect("text").to_owned();

@@ -1,5 +1,4 @@
-//! Behaviour of Kubernetes' API server that clients depend on: types of answers, accepted input, and error
-//! texts.
+//! Behaviour of Kubernetes' API server that clients depend on: types of responses, accepted input, and error texts.
 
 use super::{corners::refused, *};
 

@@ -15,10 +15,10 @@ use crate::{
     testing::SimulatedCluster,
 };
 
-/// Controllers that look at a key only because something relevant has changed, or because they scheduled it.
+/// Controllers that reconcile a key only because something relevant has changed, or because they scheduled it.
 struct Woken {
     seen: BTreeMap<Key, Arc<Entry>>,
-    /// The keys to look at, each with its controller (0: Deployments).
+    /// The keys to reconcile, each with its controller (0: Deployments).
     queue: BTreeSet<(usize, Key)>,
 }
 
@@ -57,7 +57,7 @@ impl Woken {
         self.seen = now;
     }
 
-    /// Runs one of the queued looks. Returns false if there was none.
+    /// Runs one of the queued reconciles. Returns false if there was none.
     fn step(&mut self, cluster: &mut SimulatedCluster, dice: &mut Dice) -> bool {
         self.notice(cluster);
         let count = self.queue.len() as u64;
@@ -81,8 +81,8 @@ impl Woken {
     }
 }
 
-/// Rollouts of an image that never becomes ready, undone at random moments. Without an event nobody looks
-/// again, so anything that a controller forgets would stay that way.
+/// Rollouts of an image that never becomes ready, undone at random moments. Nothing is reconciled without an event, so
+/// anything that a controller misses would never be corrected.
 #[test]
 fn an_undone_rollout_deletes_all_pods_that_never_became_available() {
     for seed in 0..200 {

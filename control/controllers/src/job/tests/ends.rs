@@ -1,4 +1,4 @@
-//! Tests of jobs that end before all of their pods have succeeded.
+//! Tests of jobs that finish before all of their pods have succeeded.
 
 use k8s_openapi::api::{
     batch::v1::{

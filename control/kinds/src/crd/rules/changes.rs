@@ -43,7 +43,7 @@ pub struct Node<'a> {
     pub old: Option<TypedJson<'a>>,
     /// The value that contains this one.
     around: Option<&'a Self>,
-    /// Cached, because all items of a list may ask for the list's answer.
+    /// Cached, because every item of a list may need the list's result.
     is_unchanged: OnceCell<bool>,
 }
 

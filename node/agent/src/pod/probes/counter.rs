@@ -31,15 +31,15 @@ impl Timing {
     }
 }
 
-/// The effect of an answer.
+/// The effect of a probe result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Not enough of them yet, or nothing new.
+    /// The threshold is not reached yet, or the state is the same.
     Unchanged,
     Changed(bool),
 }
 
-/// Counts answers of one probe of one run of a container.
+/// Counts the results of one probe of one run of a container.
 #[derive(Debug, Clone)]
 pub struct Counter {
     timing: Timing,

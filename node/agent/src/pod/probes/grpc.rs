@@ -30,7 +30,7 @@ struct HealthCheckResponse {
 /// Whether `service` at `address` says that it serves; the empty name stands for the whole server.
 ///
 /// # Errors
-/// Why not, for the event.
+/// Why the check failed, for the event.
 pub async fn check(address: &str, service: &str, timeout: Duration) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
     let timeout = naru_model::duration::go(SignedDuration::try_from(timeout).unwrap_or(SignedDuration::MAX));

@@ -11,22 +11,22 @@ use tokio::net::TcpStream;
 
 use crate::services::join_host_port;
 
-/// Bytes of an answer's body that are read: for messages, and to let the server finish.
+/// Bytes of a response body that are read: for messages, and to let the server finish.
 const BODY_LIMIT: usize = 10 << 10;
 
 /// The largest number of requests for one probe, redirects included.
 const MAX_REQUESTS: usize = 10;
 const TOO_MANY: &str = "stopped after 10 redirects";
 
-/// Probes don't verify certificates: they ask whether the container serves, not who it is.
+/// Probes don't verify certificates: they check that the container serves, not its identity.
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    let _ = rustls::crypto::ring::default_provider().install_default(); // There may be one already.
+    let _ = rustls::crypto::ring::default_provider().install_default(); // A provider may already be installed.
     let builder =
         Client::builder().no_proxy().redirect(Policy::custom(follow)).http1_only().pool_max_idle_per_host(0);
     builder.tls_danger_accept_invalid_certs(true).build().expect("the settings are constants that fit")
 });
 
-/// Redirects are followed on the same host, whatever the port. One that leads elsewhere is the answer.
+/// Follows redirects on the same host, whatever the port. A redirect to another host is returned as the response.
 fn follow(attempt: Attempt) -> Action {
     let first = attempt.previous().first().and_then(|url| url.host_str());
     if attempt.url().host_str() != first {
@@ -68,7 +68,7 @@ impl HttpTarget {
         let mut response = request.send().await.map_err(|error| self.reason(&error))?;
         let code = response.status().as_u16();
         let mut body = Vec::new();
-        // A body that breaks off doesn't change what the status code said.
+        // A truncated body does not invalidate the status code.
         while let Ok(Some(chunk)) = response.chunk().await
             && body.len() + chunk.len() <= BODY_LIMIT
         {
@@ -90,7 +90,7 @@ impl HttpTarget {
         Ok(headers)
     }
 
-    /// The address that gave no connection: a redirect may have led to another port.
+    /// The address to which the connection failed: a redirect may have led to another port.
     fn dialled(&self, error: &reqwest::Error) -> String {
         let address = error.url().and_then(|url| Some((url.host_str()?, url.port_or_known_default()?)));
         address.map_or_else(
@@ -99,7 +99,7 @@ impl HttpTarget {
         )
     }
 
-    /// Why there is no answer, in Go's words.
+    /// Why there is no response, in Go's words.
     fn reason(&self, error: &reqwest::Error) -> String {
         let sources = || std::iter::successors(error.source(), |error| (*error).source());
         let io = sources().find_map(|error| error.downcast_ref::<io::Error>());

@@ -1,4 +1,4 @@
-//! Runs the probes of one run of a container, each on its own timer, until the run ends.
+//! Runs the probes of one run of a container, each on its own timer, until the container exits.
 
 use std::{sync::Arc, time::Duration};
 
@@ -89,7 +89,7 @@ impl Prober {
             if let Outcome::Changed(success) = counter.record(answer.is_success()) {
                 report(&self.container_id, self.kind, success);
                 if self.kind == ProbeKind::Startup || (self.kind == ProbeKind::Liveness && !success) {
-                    return; // Started for good, or about to be killed.
+                    return; // The container has passed its startup probe, or is about to be killed.
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Carries out a plan's actions, and holds back for a while what failed.
+//! Carries out a plan's actions, with back-off for those that failed.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ use crate::{
     status::EventKind,
 };
 
-/// The longest time that a deleted pod's containers keep running while Services still lead to it. It is part
-/// of the grace period.
+/// The longest time that a deleted pod's containers keep running while Services still route to it. It is part of the
+/// grace period.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 /// The time that a new pod waits for its NetworkPolicies before the user is told.
 const POLICY_LIMIT: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ impl Worker {
     pub(super) async fn carry_out(&mut self, actions: Vec<Action>) {
         self.is_stale = true;
         let inbox = self.inbox.clone();
-        // Boxed: a pod at rest should not carry the room for the busiest moment of its life.
+        // Boxed, so that an idle pod does not hold the memory that this future needs.
         let work = Box::pin(self.act(actions));
         tokio::select! {
             () = work => (),
@@ -178,7 +178,7 @@ impl Worker {
         {
             if !keeps_log {
                 let path = self.shared.directories.pod_logs(&self.pod.identity).join(&record.log_path);
-                let _ = tokio::fs::remove_file(path).await; // It may never have written anything.
+                let _ = tokio::fs::remove_file(path).await; // The container may never have written anything.
             }
             let (uid, name, count) = (&self.pod.identity.uid, &record.name, record.restart_count);
             let message = self.shared.directories.termination_message(uid, name, count);
@@ -187,7 +187,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Their logs stay for whoever collects them, until the pod goes.
+    /// Stops and removes these runs. Their logs stay for log collectors until the pod is deleted.
     async fn reset_containers(&mut self, resets: Vec<Reset>) -> Result<(), Failed> {
         for Reset { id, name, restart_count, is_live } in resets {
             self.memory.start_errors.remove(&name);
@@ -242,7 +242,7 @@ impl Worker {
         let class = self.pod.spec().runtime_class_name.as_deref().unwrap_or_default();
         let handler = self.shared.objects.runtime_handler(class).await;
         let handler = handler.map_err(|error| failed(error.to_string()))?;
-        // Before it has an address: no packet may pass that a policy forbids.
+        // Before the pod has an address, so that no packet passes that a policy forbids.
         let ruled = self.shared.policies.wait(&self.pod.identity.uid);
         if tokio::time::timeout(POLICY_LIMIT, ruled).await.is_err() {
             return Err(failed(self.shared.policies.obstacle().to_owned()));

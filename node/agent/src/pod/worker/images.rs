@@ -1,7 +1,8 @@
 //! Gets the images of a pod's containers.
 //!
-//! A pod of WebAssembly alone needs no network namespace, and answers faster without one. Only its images tell whether it is such
-//! a pod, so those that decide it are pulled before the sandbox is made. The kubelet pulls all images afterwards.
+//! A WebAssembly-only pod needs no network namespace, and responds faster without one. Only its images tell whether it
+//! is such a pod, so the images that decide this are pulled before the sandbox is created. The kubelet pulls all images
+//! afterwards.
 
 use k8s_openapi::api::core::v1::Container;
 

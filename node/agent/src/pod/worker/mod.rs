@@ -1,13 +1,14 @@
-//! The task of one pod. It takes updates, asks the runtime, makes a plan, reports the status, and carries the plan out.
+//! The task of one pod. It takes updates, queries the runtime, makes a plan, reports the status, and carries the plan
+//! out.
 //!
 //! The task owns everything that is known about its pod. Each step may be interrupted and repeated, as the next one
 //! begins with what the runtime really has.
 
-mod actions; // Carries out what was decided.
+mod actions; // Carries out the plan.
 mod images; // Gets the images of containers.
-mod observation; // Asks the runtime.
+mod observation; // Queries the runtime.
 mod probes; // Starts and stops probes.
-mod report; // Status, and the end of the pod.
+mod report; // Status reports and final clean-up.
 mod resizing; // Reports resizes.
 mod start; // Starts a container.
 mod volumes; // Creates and refreshes volumes.
@@ -41,14 +42,14 @@ use crate::{
     volumes::VolumePaths,
 };
 
-/// A size that does not fit now may fit when another pod has gone.
+/// The delay before a deferred resize is retried: it may fit once another pod has left.
 const RESIZE_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(5);
 /// The grace period of a pod whose own is unknown: Kubernetes' default.
 const GONE_GRACE_SECONDS: i64 = 30;
 const LOOK_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(1);
 /// The grace period of an evicted pod, whatever its spec says.
 const EVICTION_GRACE_SECONDS: i64 = 1;
-/// A pod without updates for this long is at rest.
+/// A pod without updates for this long is idle.
 const REST_AFTER: SignedDuration = SignedDuration::from_secs(2);
 
 pub struct Worker {
@@ -59,9 +60,9 @@ pub struct Worker {
     asked: Option<PodView>,
     memory: Memory,
     observed: Arc<ObservedPod>,
-    /// The sandboxes to look at.
+    /// The sandboxes to query.
     sandbox_ids: Vec<String>,
-    /// The runtime may have made a sandbox without an answer: it ended, or the call was cut off.
+    /// The runtime may have created a sandbox without responding: it exited, or the call was cancelled.
     may_have_unknown_sandbox: bool,
     is_stale: bool,
     /// The status that was last handed to the status writer.
@@ -97,7 +98,7 @@ enum Step {
 }
 
 impl Worker {
-    /// `sandbox_ids` are what the runtime already has of the pod.
+    /// `sandbox_ids` are the pod's sandboxes that already exist in the runtime.
     pub fn new(shared: Arc<Shared>, inbox: Arc<Inbox>, pod: PodView, sandbox_ids: Vec<String>) -> Box<Self> {
         let reported = pod.status().cloned().map(Arc::new);
         let reported_resize = resize::Reported::from_status(pod.status());
@@ -133,12 +134,12 @@ impl Worker {
         worker
     }
 
-    /// Reserves resources of the node for a new pod, and notes whether there were enough.
+    /// Reserves resources of the node for a new pod, and records whether there were enough.
     pub fn ask_for_room(&mut self) {
         self.is_unfit = self.shared.admission.admit(&self.pod).is_err();
     }
 
-    /// Takes the place of a worker that panicked. What that one knew is gone with it: the API and the runtime are asked.
+    /// Replaces a worker that panicked. Its state is lost, so it is read again from the API and the runtime.
     pub async fn after_failure(shared: Arc<Shared>, inbox: Arc<Inbox>, pod: &PodIdentity) -> Box<Self> {
         inbox.set_grace(None);
         let view = loop {
@@ -169,8 +170,8 @@ impl Worker {
 
     /// Runs until nothing of the pod is left, neither in the API nor here.
     ///
-    /// Most of a node's thousands of pods are at rest. To save memory, their facts are packed, and the state of each
-    /// step is boxed and freed with it.
+    /// Most of a node's thousands of pods are idle. To save memory, their data is packed, and the state of each step is
+    /// boxed and freed with it.
     pub async fn run(mut self: Box<Self>) {
         Box::pin(self.begin()).await;
         loop {
@@ -194,14 +195,14 @@ impl Worker {
         }
     }
 
-    /// Checks once more whether the node has room for the pod, as a rejection is final. Labels may have been added
-    /// since, and other pods may have gone.
+    /// Checks once more whether the node can admit the pod, as a rejection is final. Labels may have been added since,
+    /// and other pods may have left.
     async fn ask_again(&mut self) {
         let delay = self.shared.admission.rejection_delay(&self.pod, Timestamp::now());
         let inbox = self.inbox.clone();
         tokio::select! {
             () = tokio::time::sleep(std::time::Duration::try_from(delay).unwrap_or_default()) => {}
-            () = inbox.interrupted() => return, // It has been deleted, so a rejection does not matter.
+            () = inbox.interrupted() => return, // The pod was deleted, so a rejection is moot.
         }
         if let Ok(node) = self.shared.cluster.node(&self.shared.node_name).await {
             self.shared.admission.set_node(node);
@@ -214,7 +215,7 @@ impl Worker {
         }
     }
 
-    /// One round: takes updates, asks the runtime, makes a plan, reports the status, and carries the plan out.
+    /// One round: takes updates, queries the runtime, makes a plan, reports the status, and carries the plan out.
     async fn step(&mut self) -> Step {
         self.take_updates();
         self.refresh_volumes().await;
@@ -239,7 +240,7 @@ impl Worker {
             return Step::Again;
         }
         if plan.is_terminated || is_final(&status) {
-            // This comes before the report of the end, after which another pod may be sent for the free
+            // Release before the final status is reported, after which another pod may be scheduled onto the freed
             // resources.
             self.shared.admission.release(&self.pod.identity.uid);
         }
@@ -265,7 +266,7 @@ impl Worker {
     async fn wait(&mut self, delay: Option<SignedDuration>) {
         let inbox = self.inbox.clone();
         let (before, after) = match delay {
-            // A resize that has to wait is tried again soon, so the pod is not at rest.
+            // A deferred resize is retried soon, so the pod is not idle.
             Some(delay) if delay <= REST_AFTER || self.asked.is_some() => (delay, None),
             _ => (REST_AFTER, Some(delay.map(|delay| delay - REST_AFTER))),
         };
@@ -294,7 +295,7 @@ impl Worker {
             refresh |= pod.pod().metadata.labels != self.pod.pod().metadata.labels
                 || pod.pod().metadata.annotations != self.pod.pod().metadata.annotations;
             if self.set_pod(pod) {
-                // It may have been mended: what failed is worth another try now.
+                // The cause may have been fixed, so retry failed actions now.
                 self.holds.clear();
             }
         } else if let Some(asked) = self.asked.take() {
@@ -315,7 +316,7 @@ impl Worker {
         self.refresh_wanted |= refresh;
     }
 
-    /// Ends the pod at once. One that ends already is left to that.
+    /// Terminates the pod at once, unless it is already terminating.
     fn evict(&mut self, why: String) {
         if self.memory.termination.is_none() {
             self.shared.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why.clone());
@@ -324,7 +325,7 @@ impl Worker {
         }
     }
 
-    /// Takes over what the API says of the pod, with the sizes that it may have. True where its spec changed.
+    /// Stores the pod from the API, with the sizes that it is granted. Returns true if its spec changed.
     fn set_pod(&mut self, asked: PodView) -> bool {
         let (pod, pending) = if resize::has_same_sizes(&asked, &self.pod) {
             (asked.clone(), None)

@@ -1,4 +1,4 @@
-//! Asks the runtime about the pod. After a restart of the agent, takes over the results of probes from the pod's status.
+//! Queries the runtime for the pod's state. After a restart of the agent, restores probe results from the pod's status.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Worker {
         }
     }
 
-    /// Asks the runtime about the pod's sandboxes and containers.
+    /// Queries the runtime for the pod's sandboxes and containers.
     pub(super) async fn look(&mut self) -> Result<(), RuntimeError> {
         if self.may_have_unknown_sandbox {
             for sandbox in self.shared.runtime.list_sandboxes(Some(&self.pod.identity.uid)).await? {
@@ -60,7 +60,7 @@ impl Worker {
                 records.push(self.record(status, id).await);
             }
         }
-        // A runtime need not tell of containers there; then they are asked for one by one.
+        // A runtime need not include containers in the sandbox status; then they are queried one by one.
         if records.is_empty() && !sandboxes.is_empty() && self.has_containers {
             match self.list_containers().await {
                 Ok(listed) => records = listed,
@@ -80,7 +80,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The record of a container. If it has ended, its termination message is read once.
+    /// The record of a container. If it has exited, its termination message is read once.
     async fn record(&self, status: &cri::ContainerStatus, sandbox_id: &str) -> ContainerRecord {
         let mut record = ContainerRecord::from_status(status, sandbox_id);
         if record.state == RunState::Exited {

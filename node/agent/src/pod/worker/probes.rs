@@ -1,4 +1,4 @@
-//! Starts and ends the probes of running containers.
+//! Starts and stops the probes of running containers.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Reports the pod's status, and cleans up at its end.
+//! Reports the pod's status, and cleans up after it has terminated.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -37,7 +37,7 @@ impl Worker {
         });
         let is_unchecked = std::mem::take(&mut self.has_unchecked_status);
         if is_news && !self.is_gone {
-            // NetworkPolicies know the pod by its address, and it waits for that.
+            // NetworkPolicies identify the pod by its address, and the pod waits until they have it.
             let known_ips = self.reported.as_ref().and_then(|old| old.pod_ips.as_ref());
             let is_awaited = self.shared.policies.is_closed() && known_ips != status.pod_ips.as_ref();
             let urgency = match &*status {
@@ -46,7 +46,7 @@ impl Worker {
                 status if may_be_over_soon(&self.pod, status) => Urgency::InAMoment,
                 _ => Urgency::Now,
             };
-            // A resize that was reported must be taken back, even if the API has not confirmed the report yet.
+            // A reported resize must be retracted, even if the API has not confirmed the report yet.
             let told = self.reported.as_deref().filter(|told| resize::is_told(told));
             let old = told.or(self.pod.status());
             self.shared.statuses.publish(&self.pod.identity, old, (*status).clone(), urgency);
@@ -100,7 +100,7 @@ impl Worker {
             Ok(()) | Err(ClusterError::NotFound(_) | ClusterError::Conflict(_)) => self.is_finished = true,
             Err(error) => {
                 tracing::warn!(pod = self.pod.identity.long_name(), %error, "deletion could not be finished yet");
-                // No event will say that it can be done, so it is tried again.
+                // No event signals when this can succeed, so retry after a delay.
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 self.inbox.nudge();
             }
@@ -108,12 +108,12 @@ impl Worker {
         false
     }
 
-    /// Removes what is left on this node; false if the runtime has to be asked again.
+    /// Removes what is left of the pod on this node. Returns false if a call to the runtime must be retried.
     async fn clean_up(&mut self) -> bool {
         for sandbox in &self.observed.sandboxes {
             if let Err(error) = self.shared.runtime.remove_sandbox(&sandbox.id).await {
                 tracing::warn!(pod = self.pod.identity.long_name(), %error, "sandbox could not be removed yet");
-                // No event will say that it can be done, so it is tried again.
+                // No event signals when this can succeed, so retry after a delay.
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 self.is_stale = true;
                 self.inbox.nudge();
@@ -132,7 +132,7 @@ impl Worker {
     }
 }
 
-/// Removes a directory that may have gone already.
+/// Removes a directory, if it still exists.
 pub(super) async fn remove(directory: &Path) {
     let path = directory.to_owned();
     let removed = tokio::task::spawn_blocking(move || guest_files::remove(&path)).await;

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Worker {
-    /// Notes whether the requested sizes were accepted. The pod continues with those of `agreed`.
+    /// Records whether the requested sizes were accepted. The pod continues with those of `agreed`.
     pub(super) fn note_resize(&mut self, asked: &PodView, agreed: &PodView, pending: Option<&Pending>) {
         let is_over = self.memory.termination.is_some() || self.reported.as_deref().is_some_and(is_final);
         if is_over {
@@ -48,7 +48,7 @@ impl Worker {
         }
     }
 
-    /// The runtime says `why` a container cannot have its size.
+    /// Records the runtime's reason (`why`) for failing to resize a container.
     pub(super) fn note_resize_error(&mut self, container: &str, why: &str) {
         let known = self.memory.resize_errors.insert(container.into(), why.into());
         if known.as_deref() != Some(why) {

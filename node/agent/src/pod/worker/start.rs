@@ -21,9 +21,10 @@ use crate::{
     volumes,
 };
 
-/// If creating a container takes longer, the runtime is asked whether it compiles the image.
+/// If creating a container takes longer than this, the agent checks whether the runtime is compiling the image.
 const SHORT_CREATION: Duration = Duration::from_secs(1);
-/// The time that a container waits until NetworkPolicies know its pod. After that, the API server is not there to tell them.
+/// The longest time that a container waits for NetworkPolicies to learn its pod's address. After that, the API server
+/// is assumed to be unavailable.
 const ADDRESS_LIMIT: Duration = Duration::from_secs(5);
 
 impl Worker {
@@ -76,12 +77,12 @@ impl Worker {
             message: "FailedPostStartHook".into(),
             grace_seconds: self.pod.grace_seconds(),
         };
-        let _ = self.kill(&kill, true).await; // A container that is still there is seen at the next look.
+        let _ = self.kill(&kill, true).await; // If the container survives, the next reconciliation sees it.
         Err(self.start_failed(start, role, "PostStartHookError", &message))
     }
 
-    /// Waits until policies that allow connections from this pod know its address: many programs connect at once, and end if they
-    /// are refused.
+    /// Waits until policies that allow connections from this pod know its address: many programs connect at once, and
+    /// exit if they are refused.
     async fn wait_for_peers(&self) {
         let sandbox = self.observed.ready_sandbox();
         let address = sandbox.and_then(|sandbox| sandbox.ips.first()?.parse::<IpAddr>().ok());
@@ -142,7 +143,7 @@ impl Worker {
         Ok(id)
     }
 
-    /// Notes why a container could not start, for the status, and writes an event.
+    /// Records why a container could not start, for the status, and writes an event.
     fn start_failed(&mut self, start: &Start, role: Role, reason: &str, message: &str) -> Failed {
         let waiting = Waiting { reason: reason.into(), message: message.into() };
         self.memory.start_errors.insert(start.name.clone(), waiting);
@@ -170,7 +171,7 @@ impl Worker {
             return if user == 0 { Err(refused) } else { Ok(()) };
         }
         let image = self.shared.runtime.image_status(image_ref).await.map_err(|error| error.to_string())?;
-        let Some(image) = image else { return Ok(()) }; // Creating the container will say so.
+        let Some(image) = image else { return Ok(()) }; // Creating the container will report the missing image.
         if !image.username.is_empty() {
             let user = image.username;
             return Err(format!(

@@ -63,7 +63,7 @@ impl Fixture {
         self
     }
 
-    /// As the manager starts a pod that it hears of for the first time.
+    /// Starts the worker as the manager does for a new pod.
     fn start_new(mut self) -> Self {
         let mut worker = Worker::new(self.shared.clone(), self.inbox.clone(), self.view(), Vec::new());
         worker.ask_for_room();
@@ -418,7 +418,7 @@ async fn two_pods_cannot_reserve_the_same_resources() {
     assert_eq!(refused, [None, Some(resize::Refusal::Deferred)]);
 }
 
-/// A node with one CPU and no room for `web`, which asks for two.
+/// A node with one CPU and no capacity for `web`, which requests two.
 fn crowded(metadata: Value) -> Fixture {
     let resources = json!({ "requests": { "cpu": "2" } });
     let mut fixture =
@@ -457,7 +457,7 @@ async fn a_pod_is_admitted_if_resources_become_free_before_its_rejection_is_repo
 async fn a_pod_that_waits_for_its_rejection_can_be_deleted() {
     let owner = json!([{ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true }]);
     let fixture = crowded(json!({ "ownerReferences": owner }));
-    // Its set has had others that were rejected.
+    // Earlier pods of its ReplicaSet were rejected.
     for minutes in (0..10).rev() {
         let at = Timestamp::now() - SignedDuration::from_mins(2 * minutes);
         fixture.shared.admission.rejection_delay(&fixture.view(), at);
@@ -502,7 +502,7 @@ async fn each_event_of_a_resize_is_written_once() {
             r#"{reason}: Pod resize {what}: {{"containers":[{{"name":"web","resources":{{"requests":{{"cpu":"{cpu}"}}}}}}],"generation":{generation}{error}}}"#
         )
     };
-    // Warnings overtake what went well, so the order is not asked for.
+    // Warnings overtake normal events, so the order is not checked.
     let mut expected = Vec::new();
     let mut until = async |fixture: &Fixture, next: &[String]| {
         expected.extend_from_slice(next);
@@ -520,7 +520,7 @@ async fn each_event_of_a_resize_is_written_once() {
     ask(&mut fixture, "200m");
     until(&fixture, &[started("200m", 2), completed("200m", 2)]).await;
 
-    // More than the node has: said once, and nothing when it is taken back.
+    // More than the node has: reported once, with no event when the request is reverted.
     ask(&mut fixture, "5");
     let why = "Node didn't have enough capacity: cpu, requested: 5000, capacity: 1000";
     until(&fixture, &[line("ResizeInfeasible", "Infeasible", "5", 3, why)]).await;
@@ -678,7 +678,7 @@ async fn an_eviction_does_not_interrupt_a_running_termination() {
         .await;
     fixture.inbox.push_eviction("too much".into());
     fixture.until("the stop", |fixture| fixture.runtime.running("web").is_none()).await;
-    // All of the grace period would be left if the hook had been cut off.
+    // All of the grace period would be left if the hook had been cancelled.
     assert_eq!(fixture.runtime.count("stop web 30"), 0);
 }
 

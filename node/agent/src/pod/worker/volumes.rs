@@ -21,7 +21,7 @@ impl Worker {
             && is_mounted
             && self.memory.termination.is_none()
         {
-            // A failure has been told; what is mounted stays as it is.
+            // Failures are already reported; mounted volumes stay as they are.
             let _ = Box::pin(self.set_up_volumes(RECENT)).await;
         }
     }
@@ -53,7 +53,8 @@ impl Worker {
         }
     }
 
-    /// False if a volume could not be taken down yet. Nothing will say that it can be, so the worker is woken to try again.
+    /// Returns false if a volume could not be torn down yet. No event signals when it can be, so the worker is woken to
+    /// retry.
     pub(super) async fn remove_volumes(&mut self) -> bool {
         self.volumes = None;
         if let Err(reason) = self.shared.volumes.tear_down(&self.pod.identity.uid).await {

@@ -10,7 +10,7 @@ use crate::identity::PodIdentity;
 #[derive(Debug, PartialEq, Eq)]
 pub struct NamedClaim {
     pub name: String,
-    /// It was made for this pod, and is deleted with it.
+    /// Whether the claim was created for this pod, and is deleted with it.
     pub is_ephemeral: bool,
     pub is_read_only: bool,
 }
@@ -67,7 +67,7 @@ pub fn check_volume(claim: &PersistentVolumeClaim, volume: &PersistentVolume) ->
     ))
 }
 
-/// Checks that containers use the volume as what it is: a folder or a device.
+/// Checks that containers use the volume according to its mode: as a directory or a device.
 pub fn check_mode(spec: &PodSpec, volume: &str, is_device: bool) -> Result<(), String> {
     let containers = || spec.init_containers.iter().flatten().chain(&spec.containers);
     let mounts = containers().flat_map(|container| container.volume_mounts.iter().flatten());

@@ -47,7 +47,7 @@ impl VolumePlugin for LocalVolumes {
         Ok(())
     }
 
-    /// The space on the whole disk, unless a quota limits the folder.
+    /// The space on the whole disk, unless a quota limits the directory.
     async fn space(&self, of: &VolumeUse) -> Option<Space> {
         let disk = rustix::fs::statvfs(&of.source.persistent()?.local.as_ref()?.path).ok()?;
         let bytes = |blocks: u64| (blocks * disk.f_frsize) as i64;

@@ -1,9 +1,9 @@
 //! Volumes that outlive their pods, and those of CSI drivers: from a claim, by the PersistentVolume that it is bound to, to
 //! files of this node.
 //!
-//! Each type of volume is a [`VolumePlugin`], listed in [`plugins`]. Before a plugin does anything, the pod's use of the
-//! volume is noted on disk. So an agent that was killed, or that runs after a reboot, still takes down what an earlier one set
-//! up, and a container can restart while the API is away.
+//! Each type of volume is a [`VolumePlugin`], listed in [`plugins`]. Before a plugin does anything, the pod's use of
+//! the volume is recorded on disk. So an agent that was killed, or that runs after a reboot, still tears down what an
+//! earlier one set up, and a container can restart while the API is unavailable.
 
 mod claim; // Decides whether a pod may use a claim.
 mod csi; // Storage drivers.
@@ -36,7 +36,7 @@ use crate::{
 use claim::NamedClaim;
 
 const EXCLUSIVE: &str = "ReadWriteOncePod";
-/// The number of drivers that are asked for the space on a volume at the same time.
+/// The maximum number of concurrent queries to drivers for the space on a volume.
 const QUESTIONS_AT_ONCE: usize = 16;
 
 /// The types of volumes that this node knows.
@@ -59,14 +59,14 @@ struct NotedUse {
     path: Option<PathBuf>,
 }
 
-/// A use as it is noted on disk.
+/// The on-disk state record of a volume use.
 #[derive(Serialize, Deserialize)]
 struct Note<U> {
     of: U,
     path: Option<PathBuf>,
 }
 
-/// The volumes of this kind that the node's pods use.
+/// The persistent volumes that the node's pods use.
 pub struct PersistentVolumes {
     cluster: Arc<dyn Cluster>,
     node: String,
@@ -87,7 +87,7 @@ pub enum NotReady {
 }
 
 impl PersistentVolumes {
-    /// Knows at once what an earlier agent set up.
+    /// Loads the state records of volumes that an earlier agent set up.
     pub fn new(cluster: Arc<dyn Cluster>, directories: Directories, drivers: Arc<Drivers>) -> Self {
         let node = drivers.node.clone();
         let plugins = plugins(&cluster, drivers);
@@ -128,7 +128,7 @@ impl PersistentVolumes {
         Ok(set_up.path)
     }
 
-    /// Takes down all volumes of a pod whose containers have ended.
+    /// Tears down all volumes of a pod whose containers have exited.
     ///
     /// # Errors
     /// The reason, in the kubelet's words. What has failed is tried again by the next call.
@@ -158,7 +158,7 @@ impl PersistentVolumes {
         Ok(())
     }
 
-    /// The pods that use volumes of this kind.
+    /// The pods that use persistent volumes.
     pub fn pods(&self) -> Vec<PodIdentity> {
         let mut pods: Vec<_> = self.uses().values().map(|known| known.of.pod.clone()).collect();
         pods.dedup();
@@ -172,7 +172,7 @@ impl PersistentVolumes {
         Some(user.of.pod.clone())
     }
 
-    /// The space on all volumes whose driver tells.
+    /// The space on all volumes whose driver reports it.
     pub async fn space(&self) -> Vec<(Arc<VolumeUse>, Space)> {
         let uses: Vec<_> = self.uses().values().map(|known| known.of.clone()).collect();
         let spaces = uses.into_iter().map(|of| async {
@@ -218,7 +218,7 @@ impl PersistentVolumes {
         Ok(Source::Claimed { claim: named.name, volume: Box::new(volume) })
     }
 
-    /// A pod that names its node itself may have come to one that cannot reach the volume.
+    /// Checks that this node can reach the volume, which may not be so for a pod that names its node itself.
     async fn check_reachable(&self, volume: &PersistentVolume) -> Result<(), NotReady> {
         if volume.spec.as_ref().is_none_or(|spec| spec.node_affinity.is_none()) {
             return Ok(());
@@ -234,7 +234,7 @@ impl PersistentVolumes {
         )))
     }
 
-    /// Notes a use, in memory and on disk, unless another pod has the volume for itself.
+    /// Records a use, in memory and on disk, unless another pod uses the volume exclusively.
     fn begin(&self, of: VolumeUse) -> Result<NotedUse, NotReady> {
         let mut uses = self.uses();
         let is_exclusive = of.source.persistent().is_some_and(is_exclusive);
@@ -311,7 +311,7 @@ fn kind_of_persistent(spec: &PersistentVolumeSpec) -> String {
     fields.find(|(name, value)| is_type(name, value)).map_or("unknown".into(), |(name, _)| name.clone())
 }
 
-/// Written as a whole or not at all, and on disk before anything is set up.
+/// Writes a state record atomically. It is on disk before anything is set up.
 fn write_note(path: &Path, note: &Note<&VolumeUse>) -> io::Result<()> {
     let folder = path.parent().expect("it has a name in a folder");
     fs::create_dir_all(folder)?;
@@ -321,8 +321,8 @@ fn write_note(path: &Path, note: &Note<&VolumeUse>) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Looks for a volume that a node provided itself below the node's folder as it is now. The path in the PersistentVolume cannot
-/// change, but the folder can be copied or restored elsewhere.
+/// Points a volume that the node provisioned itself at the node's current directory. The path in the PersistentVolume
+/// cannot change, but the directory can be copied or restored elsewhere.
 fn relocate(volume: &mut PersistentVolume, directories: &Directories) {
     let provisioner = storage::annotation(&volume.metadata, storage::PROVISIONED_BY);
     if provisioner == Some(storage::DIRECTORY_PROVISIONER)
@@ -339,7 +339,7 @@ fn noted_uses(directories: &Directories) -> Uses {
         let notes = directories.volume_uses(&pod.file_name().to_string_lossy());
         for note in fs::read_dir(notes).into_iter().flatten().flatten() {
             let text = fs::read(note.path()).unwrap_or_default();
-            // Nothing was set up for a note that is not complete.
+            // Nothing was set up for an incomplete state record.
             if let Ok(Note { mut of, path }) = serde_json::from_slice::<Note<VolumeUse>>(&text) {
                 if let Source::Claimed { volume, .. } = &mut of.source {
                     relocate(volume, directories);

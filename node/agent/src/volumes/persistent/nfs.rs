@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::plugin::{SetUp, Source, VolumePlugin, VolumeUse};
 use crate::pod::PodView;
 
-/// A server that does not answer keeps `mount` waiting for minutes.
+/// A server that does not respond keeps `mount` waiting for minutes.
 const MOUNT_LIMIT: Duration = Duration::from_mins(2);
 
 /// Mounts file systems.
@@ -99,7 +99,7 @@ impl<M: Mounter> VolumePlugin for NfsVolumes<M> {
     }
 }
 
-/// A name or an address. Anything else could mean more to `mount` than a server.
+/// Accepts only a host name or an address. Anything else could have a special meaning to `mount`.
 fn check_server(server: &str) -> Result<(), String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".:-_[]%".contains(&byte);
     if server.starts_with('-') || !server.bytes().all(is_plain) {
@@ -108,7 +108,7 @@ fn check_server(server: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Below the volume's folder, so that this can be looked at while the server does not answer.
+/// A subdirectory of the volume's directory, so that the latter stays accessible while the server does not respond.
 fn mount_point(folder: &Path) -> PathBuf {
     folder.join("mount")
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{identity::PodIdentity, pod::PodView};
 
-/// A pod's use of a volume. It is noted on disk from before the volume is set up until it is taken down.
+/// A pod's use of a volume. It is recorded on disk from before the volume is set up until it is torn down.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub pod: PodIdentity,
@@ -65,7 +65,7 @@ impl Source {
 /// A volume whose files are there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetUp {
-    /// A folder, or the device of a volume with the mode `Block`.
+    /// A directory, or the device of a volume with the mode `Block`.
     pub path: PathBuf,
     /// Whether the agent should give the files to the pod's `fsGroup`.
     pub takes_fs_group: bool,
@@ -88,11 +88,11 @@ pub struct Amounts {
 /// Makes one type of volume available to pods.
 ///
 /// # Guarantees
-/// The calls for one use never overlap. `folder` is `pods/UID/volumes/kubernetes.io~NAME/VOLUME` in the agent's folder, as
-/// the kubelet has it; it may be missing. It is removed after [`VolumePlugin::tear_down`] has succeeded.
+/// The calls for one use never overlap. `folder` is `pods/UID/volumes/kubernetes.io~NAME/VOLUME` in the agent's
+/// directory, as with the kubelet; it may be missing. It is removed after [`VolumePlugin::tear_down`] has succeeded.
 ///
 /// # Contracts
-/// Each call ends within a bounded time, and may be cut off at any `.await`.
+/// Each call returns within a bounded time, and may be cancelled at any `.await`.
 #[async_trait]
 pub trait VolumePlugin: Send + Sync + 'static {
     /// The plugin's name in paths, such as `csi`.
@@ -103,10 +103,10 @@ pub trait VolumePlugin: Send + Sync + 'static {
     /// Called before each start of one of the pod's containers: usually, all of it is done already.
     ///
     /// # Errors
-    /// The reason, for a `FailedMount` event. The agent tries again with growing delays.
+    /// The reason, for a `FailedMount` event. The agent retries with back-off.
     async fn set_up(&self, of: &VolumeUse, pod: &PodView, folder: &Path) -> Result<SetUp, String>;
 
-    /// Takes back what [`VolumePlugin::set_up`] did, or a part of it if that was cut off. The pod's containers have ended.
+    /// Undoes [`VolumePlugin::set_up`], even if that was interrupted. The pod's containers have exited.
     ///
     /// # Errors
     /// The reason. The agent tries again, and the pod stays until then.

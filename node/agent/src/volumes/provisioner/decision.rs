@@ -1,4 +1,4 @@
-//! Decides what a volume needs next, from its claim, its PersistentVolume and its folder. Pure.
+//! Decides what a volume needs next, from its claim, its PersistentVolume and its directory. Pure.
 
 use k8s_openapi::{
     api::{
@@ -19,17 +19,17 @@ use naru_model::{
 /// The next step for a volume. Each may be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Make the folder and the PersistentVolume.
+    /// Create the directory and the PersistentVolume.
     Provision,
-    /// The PersistentVolume exists, so the folder is no longer a new one.
+    /// The PersistentVolume exists, so stop marking the directory as new.
     Settle,
-    /// Remove a folder that never got a PersistentVolume, as its claim went away.
+    /// Remove a directory that never got a PersistentVolume, as its claim was deleted.
     Discard,
-    /// Add or remove the finalizer that keeps the object until the folder is removed.
+    /// Add or remove the finalizer that keeps the object until the directory is removed.
     SetFinalizer(bool),
-    /// Remove the folder, then the PersistentVolume.
+    /// Remove the directory, then the PersistentVolume.
     Delete,
-    /// Give the volume the size that its claim asks for.
+    /// Give the volume the size that its claim requests.
     Expand,
 }
 
@@ -38,7 +38,7 @@ pub fn name_of(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
 }
 
-/// `is_new` says that there is a folder whose PersistentVolume may not exist yet. `None` if all is as it should be.
+/// `is_new` says that there is a directory whose PersistentVolume may not exist yet. `None` if there is nothing to do.
 pub fn next(
     claim: Option<&PersistentVolumeClaim>,
     volume: Option<&PersistentVolume>,
@@ -83,7 +83,7 @@ fn granted(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     Quantity::try_from(status.capacity.as_ref()?.get("storage")?).ok()
 }
 
-/// Checks that a folder can be what claim and class ask for.
+/// Checks that a directory can satisfy the claim and its class.
 pub fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), String> {
     if class.provisioner != DIRECTORY_PROVISIONER {
         return Err(format!("volumes of this class come from {}", class.provisioner));
@@ -192,7 +192,7 @@ mod tests {
         let deleted = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" }, "spec": { "volumeName": null } });
         check_next(deleted, json!(null), true, Some(Step::Discard));
         check_next(json!(null), json!(null), true, Some(Step::Discard));
-        // It may hold data that was retained.
+        // The directory may hold data that was retained.
         check_next(json!(null), json!(null), false, None);
         check_next(json!({}), json!({}), true, Some(Step::Settle));
     }
@@ -220,7 +220,7 @@ mod tests {
         let two = json!({ "storage": "2Gi" });
         let asks = json!({ "spec": { "resources": { "requests": two } } });
         check_next(asks.clone(), json!({}), false, Some(Step::Expand));
-        // Cut off after the volume was changed.
+        // Interrupted after the volume was changed.
         let grown = json!({ "spec": { "capacity": two } });
         check_next(asks.clone(), grown.clone(), false, Some(Step::Expand));
         let mut told = asks;

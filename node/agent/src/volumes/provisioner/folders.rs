@@ -1,7 +1,7 @@
-//! The folders of provisioned volumes, below `volumes` in the agent's folder.
+//! The directories of provisioned volumes, below `volumes` in the agent's directory.
 //!
-//! A folder `NAME` has a file `NAME.new` beside it until its PersistentVolume is known to exist. Without that file, it may have
-//! somebody's data, and is only removed when its PersistentVolume is deleted.
+//! A directory `NAME` has a file `NAME.new` beside it until its PersistentVolume is known to exist. Without that file,
+//! it may hold user data, and is only removed when its PersistentVolume is deleted.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,7 @@ const NEW: &str = "new";
 /// Project ids from here on are ours; other tools count from low numbers.
 const FIRST_PROJECT: u32 = 1 << 30;
 
-/// Limits the size of folders.
+/// Limits the size of directories.
 pub trait Quotas: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::Unsupported`] if the file system cannot do it.
@@ -57,7 +57,7 @@ impl Folders {
         self.mark(name).exists()
     }
 
-    /// The names of all folders whose PersistentVolume may not exist.
+    /// The names of all directories whose PersistentVolume may not exist.
     pub fn new_names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
         let name = |entry: fs::DirEntry| {
@@ -68,7 +68,7 @@ impl Folders {
         entries.filter_map(name).collect()
     }
 
-    /// Makes a folder that every user may write to, because containers may run as any user. It is on disk when this returns.
+    /// Creates a world-writable directory, because containers may run as any user. It is on disk when this returns.
     pub fn make(&self, name: &str, bytes: u64) -> io::Result<PathBuf> {
         fs::create_dir_all(&self.root)?;
         // Other users of the node must not start what containers leave there, such as programs that run as root.
@@ -85,21 +85,22 @@ impl Folders {
         Ok(path)
     }
 
-    /// Lets a folder have another size.
+    /// Changes the size limit of a directory.
     pub fn resize(&self, name: &str, bytes: u64) -> io::Result<()> {
         self.check_size(bytes)?;
         self.limit(&self.path(name), bytes)
     }
 
-    /// The folder belongs to a PersistentVolume from now on.
+    /// Marks the directory as belonging to a PersistentVolume.
     pub fn settle(&self, name: &str) -> io::Result<()> {
         or_missing(fs::remove_file(self.mark(name)))
     }
 
-    /// Removes a folder with all that is in it, if it is still there.
+    /// Removes a directory with its contents, if it still exists.
     ///
     /// # Errors
-    /// Fails also if the folder of all volumes is missing: their disk is then not mounted, and nothing would be removed.
+    /// Also fails if the parent directory of all volumes is missing: their disk is then not mounted, and nothing would
+    /// be removed.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         fs::metadata(&self.root)?;
         or_missing(guest_files::remove(&self.path(name)))?;

@@ -1,14 +1,14 @@
-//! Provides the volumes of StorageClasses with the provisioner `naru.dev/directory`: a folder of this node for each claim whose
-//! pod will run here.
+//! Provisions the volumes of StorageClasses with the provisioner `naru.dev/directory`: a directory on this node for
+//! each claim whose pod will run here.
 //!
-//! It does what external provisioners and resizers do, through the same annotations. A volume is named after the uid of its
-//! claim, so whoever is killed in the middle finds what there is, and goes on. Where the agent may not list claims, as in other
-//! distributions of Kubernetes, it provides nothing.
+//! It does what external provisioners and resizers do, through the same annotations. A volume is named after the uid of
+//! its claim, so an agent that was killed midway finds its earlier work and resumes. Where the agent may not list
+//! claims, as in other distributions of Kubernetes, it provisions nothing.
 //!
 //! Not here: binding claims to volumes (a controller), choosing the node (the scheduler), mounting (`persistent`).
 
-mod decision; // What a volume needs next.
-mod folders; // Folders and their sizes.
+mod decision; // Decides a volume's next step.
+mod folders; // Directories and their sizes.
 #[cfg(test)]
 mod tests;
 
@@ -43,7 +43,7 @@ use decision::{Step, name_of, reference};
 pub use folders::{Folders, ProjectQuotas};
 
 const CONCURRENT_STEPS: usize = 16;
-/// The time between questions whether the agent may list claims.
+/// The interval between checks whether the agent may list claims.
 const ASK_AGAIN_AFTER: Duration = Duration::from_mins(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -98,7 +98,7 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
             }
             Some(done) = steps.join_next() => match done {
                 Ok((name, outcome)) => queue.note(&name, outcome),
-                // Its name is lost, and with it the only one who knows what is left to do.
+                // The volume's name is lost with the panicked task, so its remaining work cannot be requeued.
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => (),
             },
@@ -111,7 +111,7 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
     }
 }
 
-/// Applies an event of a watch. What has changed is due at once, unless it waits after a failure.
+/// Applies a watch event. Changed volumes are due at once, unless they are in back-off.
 fn apply<K: PartialEq>(
     listed: &mut Listed<String, Arc<K>>,
     event: WatchEvent<K>,
@@ -128,7 +128,7 @@ fn apply<K: PartialEq>(
     }
 }
 
-/// When to look at a volume again, by its name.
+/// When to reconcile each volume again, by name.
 type Due = BTreeMap<String, Instant>;
 
 #[derive(Default)]
@@ -163,7 +163,7 @@ impl WorkQueue {
             Outcome::Done => drop(self.failures.remove(name)),
             Outcome::Changed(volume) => {
                 self.failures.remove(name);
-                // The watch will tell, too, but maybe later than the next look.
+                // The watch will report the volume too, but maybe after the next reconciliation.
                 if !self.volumes.objects().contains_key(name) {
                     self.volumes.set(name.into(), Some(Arc::new(*volume)));
                     self.due.entry(name.into()).or_insert_with(Instant::now);
@@ -198,7 +198,7 @@ struct Provisioner {
 }
 
 impl Provisioner {
-    /// Takes the volume's next step, and tells of it in events.
+    /// Takes the volume's next step, and reports it in events.
     async fn step(
         &self,
         name: &str,
@@ -288,7 +288,7 @@ impl Provisioner {
         self.cluster.patch_claim(namespace, name, &patch).await
     }
 
-    /// Removes a folder that has never been used.
+    /// Removes a directory that has never been used.
     async fn discard(&self, name: &str) -> Result<(), String> {
         match self.cluster.persistent_volume(name).await {
             Ok(volume) if volume.metadata.labels.iter().flatten().any(|label| self.is_own(label)) => {
@@ -309,9 +309,9 @@ impl Provisioner {
         self.folders.settle(name).map_err(|error| error.to_string())
     }
 
-    /// Removes the folder, then the object.
+    /// Removes the directory, then the object.
     async fn delete(&self, name: &str, seen: &PersistentVolume) -> Result<(), String> {
-        // What was seen may be old: somebody may just have decided to keep the volume.
+        // The cached object may be stale: somebody may just have decided to keep the volume.
         let volume = match self.cluster.persistent_volume(name).await {
             Ok(volume) if volume.metadata.uid == seen.metadata.uid => volume,
             Ok(_) | Err(ClusterError::NotFound(_)) => return Ok(()),
@@ -333,7 +333,7 @@ impl Provisioner {
         }
     }
 
-    /// Removes a folder. With many files, this takes a while.
+    /// Removes a directory. With many files, this takes a while.
     async fn remove(&self, name: &str) -> io::Result<()> {
         let (folders, name) = (self.folders.clone(), name.to_owned());
         let removed = tokio::task::spawn_blocking(move || folders.remove(&name)).await;

@@ -39,7 +39,7 @@ impl Node {
         Self { directory: TempDir::new().unwrap(), cluster: Arc::new(cluster), limits: Arc::default() }
     }
 
-    /// As after a start of the agent.
+    /// A fresh provisioner, as after a start of the agent.
     fn provisioner(&self) -> Provisioner {
         let directories = Directories::new(self.directory.path());
         let quotas = FakeQuotas(self.limits.clone());
@@ -92,9 +92,9 @@ fn claim(change: Value) -> PersistentVolumeClaim {
     serde_json::from_value(claim).unwrap()
 }
 
-/// Polls a step so many times at most, then drops it: its process was killed. Says whether it ended by itself.
+/// Polls a step at most `polls` times, then drops it, as if its process was killed. Returns whether it completed.
 ///
-/// It is polled, and dropped, only when what it waited for has happened: no other thread works for it then.
+/// The step is polled or dropped only after it was woken, so no other thread is working for it then.
 async fn cut_off(step: impl Future<Output = Outcome>, mut polls: usize) -> bool {
     let mut step = pin!(step);
     poll_fn(|context| {
@@ -108,7 +108,7 @@ async fn cut_off(step: impl Future<Output = Outcome>, mut polls: usize) -> bool 
     .await
 }
 
-/// Tests a step that is killed after every possible number of polls. `test` says whether the step ended by itself.
+/// Tests a step that is killed after every possible number of polls. `test` returns whether the step completed.
 async fn killed_anywhere(test: impl AsyncFn(usize) -> bool) {
     for polls in 0.. {
         if test(polls).await {
@@ -142,7 +142,7 @@ async fn provisioning_that_is_killed_anywhere_leaks_and_loses_nothing() {
         assert_eq!(node.files(), [NAME], "{polls}");
         assert!(node.volume().is_some(), "{polls}");
 
-        // The claim went away meanwhile.
+        // The claim was deleted meanwhile.
         let node = Node::new("Delete");
         cut_off(node.provisioner().step(NAME, Some(&wanted), None), polls).await;
         node.set_phase("Released");

@@ -133,7 +133,7 @@ fn bomb() -> ! {
     }
 }
 
-/// Uses little memory of its own.
+/// Accumulates headers in host memory, while using little guest memory.
 fn many_headers() -> ! {
     let value = vec![b'x'; 100 << 10];
     let mut hoard = Vec::new();
@@ -144,7 +144,8 @@ fn many_headers() -> ! {
     }
 }
 
-/// Handles `read-file/PATH`, and the same with `write`, `remove`, `swap` and `touch`. Errors are answered with 404.
+/// Handles `read-file/PATH`, and the equivalent paths for `write`, `remove`, `swap` and `touch`. Responds with 404 on
+/// errors.
 fn on_file(out: ResponseOutparam, task: &str, path: &str) {
     let result = match task {
         "write" => std::fs::write(path, "written").map(|()| String::new()),
@@ -159,7 +160,7 @@ fn on_file(out: ResponseOutparam, task: &str, path: &str) {
     }
 }
 
-/// Replaces the folder `/data/d` by a link to a folder of the host.
+/// Replaces the directory `/data/d` by a link to a directory of the host.
 fn swap(folder: &str) -> std::io::Result<()> {
     std::fs::rename("/data/d", "/data/was")?;
     let (data, _) = get_directories().into_iter().find(|(_, path)| path == "/data").unwrap();
@@ -205,7 +206,7 @@ fn outlive(out: ResponseOutparam) {
     eprintln!("done");
 }
 
-/// Answers after a pause, even if the client is gone.
+/// Responds after a delay, even if the client is gone.
 fn late(out: ResponseOutparam) {
     compute(3_000_000);
     wasip2::clocks::monotonic_clock::subscribe_duration(100_000_000).block();
@@ -324,7 +325,7 @@ fn connect(address: &str) -> Result<(InputStream, OutputStream, TcpSocket), Erro
     Ok((input, output, socket))
 }
 
-/// Writes single bytes without ever waiting. Returns how many times there was no room for one.
+/// Writes single bytes without ever waiting. Returns how many times the stream had no capacity for one.
 fn write_bytes(address: &str) -> Result<usize, ErrorCode> {
     let connection = connect(address)?;
     let output = &connection.1;

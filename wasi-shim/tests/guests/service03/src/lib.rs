@@ -114,7 +114,7 @@ async fn touch(name: &str) -> String {
     format!("{touched:?}")
 }
 
-/// The sorted names in a folder, and the result of reading it.
+/// The sorted names in a directory, and the result of reading it.
 async fn list(folder: &Descriptor) -> String {
     let (entries, result) = folder.read_directory();
     let mut names: Vec<_> = entries.collect().await.into_iter().map(|entry| entry.name).collect();
@@ -132,7 +132,7 @@ async fn mounted() -> String {
     format!("{size} {}", String::from_utf8_lossy(&bytes.collect().await))
 }
 
-/// Starts to read a folder more often than the host has threads for files, and then reads one to its end.
+/// Starts to read a directory more often than the host has threads for files, and then reads one to its end.
 async fn many_listings() -> String {
     let data = data();
     let mut listings = Vec::new();
@@ -216,7 +216,7 @@ fn port(address: &IpSocketAddress) -> u16 {
     }
 }
 
-/// Whether it is the localhost address of `family`, with a port.
+/// Whether the address is the localhost address of `family`, with a port.
 fn is_localhost(address: IpSocketAddress, family: IpAddressFamily) -> bool {
     let port = port(&address);
     port != 0 && format!("{address:?}") == format!("{:?}", localhost(family, port))

@@ -21,11 +21,11 @@ pub struct DriverVolume {
     pub driver: String,
     /// The driver's id of the volume.
     pub handle: String,
-    /// The name of its folder in the pod's.
+    /// The name of the volume's directory inside the pod's directory.
     pub name: String,
     pub attributes: BTreeMap<String, String>,
     pub is_read_only: bool,
-    /// It is made for this pod, and ends with it.
+    /// Whether the volume is created for this pod, and deleted with it.
     pub is_inline: bool,
     pub is_block: bool,
     pub secrets: Secrets,
@@ -43,7 +43,7 @@ pub struct Secrets {
 }
 
 impl DriverVolume {
-    /// `None` if it is no volume of a driver.
+    /// `None` if this is not a CSI volume.
     pub fn of(of: &VolumeUse) -> Option<Self> {
         match &of.source {
             Source::Claimed { volume, .. } => {

@@ -1,5 +1,5 @@
-//! Volumes of CSI drivers: waits until a volume is attached to the node, has its driver stage it once for all pods and publish
-//! it for each, and takes that back in the opposite order.
+//! Volumes of CSI drivers: waits until a volume is attached to the node, has its driver stage it once for all pods and
+//! publish it for each, and undoes that in reverse order.
 
 mod driver_volume; // A volume's description for its driver.
 
@@ -36,7 +36,7 @@ use driver_volume::DriverVolume;
 
 /// The time limit for a call if the driver's own is not known.
 const TIMEOUT: Duration = Duration::from_mins(2);
-/// Shorter, because `/metrics` and `/stats/summary` wait for the answers of all drivers.
+/// A shorter timeout, because `/metrics` and `/stats/summary` wait for the responses of all drivers.
 const SPACE_DEADLINE: Duration = Duration::from_secs(3);
 const ATTACHED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_FIRST: Duration = Duration::from_millis(100);
@@ -49,11 +49,11 @@ pub struct CsiVolumes {
     /// The volumes that this agent has published, by the pod's uid and the volume's name, with the time limit for the driver's
     /// calls. Those of an earlier agent are published again, which is harmless. Held for single statements.
     published: Mutex<HashMap<(String, String), Duration>>,
-    /// One for each volume that is being worked on. The outer lock is held for a few lines.
+    /// A lock for each volume that is being worked on. The outer lock is held briefly.
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-/// A use of a volume, with everything that is needed to talk about it.
+/// A use of a volume, with everything needed to call its driver.
 struct Job<'a> {
     of: &'a VolumeUse,
     wanted: DriverVolume,
@@ -148,7 +148,7 @@ impl CsiVolumes {
         }
     }
 
-    /// The tokens of the pod's service account that the driver asks for, as JSON by audience.
+    /// The service account tokens that the driver requests for the pod, as JSON by audience.
     async fn account_tokens(&self, pod: &PodView, rules: &CSIDriverSpec) -> Result<Option<String>, String> {
         let requests = rules.token_requests.as_deref().unwrap_or_default();
         if requests.is_empty() {
@@ -310,7 +310,7 @@ impl VolumePlugin for CsiVolumes {
         let _working = lock.lock().await;
         let user = user(of);
         if !folder.has_user(&user) {
-            return Ok(()); // The driver was never asked.
+            return Ok(()); // The driver was never called.
         }
         let timeout = self.published().remove(&(of.pod.uid.clone(), of.name.clone())).unwrap_or(TIMEOUT);
         let driver = self.driver(&wanted.driver)?;
@@ -365,7 +365,7 @@ fn is_staged(driver: &Driver, wanted: &DriverVolume) -> bool {
     driver.can(NodeRpc::StageUnstageVolume) && !wanted.is_inline
 }
 
-/// The name of a use in the volume's folder.
+/// The name of a use in the volume's directory.
 fn user(of: &VolumeUse) -> String {
     format!("{}.{}", of.pod.uid, of.name)
 }

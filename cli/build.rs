@@ -14,7 +14,7 @@ fn main() {
     for part in ["cli", "control", "model", "node", "oci-fallback", "tasks", "wasi-shim", "Cargo.lock"] {
         println!("cargo::rerun-if-changed={}", root.join(part).display());
     }
-    let git = |args: &[&str]| answer(Command::new("git").arg("-C").arg(root).args(args));
+    let git = |args: &[&str]| output_of(Command::new("git").arg("-C").arg(root).args(args));
     // An unpacked source archive may lie inside another project's Git repository.
     let top = git(&["rev-parse", "--show-toplevel"]).and_then(|top| Path::new(&top).canonicalize().ok());
     let is_ours = top.is_some() && top == root.canonicalize().ok();
@@ -30,7 +30,7 @@ fn main() {
     }
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs()).to_string();
     println!("cargo::rerun-if-env-changed=SOURCE_DATE_EPOCH");
-    let compiler = env::var_os("RUSTC").and_then(|rustc| answer(Command::new(rustc).arg("--version")));
+    let compiler = env::var_os("RUSTC").and_then(|rustc| output_of(Command::new(rustc).arg("--version")));
     println!("cargo::rustc-env=NARU_COMMIT={}", commit.unwrap_or_default());
     println!("cargo::rustc-env=NARU_TREE_STATE={state}");
     println!(
@@ -41,7 +41,7 @@ fn main() {
 }
 
 /// The standard output of a command; `None` if it fails.
-fn answer(command: &mut Command) -> Option<String> {
+fn output_of(command: &mut Command) -> Option<String> {
     let output = command.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

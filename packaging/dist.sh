@@ -2,7 +2,7 @@
 # Packs a release: naru-VERSION-ARCH-linux.tar.gz, and its checksum beside it.
 # usage: dist.sh HELLO.WASM FOLDER [NARU]; without a binary, it builds one
 set -euo pipefail
-hello=${1:?the sample hello.wasm} out=${2:?folder for the archive} naru=${3:-}
+hello=${1:?the sample hello.wasm} out=${2:?directory for the archive} naru=${3:-}
 here=$(cd "$(dirname "$0")" && pwd -P)
 [ -n "$naru" ] || naru=$("$here/build.sh")
 name=naru-$("$naru" --version | cut -d' ' -f2)-$(uname -m)-linux

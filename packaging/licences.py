@@ -54,11 +54,11 @@ def compiled_in(metadata, root):
     return sorted(external, key=lambda package: (package["name"], package["version"]))
 
 
-def licence_texts(folder):
+def licence_texts(directory):
     """The licences of a package, and of what it has copied from others."""
     texts = []
-    for place, folders, files in os.walk(folder):
-        folders.sort()
+    for place, directories, files in os.walk(directory):
+        directories.sort()
         for file in sorted(files):
             if LICENCE_FILE.match(file) and not file.endswith((".rs", ".html")):
                 with open(os.path.join(place, file), encoding="utf-8", errors="replace") as text:

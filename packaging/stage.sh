@@ -2,7 +2,7 @@
 # Lays out what is installed: the binary, its completions, the units and install.sh, in a new folder.
 # usage: stage.sh NARU FOLDER
 set -euo pipefail
-naru=${1:?naru binary} out=${2:?folder}
+naru=${1:?naru binary} out=${2:?directory}
 here=$(cd "$(dirname "$0")" && pwd -P)
 rm -rf "$out"
 mkdir -p "$out/completions"

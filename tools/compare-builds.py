@@ -62,7 +62,7 @@ class Cluster:
             return send(connection, method, path, body)
 
     def create(self, collection, value, is_ready):
-        """Creates an object. Answers the milliseconds until a watch shows it ready."""
+        """Creates an object. Returns the milliseconds until a watch shows it ready."""
         with self.connect() as watch, self.connect() as connection:
             watch.request("GET", f"{collection}?watch=1&fieldSelector=metadata.name={value['metadata']['name']}")
             events = watch.getresponse()
@@ -99,10 +99,10 @@ class Cluster:
 def send(connection, method, path, body):
     connection.request(method, path, body and json.dumps(body), {"Content-Type": "application/json"})
     response = connection.getresponse()
-    answer = json.load(response)
+    result = json.load(response)
     if response.status >= 300:
-        sys.exit(f"{method} {path}: {answer}")
-    return answer
+        sys.exit(f"{method} {path}: {result}")
+    return result
 
 
 def cpu_nanoseconds(pid):

@@ -67,7 +67,7 @@ if [ -n "${NARU_DEMO:-}" ]; then
 fi
 $kubectl get nodes,deployments,pods,services -A -o wide
 
-answer() { # what, expected text, command
+expect_response() { # what, expected text, command
   printf '%-42s' "$1"
   local text
   text=$("${@:3}")
@@ -85,19 +85,19 @@ cluster_ip() {
   fi
 }
 
-say "the answers"
+say "the responses"
 node=$($kubectl get nodes -o 'jsonpath={.items[0].status.addresses[0].address}')
-answer "hello by its Service" "Hello from WebAssembly, served by hello-" cluster_ip default hello
-answer "hello by its node port" "Hello from WebAssembly, served by hello-" node_port default hello
-answer "hello-p3 (WASI 0.3)" "Hello from WASI 0.3" cluster_ip default hello-p3
-answer "shop front, which asks the back" 'Welcome to The Ferry Landing! In stock: [{"item":"oar"' cluster_ip shop front
-answer "shop front by its node port" 'Welcome to The Ferry Landing!' node_port shop front
-answer "two containers of one pod" 'Welcome to The Pair! In stock: [{"item":"oar"' cluster_ip default pair
+expect_response "hello by its Service" "Hello from WebAssembly, served by hello-" cluster_ip default hello
+expect_response "hello by its node port" "Hello from WebAssembly, served by hello-" node_port default hello
+expect_response "hello-p3 (WASI 0.3)" "Hello from WASI 0.3" cluster_ip default hello-p3
+expect_response "shop front, which calls the back" 'Welcome to The Ferry Landing! In stock: [{"item":"oar"' cluster_ip shop front
+expect_response "shop front by its node port" 'Welcome to The Ferry Landing!' node_port shop front
+expect_response "two containers of one pod" 'Welcome to The Pair! In stock: [{"item":"oar"' cluster_ip default pair
 if [ -n "${NARU_DEMO:-}" ]; then
   in_mixed() { $kubectl exec mixed -c shell -- "$@"; }
-  answer "a Linux container reads a shared volume" "Written by a Linux init container." in_mixed cat /data/note
-  answer "... and asks the wasm container beside it" "Hello from WebAssembly" in_mixed wget -qO- http://localhost:8080/
-  answer "... and a Service" "Hello from WebAssembly" in_mixed wget -qO- http://hello/
+  expect_response "a Linux container reads a shared volume" "Written by a Linux init container." in_mixed cat /data/note
+  expect_response "... and calls the wasm container beside it" "Hello from WebAssembly" in_mixed wget -qO- http://localhost:8080/
+  expect_response "... and a Service" "Hello from WebAssembly" in_mixed wget -qO- http://hello/
 else
   echo "Linux containers need root: they are left out"
 fi
@@ -107,7 +107,7 @@ $kubectl delete pod journal-0 >/dev/null
 $kubectl wait --for=create pod/journal-0 --timeout=60s >/dev/null
 $kubectl wait --for=condition=Ready pod/journal-0 --timeout=60s >/dev/null
 first_line() { timeout 20 sh -c 'until "$0" logs journal-0 | grep .; do sleep 0.1; done' "$kubectl"; }
-answer "a volume outlives its pod" "start number 2" first_line
+expect_response "a volume outlives its pod" "start number 2" first_line
 printf '%-42s' "kubectl logs worker"
 $kubectl logs worker | tail -1 | tee "$work/worker"
 grep -q 'there are 78498' "$work/worker"
@@ -115,6 +115,6 @@ gateway() { fetch "http://$($kubectl get gateway "$1" -o 'jsonpath={.status.addr
 $kubectl wait --for=condition=Programmed gateway/sleeper --timeout=60s >/dev/null
 $kubectl scale deployment sleeper --replicas=0 >/dev/null
 $kubectl wait --for=delete pod -l app=sleeper --timeout=60s >/dev/null
-answer "a service at zero, through a Gateway" "served by sleeper-" gateway sleeper
+expect_response "a service at zero, through a Gateway" "served by sleeper-" gateway sleeper
 
 say "the demo is over; stopping the cluster"

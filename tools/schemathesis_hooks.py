@@ -1,4 +1,4 @@
-"""What schemathesis must not ask for: answers that never end."""
+"""What schemathesis must not request: responses that never end."""
 
 import schemathesis
 

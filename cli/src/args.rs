@@ -305,8 +305,7 @@ impl UpArgs {
     /// Rejects invalid arguments that clap cannot detect.
     pub fn check(&self) -> Result<(), clap::Error> {
         if self.nodes > 1 && self.kubelet_dir.is_some() {
-            let text =
-                "--kubelet-dir is for a single node: leave it out, and each node uses a folder of its data";
+            let text = "--kubelet-dir is for a single node: leave it out, and each node uses a directory of its data";
             return Err(Cli::command().error(ErrorKind::ArgumentConflict, text));
         }
         Ok(())
@@ -737,7 +736,7 @@ mod tests {
     }
 
     #[test]
-    fn several_nodes_cannot_have_the_same_kubelet_folder() {
+    fn several_nodes_cannot_have_the_same_kubelet_directory() {
         let check = |nodes: &str| {
             let line = ["naru", "up", "--kubelet-dir", "/kubelet", "--nodes", nodes];
             match Cli::parse_from(line).command {

@@ -18,8 +18,8 @@ use tokio::{
     process::{Child, Command},
 };
 
-/// The runtimes' name in logs and in the metric `naru_part_failures_total`.
-const PART: &str = "runtime";
+/// The runtimes' name in logs and in the metric `naru_task_failures_total`.
+const TASK: &str = "runtime";
 /// Timeout for a runtime to open its socket.
 const START_DEADLINE: Duration = Duration::from_secs(20);
 /// The delay before a runtime that exited is restarted. It doubles each time the runtime exits soon after starting.
@@ -42,13 +42,13 @@ impl Runtime {
     }
 
     pub async fn wait_for_socket(&mut self) -> anyhow::Result<()> {
-        let answers = wait_for_socket(&self.spec.socket, &mut self.child).await;
-        answers.with_context(|| format!("see {}", self.spec.log().display()))
+        let ready = wait_for_socket(&self.spec.socket, &mut self.child).await;
+        ready.with_context(|| format!("see {}", self.spec.log().display()))
     }
 
     /// Restarts the runtime whenever it exits, until this future is dropped. Its WebAssembly containers are lost, and
     /// the agent starts them again. Linux containers keep running.
-    pub async fn keep_running(&mut self, node: &str, parts: &Supervisor) {
+    pub async fn keep_running(&mut self, node: &str, supervisor: &Supervisor) {
         let mut delay = FIRST_DELAY;
         let mut started = Instant::now();
         loop {
@@ -57,9 +57,15 @@ impl Runtime {
             if started.elapsed() > STABLE_AFTER {
                 delay = FIRST_DELAY;
             }
-            parts.count(PART);
+            supervisor.count(TASK);
             let log = self.spec.log().display().to_string();
-            tracing::error!(node, status, log, ?delay, "the runtime ended by itself and is started again");
+            tracing::error!(
+                node,
+                status,
+                log,
+                ?delay,
+                "the runtime exited unexpectedly and is started again"
+            );
             // Back off, so that a runtime that exits at once does not use up the CPU. Dropping this future cancels the
             // wait.
             tokio::time::sleep(delay).await;
@@ -94,16 +100,16 @@ pub async fn ensure_runtime(spec: &RuntimeSpec) -> anyhow::Result<()> {
 }
 
 /// Registers a task that starts a runtime whenever none is running. The runtime outlives this process.
-pub fn keep_runtime(spec: RuntimeSpec, parts: &Supervisor) {
-    parts.keep_endless(PART, move || {
+pub fn keep_runtime(spec: RuntimeSpec, supervisor: &Supervisor) {
+    supervisor.keep_endless(TASK, move || {
         let spec = spec.clone();
         async move {
-            let ended = async {
+            let exited = async {
                 ensure_runtime(&spec).await?;
-                until_ended(&spec).await
+                until_exited(&spec).await
             };
-            match ended.await {
-                Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime ended by itself"),
+            match exited.await {
+                Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime exited unexpectedly"),
                 Err(error) => tracing::error!("{error:#}"),
             }
         }
@@ -111,7 +117,7 @@ pub fn keep_runtime(spec: RuntimeSpec, parts: &Supervisor) {
 }
 
 /// Waits until the runtime on the socket exits. Waits for ever if `naru` did not start it.
-async fn until_ended(spec: &RuntimeSpec) -> anyhow::Result<()> {
+async fn until_exited(spec: &RuntimeSpec) -> anyhow::Result<()> {
     let server = UnixStream::connect(&spec.socket).await?.peer_cred()?.pid();
     let own = std::fs::read_to_string(spec.data_dir().join("runtime.pid")).unwrap_or_default();
     let pid = server.filter(|pid| own.trim() == pid.to_string());
@@ -171,9 +177,9 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
         command.arg("--load-balancer-range").arg(range.to_string());
     }
     if let Some(plugins) = &spec.network_plugins {
-        command.arg("--cni-conf-dir").arg(plugins.config_folder());
-        for folder in plugins.program_folders() {
-            command.arg("--cni-bin-dir").arg(folder);
+        command.arg("--cni-conf-dir").arg(plugins.config_dir());
+        for dir in plugins.program_dirs() {
+            command.arg("--cni-bin-dir").arg(dir);
         }
     }
     // wasmtime creates errors in normal operation. A backtrace for each would take a tenth of a request's
@@ -202,12 +208,12 @@ async fn wait_for_socket(socket: &Path, child: &mut Child) -> anyhow::Result<()>
         }
         if let Some(status) = child.try_wait()? {
             bail!(
-                "the runtime ended before it answered on {} ({status}); its log says why",
+                "the runtime exited before it responded on {} ({status}); its log says why",
                 socket.display()
             );
         }
         if started.elapsed() > START_DEADLINE {
-            bail!("the runtime does not answer on {} within {START_DEADLINE:?}", socket.display());
+            bail!("the runtime does not respond on {} within {START_DEADLINE:?}", socket.display());
         }
         // Polled, because another process creates the socket and nothing announces it.
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -15,13 +15,13 @@ use kube::{
     client::ConfigExt as _,
     config::{KubeConfigOptions, Kubeconfig},
 };
-use naru_access::auth::pki::CA_NAME;
+use naru_access::auth::pki::CA_COMMON_NAME;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
 
 /// `~/.naru`.
 pub fn default_data_dir() -> anyhow::Result<PathBuf> {
-    let home = std::env::var_os("HOME").context("HOME is not set; choose a folder with --data-dir")?;
+    let home = std::env::var_os("HOME").context("HOME is not set; choose a directory with --data-dir")?;
     Ok(PathBuf::from(home).join(".naru"))
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for NotRunning {
 }
 
 /// Timeout for the first request to a cluster.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of the version request to a cluster that is probably not Naru.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -83,7 +83,7 @@ impl Cluster {
             let status = serde_json::from_slice(&body).context("the cluster refused the request")?;
             return Err(kube::Error::Api(Box::new(status)).into());
         }
-        serde_json::from_slice(&body).context("the cluster's answer cannot be read")
+        serde_json::from_slice(&body).context("the cluster's response cannot be read")
     }
 }
 
@@ -124,7 +124,8 @@ async fn is_naru(mut kubeconfig: Kubeconfig) -> bool {
     else {
         return false;
     };
-    let has_our_name = |der: &Vec<u8>| der.windows(CA_NAME.len()).any(|bytes| bytes == CA_NAME.as_bytes());
+    let has_our_name =
+        |der: &Vec<u8>| der.windows(CA_COMMON_NAME.len()).any(|bytes| bytes == CA_COMMON_NAME.as_bytes());
     if config.root_cert.iter().flatten().any(has_our_name) {
         return true;
     }
@@ -157,8 +158,8 @@ pub async fn running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
     };
     let cluster = connect(config).await?;
     let of = format!("the cluster of the kubeconfig {}", file.display());
-    let answer = tokio::time::timeout(ANSWER_DEADLINE, cluster.client.apiserver_version()).await;
-    let why = match answer {
+    let response = tokio::time::timeout(RESPONSE_DEADLINE, cluster.client.apiserver_version()).await;
+    let why = match response {
         Ok(Ok(version)) if version.git_version.contains("naru") => return Ok(cluster),
         Ok(Ok(version)) => bail!(
             "{of} is not Naru but Kubernetes {}; name that of a Naru cluster with --kubeconfig, such as {}",
@@ -169,10 +170,10 @@ pub async fn running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
             return Err(kube::Error::Api(status)).with_context(|| format!("{of} refused the request"));
         }
         Ok(Err(error)) => anyhow::Error::from(error).root_cause().to_string(),
-        Err(_) => format!("no reply within {ANSWER_DEADLINE:?}"),
+        Err(_) => format!("no reply within {RESPONSE_DEADLINE:?}"),
     };
     let silence = format!(
-        "the server {} of the kubeconfig {} does not answer: {why}; start it, or name the kubeconfig of another \
+        "the server {} of the kubeconfig {} does not respond: {why}; start it, or name the kubeconfig of another \
          server with --kubeconfig",
         cluster.config.cluster_url.to_string().trim_end_matches('/'),
         file.display()
@@ -247,14 +248,14 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         drop(listener);
-        let folder = tempfile::tempdir().unwrap();
-        let pki = Pki::open(&folder.path().join("pki"), &["localhost".into()]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::open(&dir.path().join("pki"), &["localhost".into()]).unwrap();
         let identity = pki.issue_node("amber").unwrap();
-        let file = folder.path().join("kubeconfig");
+        let file = dir.path().join("kubeconfig");
         std::fs::write(&file, pki.kubeconfig(&url, "system:node:amber", &identity)).unwrap();
         assert!(is_naru(read(&file).unwrap()).await, "it must not be skipped for another cluster");
         let refused = running(Some(&file)).await.err().expect("nobody is there").to_string();
-        let expected = format!("the server {url} of the kubeconfig {} does not answer: ", file.display());
+        let expected = format!("the server {url} of the kubeconfig {} does not respond: ", file.display());
         assert!(refused.starts_with(&expected) && refused.contains("start it"), "{refused}");
     }
 }

@@ -8,12 +8,12 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::client::Body;
 use naru_access::{
     auth::{JoinToken, pki},
-    cluster_authority,
+    cluster_ca,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 /// Timeout for the server's response.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum clock skew between two hosts, in seconds. With more, members of the control plane would reject each
 /// other's tokens as not valid yet.
 const MAX_CLOCK_DIFFERENCE: u64 = 60;
@@ -23,7 +23,7 @@ pub struct Invitation {
     /// The server's URL, such as `https://10.0.0.1:6443`.
     pub url: String,
     /// The cluster's CA certificate as PEM.
-    pub authority: String,
+    pub ca: String,
     /// The bearer token, `ID.SECRET`.
     bearer: String,
 }
@@ -35,15 +35,14 @@ impl Invitation {
         let (host, port) = host_and_port(url)?;
         let url = url.trim_end_matches('/').to_owned();
         let unjoined = || format!("cannot join the cluster at {url}");
-        let finding = cluster_authority::find(&host, port, &token);
-        let Ok(found) = tokio::time::timeout(ANSWER_DEADLINE, finding).await else {
-            bail!("{}: no answer within {ANSWER_DEADLINE:?}", unjoined());
+        let finding = cluster_ca::find(&host, port, &token);
+        let Ok(found) = tokio::time::timeout(RESPONSE_DEADLINE, finding).await else {
+            bail!("{}: no response within {RESPONSE_DEADLINE:?}", unjoined());
         };
-        let authority = found.map_err(anyhow::Error::msg).with_context(unjoined)?;
-        let invitation =
-            Self { url: url.clone(), authority: pki::to_pem(&authority), bearer: token.bearer() };
+        let ca = found.map_err(anyhow::Error::msg).with_context(unjoined)?;
+        let invitation = Self { url: url.clone(), ca: pki::to_pem(&ca), bearer: token.bearer() };
         let client = kube::Client::try_from(invitation.config()?).with_context(unjoined)?;
-        match tokio::time::timeout(ANSWER_DEADLINE, client.apiserver_version()).await {
+        match tokio::time::timeout(RESPONSE_DEADLINE, client.apiserver_version()).await {
             Ok(Ok(_)) => {
                 compare_clocks(&client).await.map_err(explain_break).with_context(unjoined)?;
                 Ok(invitation)
@@ -54,16 +53,16 @@ impl Invitation {
                 token.id
             ),
             Ok(Err(error)) => Err(explain_break(error)).with_context(unjoined),
-            Err(_) => bail!("{}: no answer within {ANSWER_DEADLINE:?}", unjoined()),
+            Err(_) => bail!("{}: no response within {RESPONSE_DEADLINE:?}", unjoined()),
         }
     }
 
     /// Settings of a client that identifies itself with the token.
     pub fn config(&self) -> anyhow::Result<kube::Config> {
-        let authority = CertificateDer::from_pem_slice(self.authority.as_bytes());
-        let authority = authority.context("the certificate of the cluster's authority cannot be read")?;
+        let ca = CertificateDer::from_pem_slice(self.ca.as_bytes());
+        let ca = ca.context("the certificate of the cluster's CA cannot be read")?;
         let mut config = kube::Config::new(self.url.parse()?);
-        config.root_cert = Some(vec![authority.to_vec()]);
+        config.root_cert = Some(vec![ca.to_vec()]);
         config.auth_info.token = Some(self.bearer.clone().into());
         Ok(config)
     }
@@ -84,7 +83,7 @@ pub fn explain_break(error: impl Into<anyhow::Error>) -> anyhow::Error {
 async fn compare_clocks(client: &kube::Client) -> anyhow::Result<()> {
     let difference = clock_difference(client).await?;
     if difference > MAX_CLOCK_DIFFERENCE {
-        bail!("the clocks of the two machines differ by {difference} seconds; set them, and join again");
+        bail!("the clocks of the two hosts differ by {difference} seconds; set them, and join again");
     }
     Ok(())
 }
@@ -97,7 +96,7 @@ pub async fn warn_of_other_clock(config: kube::Config) {
         && difference > MAX_CLOCK_DIFFERENCE
     {
         tracing::warn!(
-            "the clocks of this machine and of the server {server} differ by {difference} seconds; set them, or tokens \
+            "the clocks of this host and of the server {server} differ by {difference} seconds; set them, or tokens \
              may be refused"
         );
     }
@@ -106,16 +105,16 @@ pub async fn warn_of_other_clock(config: kube::Config) {
 /// The clock skew between the server and this host, in seconds.
 async fn clock_difference(client: &kube::Client) -> anyhow::Result<u64> {
     let request = Request::get("/version").body(Body::empty())?;
-    let answer = tokio::time::timeout(ANSWER_DEADLINE, client.send(request)).await??;
-    let date = answer.headers().get(header::DATE).context("the server does not tell the time")?;
+    let response = tokio::time::timeout(RESPONSE_DEADLINE, client.send(request)).await??;
+    let date = response.headers().get(header::DATE).context("the server does not tell the time")?;
     let date = DateTimeParser::new().parse_timestamp(date).context("the server does not tell the time")?;
     Ok(Timestamp::now().as_second().abs_diff(date.as_second()))
 }
 
 /// Whether `token` is for the cluster with this CA certificate (PEM).
-pub fn is_of(token: &str, authority: &str) -> anyhow::Result<bool> {
+pub fn is_of(token: &str, ca: &str) -> anyhow::Result<bool> {
     let token: JoinToken = token.parse().map_err(anyhow::Error::msg)?;
-    Ok(token.is_of(&CertificateDer::from_pem_slice(authority.as_bytes())?))
+    Ok(token.is_of(&CertificateDer::from_pem_slice(ca.as_bytes())?))
 }
 
 /// Reads the URL of a server: `https://10.0.0.1:6443`.
@@ -151,11 +150,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_does_not_answer_is_named() {
+    async fn a_server_that_does_not_respond_is_named() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         drop(listener);
-        let token = JoinToken::random(b"an authority").to_string();
+        let token = JoinToken::random(b"a CA").to_string();
         let refused = Invitation::accept(&url, &token).await.err().expect("nobody is there");
         let refused = crate::output::sentence(&refused);
         assert!(refused.starts_with(&format!("cannot join the cluster at {url}: ")), "{refused}");

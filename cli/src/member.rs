@@ -35,7 +35,7 @@ pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
         MemberCommand::Rm { name } => {
             let request = Request::delete(format!("{PATH}/{name}")).body(Vec::new())?;
             cluster.client.request::<serde_json::Value>(request).await?;
-            output::say(format_args!("removed {name}; its machine can join again with another --data-dir"))
+            output::say(format_args!("removed {name}; its host can join again with another --data-dir"))
         }
     }
 }
@@ -80,15 +80,15 @@ pub async fn join(
     mut candidate: Candidate,
 ) -> anyhow::Result<()> {
     let server_dir = data_dir.join(SERVER_DIR);
-    let authority = std::fs::read_to_string(server_dir.join("pki/ca.crt")).ok();
+    let ca = std::fs::read_to_string(server_dir.join("pki/ca.crt")).ok();
     let Some(token) = token else {
-        if authority.is_some() {
+        if ca.is_some() {
             return Ok(());
         }
         bail!("--join needs --token; `naru token create --for member` prints the whole command");
     };
-    if let Some(authority) = authority {
-        if join::is_of(token, &authority)? {
+    if let Some(ca) = ca {
+        if join::is_of(token, &ca)? {
             return Ok(());
         }
         bail!(
@@ -115,10 +115,10 @@ pub async fn join(
     let (store, (host, port)) = (server_dir.join("store"), join::host_and_port(url)?);
     let introducer = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     Store::prepare_join(&store, welcome.id)
-        .and_then(|()| Store::note_introducer(&store, &introducer))
+        .and_then(|()| Store::record_introducer(&store, &introducer))
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
-    let is_authority = |path: &String| path.ends_with("/ca.crt");
-    let (last, first): (Vec<_>, Vec<_>) = welcome.files.iter().partition(|(path, _)| is_authority(path));
+    let is_ca = |path: &String| path.ends_with("/ca.crt");
+    let (last, first): (Vec<_>, Vec<_>) = welcome.files.iter().partition(|(path, _)| is_ca(path));
     for (path, content) in first.into_iter().chain(last) {
         write(path, content)?;
     }
@@ -157,7 +157,7 @@ pub fn address_towards(url: &str) -> anyhow::Result<IpAddr> {
     let (host, port) = join::host_and_port(url)?;
     let socket = UdpSocket::bind((if host.contains(':') { "::" } else { "0.0.0.0" }, 0))?;
     // Sends nothing, but chooses a route.
-    socket.connect((host.as_str(), port)).with_context(|| format!("there is no way to {host}"))?;
+    socket.connect((host.as_str(), port)).with_context(|| format!("there is no route to {host}"))?;
     Ok(socket.local_addr()?.ip())
 }
 

@@ -20,7 +20,7 @@ use naru_tasks::Supervisor;
 use crate::{
     args::NodeArgs,
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
-    cluster, join, kubelet_folder,
+    cluster, join, kubelet_dir,
     node_certificate::NodeCertificate,
     output, signals,
 };
@@ -50,7 +50,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
             let named = tokio::net::lookup_host((host, port)).await.ok().and_then(|mut found| found.next());
             let known = ApiServers::open(named, data_dir.join(SERVERS_FILE));
             // The server with which the node has joined may be gone.
-            if let Some(address) = known.answering().await.filter(|address| Some(*address) != named) {
+            if let Some(address) = known.responding().await.filter(|address| Some(*address) != named) {
                 config.cluster_url = format!("https://{address}").parse()?;
             }
             servers = Some(known);
@@ -89,24 +89,24 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     settings.listen = (addresses.all[0], 0).into();
     settings.disk_threshold = args.eviction.eviction_hard;
     settings.node_addresses = addresses.all.iter().map(ToString::to_string).collect();
-    settings.has_other_machines = addresses.has_other_machines;
+    settings.has_other_hosts = addresses.has_other_hosts;
     // No other node may use the directory until this function returns.
-    let folder = kubelet_folder::choose(args.kubelet_dir.as_deref(), addresses.on_host.is_some())?;
-    if let Some(folder) = &folder {
-        settings.kubelet_dir.clone_from(&folder.path);
+    let claimed_dir = kubelet_dir::choose(args.kubelet_dir.as_deref(), addresses.on_host.is_some())?;
+    if let Some(claimed_dir) = &claimed_dir {
+        settings.kubelet_dir.clone_from(&claimed_dir.path);
     }
-    let parts = Supervisor::new(shutdown);
-    keep_runtime(runtime, &parts);
+    let supervisor = Supervisor::new(shutdown);
+    keep_runtime(runtime, &supervisor);
     if let Some(certificate) = certificate {
         settings.client_certificate = Some(certificate.clone());
-        parts.keep_endless("node certificate", move || certificate.clone().keep_renewed());
+        supervisor.keep_endless("node certificate", move || certificate.clone().keep_renewed());
     }
     output::say(format_args!(
         "the node {0} joins the cluster at {1}; `kubectl get node {0}` shows when it is ready",
         settings.node_name,
         settings.api.cluster_url.to_string().trim_end_matches('/')
     ))?;
-    naru_agent::run(settings, parts).await.context("the node agent cannot run")
+    naru_agent::run(settings, supervisor).await.context("the node agent cannot run")
 }
 
 /// Prints why Linux containers cannot run, if so. The agent reports a runtime that does not respond.
@@ -135,7 +135,7 @@ struct NodeAddresses {
     /// The node's address among those of the cluster, in network mode `host`.
     on_host: Option<Ipv4Addr>,
     /// Whether other hosts can reach the first address.
-    has_other_machines: bool,
+    has_other_hosts: bool,
 }
 
 impl NodeAddresses {
@@ -156,15 +156,13 @@ impl NodeAddresses {
             (Some(block), _) if block.is_on_host() => {
                 Self::on_host(config, client, block, name, wanted, has_plugins).await
             }
-            (_, Some(wanted)) => Ok(Self { all: vec![wanted], on_host: None, has_other_machines: false }),
+            (_, Some(wanted)) => Ok(Self { all: vec![wanted], on_host: None, has_other_hosts: false }),
             (Some(block), None) => {
                 let address = choose_address(client, block, name).await?;
-                Ok(Self { all: vec![address.into()], on_host: None, has_other_machines: false })
+                Ok(Self { all: vec![address.into()], on_host: None, has_other_hosts: false })
             }
             (None, None) => {
-                bail!(
-                    "the cluster's addresses are not this machine's ({service_ip}); choose one with --address"
-                )
+                bail!("the cluster's addresses are not this host's ({service_ip}); choose one with --address")
             }
         }
     }
@@ -179,24 +177,24 @@ impl NodeAddresses {
         has_plugins: bool,
     ) -> anyhow::Result<Self> {
         let needed = if has_plugins { block.without_pods() } else { block.range() };
-        let machine = machine_address(config, block, needed, wanted).await?;
-        let address = match machine {
+        let host_ip = find_host_ip(config, block, needed, wanted).await?;
+        let address = match host_ip {
             // No other host needs to know this address, so it need not be unique.
             Some(_) => addresses_for(block, name).next().context("the cluster has node addresses")?,
             None => choose_address(client, block, name).await?,
         };
-        if machine.is_some() && !has_plugins {
+        if host_ip.is_some() && !has_plugins {
             HostNetwork::check_tunnel_name(block).await?;
         }
         let network = HostNetwork::open(address).await;
         let network = network.context(
-            "the cluster has the network mode `host`: its nodes need root and the right to change the machine's network",
+            "the cluster has the network mode `host`: its nodes need root and the right to change the host's network",
         )?;
-        match machine {
+        match host_ip {
             _ if has_plugins => network.claim_without_pods(block).await?,
-            Some(machine) => {
-                if let Err(error) = network.open_tunnel(block, machine).await {
-                    tracing::warn!(%error, "only pods of machines on the same segment can be reached");
+            Some(host_ip) => {
+                if let Err(error) = network.open_tunnel(block, host_ip).await {
+                    tracing::warn!(%error, "only pods of hosts on the same segment can be reached");
                 }
             }
             None => network.disconnect_nodes(block).await?,
@@ -204,17 +202,17 @@ impl NodeAddresses {
         if !has_plugins {
             network.claim(block.range()).await?;
         }
-        let first = machine.unwrap_or(address);
-        let second = naru_host_network::ipv6(address).filter(|_| machine.is_none()).map(IpAddr::V6);
+        let first = host_ip.unwrap_or(address);
+        let second = naru_host_network::ipv6(address).filter(|_| host_ip.is_none()).map(IpAddr::V6);
         let others = wanted.into_iter().filter(|wanted| *wanted != first);
         let all = std::iter::once(first.into()).chain(second).chain(others).collect();
-        Ok(Self { all, on_host: Some(address), has_other_machines: machine.is_some() })
+        Ok(Self { all, on_host: Some(address), has_other_hosts: host_ip.is_some() })
     }
 }
 
 /// The address at which other hosts reach this one. `None` if the API server can only be reached from this host, so
 /// that the whole cluster is on it. `needed` are the cluster's addresses that no other network may use.
-async fn machine_address(
+async fn find_host_ip(
     config: &kube::Config,
     block: Block,
     needed: Ipv4Net,
@@ -226,7 +224,7 @@ async fn machine_address(
             IpAddr::V4(address) => address,
             IpAddr::V6(address) if address.is_loopback() => return Ok(None),
             IpAddr::V6(_) => {
-                bail!("the API server is reached by IPv6: choose this machine's IPv4 address with --address")
+                bail!("the API server is reached by IPv6: choose this host's IPv4 address with --address")
             }
         },
     };
@@ -235,7 +233,7 @@ async fn machine_address(
     }
     if crate::loopback::is_routed(needed) {
         bail!(
-            "this machine has another network with addresses of {needed}, which are those of the cluster's pods and services: \
+            "this host has another network with addresses of {needed}, which are those of the cluster's pods and services: \
              it cannot be a node of this cluster (see `ip route`)"
         );
     }
@@ -256,7 +254,7 @@ async fn source_address(config: &kube::Config) -> anyhow::Result<IpAddr> {
     // Sends nothing: the kernel only chooses the route.
     let socket = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(server).map(|()| socket));
     let address = socket.and_then(|socket| socket.local_addr());
-    Ok(address.with_context(|| format!("cannot find the way to {server}"))?.ip())
+    Ok(address.with_context(|| format!("cannot find a route to {server}"))?.ip())
 }
 
 /// A free node address of the cluster: the node's earlier one, or one derived from its name.
@@ -297,11 +295,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cluster_whose_server_is_on_localhost_has_no_other_machines() {
+    async fn a_cluster_whose_server_is_on_localhost_has_no_other_hosts() {
         let block = Block::new(63).unwrap().on_host();
         for url in ["https://127.0.0.1:6443", "https://localhost"] {
             let config = kube::Config::new(url.parse().unwrap());
-            assert_eq!(machine_address(&config, block, block.range(), None).await.unwrap(), None, "{url}");
+            assert_eq!(find_host_ip(&config, block, block.range(), None).await.unwrap(), None, "{url}");
         }
     }
 }

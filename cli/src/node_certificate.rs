@@ -67,7 +67,7 @@ impl NodeCertificate {
             let client = Client::try_from(invitation.config()?)?;
             refuse_taken_name(&client, node).await?;
             let identity = request(&client, node).await?;
-            store(&kubeconfig, url, &invitation.authority, node, &identity)?;
+            store(&kubeconfig, url, &invitation.ca, node, &identity)?;
         }
         let (mut config, current) = load(&kubeconfig).await?;
         // The server may have moved, or the URL may name another server of the cluster.
@@ -92,9 +92,9 @@ impl NodeCertificate {
     async fn renew(&self) -> anyhow::Result<()> {
         let (mut config, _) = load(&self.kubeconfig).await?;
         config.cluster_url = self.url.parse()?;
-        let authority: String = config.root_cert.iter().flatten().map(|der| pki::to_pem(der)).collect();
+        let ca: String = config.root_cert.iter().flatten().map(|der| pki::to_pem(der)).collect();
         let identity = request(&Client::try_from(config)?, &self.node).await?;
-        store(&self.kubeconfig, &self.url, &authority, &self.node, &identity)?;
+        store(&self.kubeconfig, &self.url, &ca, &self.node, &identity)?;
         let (_, renewed) = load(&self.kubeconfig).await?;
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
         tracing::info!("the node's certificate was renewed");
@@ -107,8 +107,8 @@ impl NodeCertificate {
 }
 
 impl ResolvesClientCert for NodeCertificate {
-    fn resolve(&self, authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.current().resolve(authorities, schemes)
+    fn resolve(&self, ca_certs: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.current().resolve(ca_certs, schemes)
     }
 
     fn has_certs(&self) -> bool {
@@ -129,12 +129,12 @@ async fn is_usable(kubeconfig: &Path, token: Option<&str>, node: &str) -> anyhow
     let certificate = leaf(&*current).with_context(|| format!("{path} has no client certificate"))?;
     let (user, _) = pki::subject(&certificate).unwrap_or_default();
     if user != user_of(node) {
-        bail!("{path} is of {user}, not of the node {node}: choose another folder with --data-dir");
+        bail!("{path} is of {user}, not of the node {node}: choose another directory with --data-dir");
     }
     // A token that cannot be read does not matter here: it is not needed.
     let token = token.and_then(|token| token.parse::<JoinToken>().ok());
-    if token.is_some_and(|token| !config.root_cert.iter().flatten().any(|authority| token.is_of(authority))) {
-        bail!("{path} is for another cluster than the token: choose another folder with --data-dir");
+    if token.is_some_and(|token| !config.root_cert.iter().flatten().any(|ca| token.is_of(ca))) {
+        bail!("{path} is for another cluster than the token: choose another directory with --data-dir");
     }
     Ok(pki::is_valid_for(&certificate, 0))
 }
@@ -151,14 +151,8 @@ async fn load(kubeconfig: &Path) -> anyhow::Result<(kube::Config, Arc<dyn Resolv
     Ok((config, tls.client_auth_cert_resolver))
 }
 
-fn store(
-    kubeconfig: &Path,
-    url: &str,
-    authority: &str,
-    node: &str,
-    identity: &Identity,
-) -> anyhow::Result<()> {
-    let text = pki::kubeconfig(url, authority, &user_of(node), identity);
+fn store(kubeconfig: &Path, url: &str, ca: &str, node: &str, identity: &Identity) -> anyhow::Result<()> {
+    let text = pki::kubeconfig(url, ca, &user_of(node), identity);
     Ok(pki::write_file(kubeconfig, &text, 0o600)?)
 }
 
@@ -230,29 +224,29 @@ mod tests {
     #[tokio::test]
     async fn a_node_goes_on_with_its_own_certificate_only() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let folder = tempfile::tempdir().unwrap();
-        let kubeconfig = folder.path().join("kubeconfig");
+        let dir = tempfile::tempdir().unwrap();
+        let kubeconfig = dir.path().join("kubeconfig");
         assert!(!is_usable(&kubeconfig, None, "amber").await.unwrap(), "there is none");
 
-        let pki = Pki::open(&folder.path().join("pki"), &["localhost".into()]).unwrap();
+        let pki = Pki::open(&dir.path().join("pki"), &["localhost".into()]).unwrap();
         let identity = pki.issue_node("amber").unwrap();
-        store(&kubeconfig, "https://10.0.0.1:6443", pki.authority(), "amber", &identity).unwrap();
-        let authority = CertificateDer::from_pem_slice(pki.authority().as_bytes()).unwrap();
-        let ours = JoinToken::random(&authority).to_string();
+        store(&kubeconfig, "https://10.0.0.1:6443", pki.ca(), "amber", &identity).unwrap();
+        let ca = CertificateDer::from_pem_slice(pki.ca().as_bytes()).unwrap();
+        let ours = JoinToken::random(&ca).to_string();
         for token in [None, Some(&*ours), Some("an old one")] {
             assert!(is_usable(&kubeconfig, token, "amber").await.unwrap(), "{token:?}");
         }
-        let refusal = async |token: &str, node: &str| {
+        let rejection = async |token: &str, node: &str| {
             let refused = is_usable(&kubeconfig, Some(token), node).await;
             refused.expect_err("refused").to_string()
         };
-        assert!(refusal(&ours, "birch").await.contains("is of system:node:amber, not of the node birch"));
+        assert!(rejection(&ours, "birch").await.contains("is of system:node:amber, not of the node birch"));
         let theirs = JoinToken::random(b"another").to_string();
-        assert!(refusal(&theirs, "amber").await.contains("is for another cluster than the token"));
+        assert!(rejection(&theirs, "amber").await.contains("is for another cluster than the token"));
 
         // The address on the command line counts, not the stored one.
         let url = "https://10.0.0.2:6443";
-        let (config, certificate) = NodeCertificate::open(url, None, "amber", folder.path()).await.unwrap();
+        let (config, certificate) = NodeCertificate::open(url, None, "amber", dir.path()).await.unwrap();
         assert_eq!(config.cluster_url.host(), Some("10.0.0.2"));
         assert_eq!(leaf(&*certificate), identity.to_rustls().unwrap().0.first().cloned());
     }

@@ -44,9 +44,9 @@ pub fn say(line: impl Display) -> anyhow::Result<()> {
 pub fn sentence(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
-        let refusal = refusal(cause);
-        let is_refusal = refusal.is_some();
-        let cause = refusal.unwrap_or_else(|| cause.to_string());
+        let rejection = rejection(cause);
+        let is_rejection = rejection.is_some();
+        let cause = rejection.unwrap_or_else(|| cause.to_string());
         let cause = cause.trim().trim_end_matches('.');
         if text.contains(cause) {
             continue;
@@ -55,7 +55,7 @@ pub fn sentence(error: &anyhow::Error) -> String {
             text.push_str(": ");
         }
         text.push_str(cause);
-        if is_refusal {
+        if is_rejection {
             break; // The causes below repeat the same text.
         }
     }
@@ -64,7 +64,7 @@ pub fn sentence(error: &anyhow::Error) -> String {
 }
 
 /// The cluster's error message, if the cluster refused the request.
-fn refusal(cause: &(dyn std::error::Error + 'static)) -> Option<String> {
+fn rejection(cause: &(dyn std::error::Error + 'static)) -> Option<String> {
     match cause.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) if !status.message.is_empty() => Some(status.message.clone()),
         _ => None,

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The interval between checks of the file. A changed file is read once it stays the same for one interval.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The grace period for a program to exit after SIGTERM.
 const GRACE_SECONDS: i64 = 5;
 /// The time to wait for the exit code after the log has ended. Then the log is opened again.
@@ -97,7 +97,7 @@ async fn run_in_new_cluster(
         biased;
         ended = &mut cluster => {
             ended?;
-            bail!("the cluster ended by itself")
+            bail!("the cluster exited unexpectedly")
         }
         outcome = work => {
             stop.cancel();
@@ -140,7 +140,7 @@ impl Source {
         }
         // `naru run web` means the image, even if a directory `web` exists.
         if path.is_dir() && args.program.contains(['/', '.']) {
-            bail!("{} is a folder: give a .wasm file, or an image's name with its tag", path.display());
+            bail!("{} is a directory: give a .wasm file, or an image's name with its tag", path.display());
         }
         // A name that ends in `.wasm` is hardly an image, so a typing error gives an error about the file.
         let is_file = path.is_file() || path.extension().is_some_and(|extension| extension == "wasm");
@@ -176,7 +176,7 @@ impl Source {
         loop {
             let seen = Stamp::of(path);
             // Polled, because notifications get lost when a build replaces the directory, and on network file systems.
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             // The file may be missing for a moment while a compiler replaces it.
             if seen.is_none() || seen == *stamp || seen != Stamp::of(path) {
                 continue;
@@ -306,7 +306,7 @@ impl Session {
 
     /// Prints a pod's log until it ends, and the Service's address once it can be reached.
     async fn attend(&self, pod: &str) -> anyhow::Result<ExitCode> {
-        self.until(pod, |state| *state != State::Starting).await?;
+        self.until(pod, |state| *state != RunState::Starting).await?;
         let mut end = pin!(self.follow(pod));
         tokio::select! {
             code = &mut end => return code,
@@ -318,9 +318,9 @@ impl Session {
     /// Removes the older pods once `pod` listens, exits without an error or takes too long. Prints the address once the
     /// Service can be reached.
     async fn take_over(&self, pod: &str) -> anyhow::Result<()> {
-        let is_settled = |state: &State| matches!(state, State::Ready | State::Ended { .. });
+        let is_settled = |state: &RunState| matches!(state, RunState::Ready | RunState::Exited { .. });
         let settled = tokio::time::timeout(LISTEN_DEADLINE, self.until(pod, is_settled)).await;
-        if let Ok(Ok(State::Ended { code: 1.., .. })) = settled {
+        if let Ok(Ok(RunState::Exited { code: 1.., .. })) = settled {
             return Ok(()); // The new pod failed, so the older version keeps running.
         }
         let of_session = ListParams::default().labels(&self.selector());
@@ -333,12 +333,12 @@ impl Session {
             state = self.until(pod, is_settled) => state?,
             never = self.tell_other_port(pod) => match never {},
         };
-        if settled == State::Ready {
+        if settled == RunState::Ready {
             // Polled: the kernel refuses connections until the Service has an endpoint. Ctrl-C ends the loop.
             while TcpStream::connect(self.address).await.is_err() {
                 tokio::time::sleep(CONNECT_EVERY).await;
             }
-            output::say(format_args!("{} answers on http://{}", self.name, self.address))?;
+            output::say(format_args!("{} responds on http://{}", self.name, self.address))?;
         }
         Ok(())
     }
@@ -349,10 +349,12 @@ impl Session {
             tokio::time::sleep(HINT_AFTER).await;
             let ip = self.pods.get(pod).await.ok().and_then(|pod| pod.status?.pod_ip?.parse().ok());
             let Some(ip) = ip else { continue };
-            let asked = self.address.port();
-            if let Some(port) = listening_port(ip).await.filter(|port| *port != asked) {
+            let requested = self.address.port();
+            if let Some(port) = listening_port(ip).await.filter(|port| *port != requested) {
                 let name = &self.name;
-                eprintln!("naru: {name} listens on port {port}, not on {asked}: run it with --port {port}");
+                eprintln!(
+                    "naru: {name} listens on port {port}, not on {requested}: run it with --port {port}"
+                );
                 return std::future::pending().await;
             }
         }
@@ -362,15 +364,15 @@ impl Session {
     ///
     /// # Errors
     /// If the pod cannot start or was deleted.
-    async fn until(&self, pod: &str, is_awaited: impl Fn(&State) -> bool) -> anyhow::Result<State> {
+    async fn until(&self, pod: &str, is_awaited: impl Fn(&RunState) -> bool) -> anyhow::Result<RunState> {
         let is_reached = |pod: Option<&Pod>| {
-            let state = pod.map(State::of);
-            state.is_none_or(|state| matches!(state, State::Failed(_)) || is_awaited(&state))
+            let state = pod.map(RunState::of);
+            state.is_none_or(|state| matches!(state, RunState::Failed(_)) || is_awaited(&state))
         };
         let reached = await_condition(self.pods.clone(), pod, is_reached).await;
         let reached = reached.with_context(|| format!("cannot watch the pod {pod}"))?;
-        match State::of(&reached.with_context(|| format!("the pod {pod} was deleted"))?) {
-            State::Failed(why) => bail!("cannot run {}: {why}", self.name),
+        match RunState::of(&reached.with_context(|| format!("the pod {pod} was deleted"))?) {
+            RunState::Failed(why) => bail!("cannot run {}: {why}", self.name),
             state => Ok(state),
         }
     }
@@ -397,14 +399,14 @@ impl Session {
             }
             if let Some((code, reason)) = exit {
                 if code != 0 {
-                    eprintln!("naru: {} ended with exit code {code} ({reason})", self.name);
+                    eprintln!("naru: {} exited with code {code} ({reason})", self.name);
                 }
                 return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
             }
             // The log also ends when the connection breaks. So it is read once more after the program has exited.
-            let is_over = |state: &State| matches!(state, State::Ended { .. });
+            let is_over = |state: &RunState| matches!(state, RunState::Exited { .. });
             let end = tokio::time::timeout(END_DEADLINE, self.until(pod, is_over)).await;
-            if let Ok(Ok(State::Ended { code, reason })) = end {
+            if let Ok(Ok(RunState::Exited { code, reason })) = end {
                 exit = Some((code, reason));
             }
         }
@@ -462,12 +464,12 @@ fn labels(name: &str) -> serde_json::Value {
 
 /// The state of a program's pod.
 #[derive(Debug, PartialEq, Eq)]
-enum State {
+enum RunState {
     Starting,
     Running,
     /// The program listens.
     Ready,
-    Ended {
+    Exited {
         code: i32,
         reason: String,
     },
@@ -475,7 +477,7 @@ enum State {
     Failed(String),
 }
 
-impl State {
+impl RunState {
     fn of(pod: &Pod) -> Self {
         let Some(status) = &pod.status else { return Self::Starting };
         let condition =
@@ -484,7 +486,7 @@ impl State {
         let container = container.and_then(|container| container.state.clone()).unwrap_or_default();
         if let Some(end) = container.terminated {
             let reason = end.message.or(end.reason).unwrap_or_default();
-            return Self::Ended { code: end.exit_code, reason };
+            return Self::Exited { code: end.exit_code, reason };
         }
         if status.phase.as_deref() == Some("Failed") {
             return Self::Failed(status.message.clone().or(status.reason.clone()).unwrap_or_default());
@@ -497,12 +499,12 @@ impl State {
         let waiting = container.waiting.filter(|waiting| !waiting.reason.as_deref().is_none_or(is_start));
         let unscheduled =
             condition("PodScheduled").filter(|of| of.reason.as_deref() == Some("Unschedulable"));
-        let refusal = match (waiting, unscheduled) {
+        let rejection = match (waiting, unscheduled) {
             (Some(waiting), _) => waiting.message.or(waiting.reason),
             (None, Some(condition)) => condition.message.clone(),
             (None, None) => return Self::Starting,
         };
-        Self::Failed(refusal.unwrap_or_default())
+        Self::Failed(rejection.unwrap_or_default())
     }
 }
 
@@ -563,7 +565,7 @@ mod tests {
         let mut source = source(&path);
         // New modification time, but the same content: not a new version.
         std::fs::write(&path, program("one")).unwrap();
-        let unchanged = tokio::time::timeout(LOOK_EVERY * 4, source.changed()).await;
+        let unchanged = tokio::time::timeout(POLL_INTERVAL * 4, source.changed()).await;
         assert!(unchanged.is_err());
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, program("two")).unwrap();
@@ -575,23 +577,23 @@ mod tests {
     fn a_pod_that_cannot_start_says_why() {
         let state = |status: serde_json::Value| {
             let pod: Pod = serde_json::from_value(json!({ "metadata": {}, "status": status })).unwrap();
-            State::of(&pod)
+            RunState::of(&pod)
         };
         let container = |state: serde_json::Value| {
             let of = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });
             json!({ "containerStatuses": [of] })
         };
-        assert_eq!(state(json!({})), State::Starting);
+        assert_eq!(state(json!({})), RunState::Starting);
         assert_eq!(
             state(container(json!({ "waiting": { "reason": "ContainerCreating" } }))),
-            State::Starting
+            RunState::Starting
         );
         let missing = json!({ "waiting": { "reason": "ErrImagePull", "message": "no such image" } });
-        assert_eq!(state(container(missing)), State::Failed("no such image".into()));
-        assert_eq!(state(container(json!({ "running": {} }))), State::Running);
+        assert_eq!(state(container(missing)), RunState::Failed("no such image".into()));
+        assert_eq!(state(container(json!({ "running": {} }))), RunState::Running);
         let end = json!({ "terminated": { "exitCode": 3, "reason": "Error" } });
-        assert_eq!(state(container(end)), State::Ended { code: 3, reason: "Error".into() });
+        assert_eq!(state(container(end)), RunState::Exited { code: 3, reason: "Error".into() });
         let full = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no room" });
-        assert_eq!(state(json!({ "conditions": [full] })), State::Failed("no room".into()));
+        assert_eq!(state(json!({ "conditions": [full] })), RunState::Failed("no room".into()));
     }
 }

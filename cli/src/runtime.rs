@@ -28,11 +28,10 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     if let Some(address) = args.node_ip {
         // WebAssembly containers with `hostNetwork` listen on this address.
         UdpSocket::bind((address, 0))
-            .with_context(|| format!("--node-ip {address} is not an address of this machine"))?;
+            .with_context(|| format!("--node-ip {address} is not an address of this host"))?;
     }
-    let config_folder = args.cni_conf_dir.or_else(|| args.node_ip.map(|_| CNI_CONF_DIR.into()));
-    settings.network_plugins =
-        config_folder.map(|config_folder| Plugins::new(config_folder, args.cni.cni_bin_dir));
+    let config_dir = args.cni_conf_dir.or_else(|| args.node_ip.map(|_| CNI_CONF_DIR.into()));
+    settings.network_plugins = config_dir.map(|config_dir| Plugins::new(config_dir, args.cni.cni_bin_dir));
     settings.disk_threshold = args.eviction_hard;
     settings.max_instances = args.max_instances;
     settings.harden_guests = args.guests.harden_guests;

@@ -49,7 +49,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
         contact.listen = saved.listen;
         if args.join.is_none() {
             contact.advertised = contact.advertised.or(saved.advertised);
-        } else if !is_of_this_machine(saved.listen.ip()) {
+        } else if !is_of_this_host(saved.listen.ip()) {
             contact.listen.set_ip(Ipv4Addr::LOCALHOST.into()); // Replaced by the new address below.
         }
     }
@@ -130,7 +130,7 @@ async fn compare_clocks(kubeconfig: PathBuf, others: Vec<MemberStatus>) {
 }
 
 /// Whether this host has the address, which may have changed since the last start.
-fn is_of_this_machine(ip: IpAddr) -> bool {
+fn is_of_this_host(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 

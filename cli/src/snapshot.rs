@@ -96,7 +96,7 @@ async fn restore(file: PathBuf, dir: PathBuf, shutdown: &CancellationToken) -> a
     let flags = format!("--data-dir {}{keys}", dir.display());
     output::say(format_args!(
         "restored the cluster of {created} (revision {revision}); start it with:\n  naru up {flags}\n\
-         or, if it had several machines:\n  naru server {flags} --listen ADDRESS:6443"
+         or, if it had several hosts:\n  naru server {flags} --listen ADDRESS:6443"
     ))
 }
 

@@ -38,7 +38,7 @@ pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
             let token = tokens.create(purpose, ttl, &description).await?;
             if tokens.has_loopback_url() {
                 eprintln!(
-                    "naru: other machines do not reach {}; start the server with --listen and an address that they reach",
+                    "naru: other hosts do not reach {}; start the server with --listen and an address that they reach",
                     tokens.url
                 );
             }
@@ -70,7 +70,7 @@ pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
 /// Prints the command with which one other host becomes a member of the control plane.
 pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
     let tokens = Tokens::of(cluster)?;
-    let token = JoinToken::random(&tokens.authority);
+    let token = JoinToken::random(&tokens.ca);
     tokens.store(&token.to_secret_for_one_member(Timestamp::now() + SERVER_TTL)).await?;
     output::say(tokens.command(JoinPurpose::Member, &token))
 }
@@ -90,16 +90,16 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
         let member = tokens.command(JoinPurpose::Member, &tokens.of_server(JoinPurpose::Member).await?);
         let node = tokens.command(JoinPurpose::Node, &tokens.of_server(JoinPurpose::Node).await?);
         output::say(format_args!(
-            "to add a member of the control plane, run on another machine:\n  {member}\nto add a node:\n  {node}"
+            "to add a member of the control plane, run on another host:\n  {member}\nto add a node:\n  {node}"
         ))
     };
     let told = tokio::time::timeout(SERVER_DEADLINE, telling).await;
     let error = match told {
         Ok(Ok(())) => return,
         Ok(Err(error)) => output::sentence(&error),
-        Err(_) => format!("no answer within {SERVER_DEADLINE:?}"),
+        Err(_) => format!("no response within {SERVER_DEADLINE:?}"),
     };
-    tracing::warn!(%error, "no tokens for other machines were made; `naru token create` makes them");
+    tracing::warn!(%error, "no tokens for other hosts were made; `naru token create` makes them");
 }
 
 /// The tokens of a cluster.
@@ -109,18 +109,18 @@ struct Tokens {
     url: String,
     port: u16,
     /// The cluster's CA certificate, in DER.
-    authority: Vec<u8>,
+    ca: Vec<u8>,
 }
 
 impl Tokens {
     fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         let config = &cluster.config;
-        let authority = config.root_cert.iter().flatten().next().cloned();
+        let ca = config.root_cert.iter().flatten().next().cloned();
         Ok(Self {
             secrets: Api::namespaced(cluster.client.clone(), "kube-system"),
             url: config.cluster_url.to_string().trim_end_matches('/').to_owned(),
             port: config.cluster_url.port_u16().unwrap_or(443),
-            authority: authority.context("the kubeconfig has no certificate-authority-data")?,
+            ca: ca.context("the kubeconfig has no certificate-authority-data")?,
         })
     }
 
@@ -130,7 +130,7 @@ impl Tokens {
         ttl: Duration,
         description: &str,
     ) -> anyhow::Result<JoinToken> {
-        let token = JoinToken::random(&self.authority);
+        let token = JoinToken::random(&self.ca);
         self.store(&token.to_secret(purpose, Timestamp::now() + ttl, description)).await?;
         Ok(token)
     }
@@ -164,7 +164,7 @@ impl Tokens {
                 && token.ends.is_some_and(|ends| ends > until)
         });
         match stored {
-            Some(token) => Ok(token.to_join_token(&self.authority)),
+            Some(token) => Ok(token.to_join_token(&self.ca)),
             None => self.create(purpose, SERVER_TTL, OF_SERVER).await,
         }
     }

@@ -27,7 +27,7 @@ use crate::{
     children::{Runtime, RuntimeSpec},
     cluster,
     data_lock::lock,
-    kubelet_folder::{self, KubeletFolder},
+    kubelet_dir::{self, KubeletDir},
     loopback, manifests,
     node::host_name,
     output,
@@ -59,7 +59,7 @@ pub async fn serve(
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     if naru_plane::has_others(&data_dir.join("server")) {
         bail!(
-            "{} belongs to a control plane of several machines; start it with `naru server`, or choose another --data-dir",
+            "{} belongs to a control plane of several hosts; start it with `naru server`, or choose another --data-dir",
             data_dir.display()
         );
     }
@@ -83,14 +83,14 @@ struct Running {
     /// The agents' data directories.
     agent_dirs: Vec<PathBuf>,
     /// Supervises the tasks of all agents, and the runtimes.
-    parts: Supervisor,
+    supervisor: Supervisor,
     /// The address range that is assigned to this host while the cluster runs, in network mode `host`.
     network: Option<(HostNetwork, Ipv4Net)>,
     /// Load balancer addresses that were also assigned to this host.
     load_balancer_range: Option<Ipv4Net>,
     /// The directory in which storage drivers expect the kubelet. `None` if each node has one in its own data
     /// directory.
-    kubelet_folder: Option<KubeletFolder>,
+    kubelet_dir: Option<KubeletDir>,
 }
 
 impl Running {
@@ -105,13 +105,13 @@ impl Running {
         let mut claim = loopback::claim(data_dir, args.network, loopback::default_mode().await)?;
         claim.load_balancer_range = args.load_balancer_range.unwrap_or(claim.load_balancer_range);
         self.open_network(claim.block, args.load_balancer_range).await?;
-        let machine_addresses = match &self.network {
-            Some((network, _)) => Vec::from_iter(network.machine_addresses().await?),
+        let host_addresses = match &self.network {
+            Some((network, _)) => Vec::from_iter(network.host_addresses().await?),
             None => Vec::new(),
         };
         // Runtimes block the host's other servers on this range, so it must not include the host's own addresses.
         let balancers =
-            args.load_balancer_range.filter(|range| !machine_addresses.iter().any(|own| range.contains(own)));
+            args.load_balancer_range.filter(|range| !host_addresses.iter().any(|own| range.contains(own)));
         let nodes: Vec<NodePlan> =
             (0..args.nodes).map(|index| NodePlan::new(data_dir, args.nodes, index)).collect();
         for (index, node) in (0..).zip(&nodes) {
@@ -135,11 +135,10 @@ impl Running {
                 AgentSettings::new(config, node.name.clone(), node.data_dir.clone(), node.socket());
             let address = member.claim.block.node_address(index).context("more nodes than addresses")?;
             if nodes.len() == 1 {
-                let folder =
-                    kubelet_folder::choose(args.kubelet_dir.as_deref(), member.claim.block.is_on_host())?;
-                if let Some(folder) = folder {
-                    settings.kubelet_dir.clone_from(&folder.path);
-                    self.kubelet_folder = Some(folder);
+                let dir = kubelet_dir::choose(args.kubelet_dir.as_deref(), member.claim.block.is_on_host())?;
+                if let Some(dir) = dir {
+                    settings.kubelet_dir.clone_from(&dir.path);
+                    self.kubelet_dir = Some(dir);
                 }
             }
             settings.node_addresses = vec![address.to_string()];
@@ -148,17 +147,17 @@ impl Running {
                 .extend(naru_host_network::ipv6(address).map(|address| address.to_string()));
             settings.listen = (address, 0).into();
             settings.pod_cidr = Some(range.to_string());
-            settings.is_machine_shared = nodes.len() > 1;
+            settings.is_host_shared = nodes.len() > 1;
             settings.disk_threshold = args.eviction.eviction_hard;
             if index == 0 {
                 // Users expect node ports on 127.0.0.1, and on the host's own addresses.
                 settings.more_node_port_addresses.push("127.0.0.1".into());
-                settings.more_node_port_addresses.extend(machine_addresses.iter().map(ToString::to_string));
+                settings.more_node_port_addresses.extend(host_addresses.iter().map(ToString::to_string));
             }
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
             self.agent_dirs.push(node.data_dir.clone());
-            self.agents.spawn(naru_agent::run(settings, self.parts.clone()));
+            self.agents.spawn(naru_agent::run(settings, self.supervisor.clone()));
         }
         let ready = wait_until_ready(member.plane.client().store(), before, nodes.len());
         tokio::time::timeout(READY_DEADLINE, ready).await.with_context(|| {
@@ -184,7 +183,7 @@ impl Running {
         let Some(address) = block.node_address(0).filter(|_| block.is_on_host()) else { return Ok(()) };
         let network = HostNetwork::open(address).await;
         let network =
-            network.context("--network host needs root and the right to change this machine's network")?;
+            network.context("--network host needs root and the right to change this host's network")?;
         // The host may have been a node of a cluster with the same addresses.
         network.disconnect_nodes(block).await?;
         network.claim(block.range()).await?;
@@ -199,13 +198,13 @@ impl Running {
     /// Waits for the shutdown or a failure. Restarts runtimes that exit; an agent that stops is a failure.
     async fn watch_over(&mut self, shutdown: &CancellationToken) -> anyhow::Result<()> {
         let runtimes =
-            self.runtimes.iter_mut().map(|(node, runtime)| runtime.keep_running(node, &self.parts));
+            self.runtimes.iter_mut().map(|(node, runtime)| runtime.keep_running(node, &self.supervisor));
         let plane = &self.member.as_ref().context("the control plane runs")?.plane;
         tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             failure = plane.failed() => bail!("the control plane cannot go on: {failure}"),
             Some(ended) = self.agents.join_next() => match ended {
-                Ok(Ok(())) => bail!("a node agent ended by itself"),
+                Ok(Ok(())) => bail!("a node agent exited unexpectedly"),
                 Ok(Err(error)) => Err(error).context("a node agent cannot go on"),
                 Err(error) => Err(error).context("a node agent failed"),
             },
@@ -216,7 +215,7 @@ impl Running {
     /// Stops the agents first, so that they do not report the rest as failures, then the runtimes, then the
     /// control plane.
     async fn stop(&mut self) {
-        self.parts.shutdown().cancel();
+        self.supervisor.shutdown().cancel();
         while self.agents.join_next().await.is_some() {}
         let runtimes = self.runtimes.iter_mut().map(|(_, runtime)| runtime.stop(RUNTIME_GRACE));
         futures::future::join_all(runtimes).await;
@@ -230,7 +229,7 @@ impl Running {
         if let Some(member) = self.member.take() {
             member.plane.shutdown().await;
         }
-        drop(self.kubelet_folder.take()); // Another node may use the directory now.
+        drop(self.kubelet_dir.take()); // Another node may use the directory now.
         if let Some((network, range)) = self.network.take() {
             let mut released = network.release(range).await;
             if let Some(range) = self.load_balancer_range.take() {

@@ -61,8 +61,8 @@ pub enum ApiError {
     )]
     ContinueExpired { token: String },
     /// The client requested a revision that this cluster has not reached.
-    #[error("Timeout: Too large resource version: {asked}, current: {current}")]
-    NotYetThere { asked: u64, current: u64 },
+    #[error("Timeout: Too large resource version: {requested}, current: {current}")]
+    NotYetThere { requested: u64, current: u64 },
     #[error("{message}")]
     TooManyRequests { message: String, retry_after: Duration },
     /// A webhook or policy refused the request, with this status for the client.
@@ -73,7 +73,7 @@ pub enum ApiError {
     EvictionRefused { why: String, retry_after: Option<Duration> },
     #[error("{0}")]
     Unavailable(String),
-    #[error("Timeout: no answer in time; the write may still complete")]
+    #[error("Timeout: no response in time; the write may still complete")]
     OutcomeUnknown,
     /// The client's own deadline or the server's passed.
     #[error("Timeout: request did not complete within the allotted timeout")]

@@ -33,7 +33,7 @@ const MAX_TOLD: usize = 1000;
 /// # Errors
 /// The first syntax error, or else the first value of a wrong type.
 pub fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
-    from_slice_noting(json, &mut |_| ())
+    from_slice_reporting(json, &mut |_| ())
 }
 
 /// As [`from_slice`], and passes the paths of unknown fields (`spec.containers[0].imagee`) to `unknown`, up
@@ -41,7 +41,7 @@ pub fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
 ///
 /// # Errors
 /// As [`from_slice`].
-pub fn from_slice_noting<T: DeserializeOwned>(
+pub fn from_slice_reporting<T: DeserializeOwned>(
     json: &[u8],
     unknown: &mut dyn FnMut(String),
 ) -> Result<T, DecodeError> {
@@ -52,23 +52,23 @@ pub fn from_slice_noting<T: DeserializeOwned>(
     }
 }
 
-/// As [`from_slice_noting`], for JSON that is already parsed.
+/// As [`from_slice_reporting`], for JSON that is already parsed.
 ///
 /// # Errors
 /// As [`from_slice`], without a location.
-pub fn from_value_noting<T: DeserializeOwned>(
+pub fn from_value_reporting<T: DeserializeOwned>(
     value: &Value,
     unknown: &mut dyn FnMut(String),
 ) -> Result<T, DecodeError> {
-    from_slice_noting(&serde_json::to_vec(value)?, unknown).map_err(|error| error.at(None))
+    from_slice_reporting(&serde_json::to_vec(value)?, unknown).map_err(|error| error.at(None))
 }
 
-/// As [`from_value_noting`], ignoring unknown fields.
+/// As [`from_value_reporting`], ignoring unknown fields.
 ///
 /// # Errors
 /// As [`from_slice`], without a location.
 pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, DecodeError> {
-    from_value_noting(value, &mut |_| ())
+    from_value_reporting(value, &mut |_| ())
 }
 
 /// Writes JSON as Go does, with `<`, `>` and `&` escaped. Returns "" for values that JSON cannot express.
@@ -488,7 +488,7 @@ mod tests {
     /// The object or the error, and the paths of unknown fields.
     fn read<T: DeserializeOwned>(json: &str) -> (Result<T, String>, Vec<String>) {
         let mut unknown = Vec::new();
-        let object = from_slice_noting(json.as_bytes(), &mut |path| unknown.push(path));
+        let object = from_slice_reporting(json.as_bytes(), &mut |path| unknown.push(path));
         (object.map_err(|error| error.to_string()), unknown)
     }
 

@@ -244,10 +244,10 @@ pub fn reserved(pod: &Pod) -> Resources {
         let known = lists.into_iter().flatten().flatten().find(|status| status.name == container.name);
         let Some(known) = known else { continue };
         let resources = container.resources.get_or_insert_default();
-        let asked = resources.requests.as_ref().filter(|_| !is_refused);
+        let requested = resources.requests.as_ref().filter(|_| !is_refused);
         let actual = known.resources.as_ref().and_then(|resources| resources.requests.as_ref());
         let mut greatest = Resources::new();
-        for list in [asked, known.allocated_resources.as_ref(), actual] {
+        for list in [requested, known.allocated_resources.as_ref(), actual] {
             let mut amounts = Resources::new();
             add(&mut amounts, list);
             raise(&mut greatest, &amounts);
@@ -464,9 +464,9 @@ mod tests {
 
     #[test]
     fn a_pending_resize_reserves_the_larger_size_unless_infeasible() {
-        let reserved = |asked: &str, conditions: Value| {
+        let reserved = |requested: &str, conditions: Value| {
             let pod = pod(json!({
-                "spec": {"containers": [{"name": "a", "resources": with(asked, "1Gi")}]},
+                "spec": {"containers": [{"name": "a", "resources": with(requested, "1Gi")}]},
                 "status": {"conditions": conditions, "containerStatuses": [{
                     "name": "a", "image": "i", "imageID": "", "ready": true, "restartCount": 0,
                     "allocatedResources": {"cpu": "2", "memory": "1Gi"},

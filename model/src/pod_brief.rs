@@ -265,11 +265,11 @@ struct Status {
 struct ContainerOutcome {
     #[serde(default)]
     restart_count: i32,
-    state: Option<State>,
+    state: Option<BriefContainerState>,
 }
 
 #[derive(Deserialize)]
-struct State {
+struct BriefContainerState {
     terminated: Option<Terminated>,
 }
 
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_ended_when_all_its_containers_have() {
+    fn a_pod_has_terminated_when_all_its_containers_have() {
         let container = |state: Value| json!({ "name": "a", "restartCount": 2, "state": state });
         let ended = |time: &str| container(json!({ "terminated": { "exitCode": 0, "finishedAt": time } }));
         let (early, late) = ("2026-01-02T03:04:05Z", "2026-01-02T03:04:15Z");

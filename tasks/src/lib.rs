@@ -24,17 +24,17 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use test_panics::run_with_test_panics;
 
 /// The back-off before a failed task is restarted. It doubles with each further failure.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// A task that ran this long is healthy again, and its back-off is reset.
 const WELL_AFTER: Duration = Duration::from_mins(1);
 
 /// Starts the tasks of a process and restarts them until its shutdown. Clones share one state.
 #[derive(Clone, Default)]
-pub struct Supervisor(Arc<Shared>);
+pub struct Supervisor(Arc<SupervisorInner>);
 
 #[derive(Default)]
-struct Shared {
+struct SupervisorInner {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     /// Failures by task. The lock is held for single statements only.
@@ -46,7 +46,7 @@ struct Shared {
 impl Supervisor {
     /// A supervisor that stops its tasks when `shutdown` is cancelled.
     pub fn new(shutdown: CancellationToken) -> Self {
-        Self(Arc::new(Shared { shutdown, ..Shared::default() }))
+        Self(Arc::new(SupervisorInner { shutdown, ..SupervisorInner::default() }))
     }
 
     /// A supervisor for tasks that may stop before the others, when its own token is cancelled. Their failures count
@@ -54,7 +54,7 @@ impl Supervisor {
     #[must_use]
     pub fn section(&self) -> Self {
         let shared = &self.0;
-        Self(Arc::new(Shared {
+        Self(Arc::new(SupervisorInner {
             shutdown: shared.shutdown.child_token(),
             tasks: TaskTracker::new(),
             failures: shared.failures.clone(),
@@ -69,25 +69,25 @@ impl Supervisor {
 
     /// Spawns a task that runs until the shutdown. `start` creates its future, and is called again whenever the future
     /// panics or returns early. It gets the token that is cancelled at the shutdown.
-    pub fn keep<F, P>(&self, part: impl Into<String>, mut start: F)
+    pub fn keep<F, P>(&self, task: impl Into<String>, mut start: F)
     where
         F: FnMut(CancellationToken) -> P + Send + 'static,
         P: Future<Output = ()> + Send + 'static,
     {
-        let (own, part) = (self.clone(), part.into());
+        let (own, task) = (self.clone(), task.into());
         self.0.tasks.spawn(async move {
             let shutdown = own.0.shutdown.clone();
-            own.run(&part, || start(shutdown.clone()), || shutdown.is_cancelled()).await;
+            own.run(&task, || start(shutdown.clone()), || shutdown.is_cancelled()).await;
         });
     }
 
     /// As [`Supervisor::keep`], for a future that never completes and can be dropped at any `.await`.
-    pub fn keep_endless<F, P>(&self, part: impl Into<String>, mut start: F)
+    pub fn keep_endless<F, P>(&self, task: impl Into<String>, mut start: F)
     where
         F: FnMut() -> P + Send + 'static,
         P: Future<Output = ()> + Send + 'static,
     {
-        self.keep(part, move |shutdown| {
+        self.keep(task, move |shutdown| {
             let work = start();
             async move {
                 shutdown.run_until_cancelled(work).await;
@@ -97,23 +97,23 @@ impl Supervisor {
 
     /// Runs a future to completion on the caller's task, and restarts it if it panics. For tasks that have another
     /// owner, such as the worker of one pod.
-    pub async fn finish<P: Future<Output = ()>>(&self, part: &str, start: impl FnMut() -> P) {
-        self.run(part, start, || true).await;
+    pub async fn finish<P: Future<Output = ()>>(&self, task: &str, start: impl FnMut() -> P) {
+        self.run(task, start, || true).await;
     }
 
     /// Spawns a task that cannot be restarted. If it panics, or returns early with a reason, the process must exit: see
     /// [`Supervisor::failed`].
-    pub fn rely_on(&self, part: impl Into<String>, work: impl Future<Output = String> + Send + 'static) {
-        let (own, part) = (self.clone(), part.into());
+    pub fn rely_on(&self, task: impl Into<String>, work: impl Future<Output = String> + Send + 'static) {
+        let (own, task) = (self.clone(), task.into());
         self.0.tasks.spawn(async move {
-            let work = AssertUnwindSafe(run_with_test_panics(&part, work)).catch_unwind();
+            let work = AssertUnwindSafe(run_with_test_panics(&task, work)).catch_unwind();
             let Some(ended) = own.0.shutdown.run_until_cancelled(work).await else { return };
             let reason = ended.unwrap_or_else(|panic| text_of(&*panic));
-            own.count(&part);
-            tracing::error!(part, reason, "a part failed that cannot be started again");
+            own.count(&task);
+            tracing::error!(task, reason, "a task failed that cannot be started again");
             own.0.fatal.send_if_modified(|fatal| {
                 let is_first = fatal.is_none();
-                fatal.get_or_insert(format!("{part} failed: {reason}"));
+                fatal.get_or_insert(format!("{task} failed: {reason}"));
                 is_first
             });
         });
@@ -137,44 +137,44 @@ impl Supervisor {
     }
 
     /// Waits until all tasks have stopped. Call it after the shutdown.
-    pub async fn ended(&self) {
+    pub async fn stopped(&self) {
         self.0.tasks.close();
         self.0.tasks.wait().await;
     }
 
-    /// Counts a failure that `part` has already handled.
-    pub fn count(&self, part: &str) {
+    /// Counts a failure that `task` has already handled.
+    pub fn count(&self, task: &str) {
         let mut failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        *failures.entry(part.into()).or_default() += 1;
+        *failures.entry(task.into()).or_default() += 1;
     }
 
     /// Runs a future of `start` to completion, and another one if it panicked or if `is_over` is still false.
     async fn run<P: Future<Output = ()>>(
         &self,
-        part: &str,
+        task: &str,
         mut start: impl FnMut() -> P,
         is_over: impl Fn() -> bool,
     ) {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let started = Instant::now();
             // Boxed, because its wrappers reserve space for the future several times, and some tasks exist ten thousand
             // times.
-            let life = run_with_test_panics(part, Box::pin(async { start().await }));
+            let life = run_with_test_panics(task, Box::pin(async { start().await }));
             let reason = match AssertUnwindSafe(life).catch_unwind().await {
                 Ok(()) if is_over() => return,
-                Ok(()) => "it ended early".into(),
+                Ok(()) => "it exited early".into(),
                 Err(panic) => text_of(&*panic),
             };
-            self.count(part);
+            self.count(task);
             if started.elapsed() > WELL_AFTER {
-                pause = FIRST_PAUSE;
+                backoff = INITIAL_BACKOFF;
             }
-            tracing::error!(part, reason, ?pause, "a part failed and is started again");
-            if self.0.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
+            tracing::error!(task, reason, ?backoff, "a task failed and is started again");
+            if self.0.shutdown.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
                 return;
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_panics_or_ends_early_is_started_again_until_the_shutdown() {
+    async fn a_task_that_panics_or_exits_early_is_started_again_until_the_shutdown() {
         let supervisor = Supervisor::default();
         let (lives, (well, mut is_well)) = (Arc::new(AtomicU32::new(0)), watch::channel(false));
         let well = Arc::new(well);
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(supervisor.failure(), None);
 
         supervisor.shutdown().cancel();
-        supervisor.ended().await;
+        supervisor.stopped().await;
         assert_eq!(supervisor.failures()["scheduler"], 2, "the end at the shutdown is none");
     }
 
@@ -223,7 +223,7 @@ mod tests {
         section.keep("controllers", |shutdown| async move { shutdown.cancelled().await });
         section.count("controllers");
         section.shutdown().cancel();
-        section.ended().await;
+        section.stopped().await;
         assert!(!supervisor.shutdown().is_cancelled());
         assert_eq!(supervisor.failures()["controllers"], 1);
         section.rely_on("store", async { "never started".into() });
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_failure_of_a_part_that_cannot_restart_ends_the_process() {
+    async fn the_failure_of_a_task_that_cannot_restart_stops_the_process() {
         let supervisor = Supervisor::default();
         supervisor.rely_on("store", async { panic!("the log is gone") });
         let failure = supervisor.failed().await;

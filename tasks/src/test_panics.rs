@@ -6,25 +6,25 @@
 use std::{convert::Infallible, env, fs, path::PathBuf, sync::OnceLock, time::Duration};
 
 const VARIABLE: &str = "NARU_PANICS";
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs `work`, and panics if a test requests it for `part`.
-pub async fn run_with_test_panics<T>(part: &str, work: impl Future<Output = T>) -> T {
-    static FOLDER: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let Some(folder) = FOLDER.get_or_init(|| env::var_os(VARIABLE).map(PathBuf::from)) else {
+/// Runs `work`, and panics if a test requests it for `task`.
+pub async fn run_with_test_panics<T>(task: &str, work: impl Future<Output = T>) -> T {
+    static DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let Some(dir) = DIR.get_or_init(|| env::var_os(VARIABLE).map(PathBuf::from)) else {
         return work.await;
     };
     tokio::select! {
         biased;
         outcome = work => outcome,
-        never = panic_on_request(folder.join(part)) => match never {},
+        never = panic_on_request(dir.join(task)) => match never {},
     }
 }
 
 async fn panic_on_request(request: PathBuf) -> Infallible {
     // If several tasks have this name, only the one that removes the file panics.
     while fs::remove_file(&request).is_err() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     panic!("requested through {VARIABLE}");
 }

@@ -21,7 +21,7 @@ use naru_tests::{
     bench::{Samples, Table, report, resident_mib},
     etcd::Etcd,
     https::HttpsServer,
-    load_client::{Answer, LoadConnection},
+    load_client::{LoadConnection, RawResponse},
     raw_client::Target,
 };
 
@@ -46,12 +46,12 @@ async fn main() {
     let mut table = Table::new(&["what", "clients", "per second", "p50", "p99", "CPU per request", "target"]);
     // `-- TEXT …` measures only what has one of the texts in its name, and leaves the report as it is.
     let texts: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    let is_asked = |name: &str| texts.is_empty() || texts.iter().any(|text| name.contains(text));
-    requests(&server, is_asked, &mut table).await;
-    if is_asked("list 10,000 Pods") {
+    let is_requested = |name: &str| texts.is_empty() || texts.iter().any(|text| name.contains(text));
+    requests(&server, is_requested, &mut table).await;
+    if is_requested("list 10,000 Pods") {
         list(&server, &mut table).await;
     }
-    if is_asked("watch") {
+    if is_requested("watch") {
         for watchers in WATCHERS {
             watch_cost(&server, watchers, &mut table).await;
         }
@@ -68,10 +68,10 @@ async fn main() {
 
 /// Measures each kind of request with few and with many clients, and etcd beside the requests that it is
 /// compared with.
-async fn requests(server: &Server, is_asked: impl Fn(&str) -> bool, table: &mut Table) {
-    let etcd = if is_asked(Request::CreateConfigMap.name()) { Etcd::start().await } else { None };
+async fn requests(server: &Server, is_requested: impl Fn(&str) -> bool, table: &mut Table) {
+    let etcd = if is_requested(Request::CreateConfigMap.name()) { Etcd::start().await } else { None };
     for clients in [1, 16, 64] {
-        for request in Request::ALL.into_iter().filter(|request| is_asked(request.name())) {
+        for request in Request::ALL.into_iter().filter(|request| is_requested(request.name())) {
             let load = load(server, clients, request).await;
             let target = if clients == 64 { request.target() } else { "" };
             table.row(&load.row(request.name(), clients, target));
@@ -80,9 +80,9 @@ async fn requests(server: &Server, is_asked: impl Fn(&str) -> bool, table: &mut 
                     ("peer: etcd, raw put of 1 kB", etcd_puts(etcd, clients).await)
                 }
                 (Request::Get, _) => {
-                    let bare = Server::that_answers(&server.target, clients).await;
+                    let bare = Server::that_responds(&server.target, clients).await;
                     (
-                        "peer: hyper and rustls alone, the same answer",
+                        "peer: hyper and rustls alone, the same response",
                         self::load(&bare, clients, request).await,
                     )
                 }
@@ -113,18 +113,18 @@ impl Server {
     }
 
     /// A server that replays the response of `target` to a GET of a pod for every request, on threads of its own.
-    async fn that_answers(target: &Target, clients: usize) -> Self {
+    async fn that_responds(target: &Target, clients: usize) -> Self {
         let (method, path, content_type, body) = Request::Get.parts(clients, 0);
-        let (_, answer) = target.connect().await.read(method, &path, content_type, body).await;
+        let (_, response) = target.connect().await.read(method, &path, content_type, body).await;
         let (tell, told) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
             runtime.block_on(async move {
-                let answer = move |_| {
-                    let answer = Full::new(answer.clone());
-                    async move { http::Response::new(answer) }
+                let response = move |_| {
+                    let response = Full::new(response.clone());
+                    async move { http::Response::new(response) }
                 };
-                let _ = tell.send(HttpsServer::start("127.0.0.1", None, answer).await);
+                let _ = tell.send(HttpsServer::start("127.0.0.1", None, response).await);
                 std::future::pending::<()>().await;
             });
         });
@@ -302,7 +302,7 @@ async fn one_client(
     while started.elapsed() < RUN {
         let (method, path, content_type, body) = request.parts(clients, next.fetch_add(1, Relaxed));
         let sent = Instant::now();
-        let Answer { status, body } = connection.ask(method, &path, content_type, &body).await;
+        let RawResponse { status, body } = connection.send_request(method, &path, content_type, &body).await;
         assert!(status < 300, "{method} {path}: {status} {}", String::from_utf8_lossy(body));
         latencies.push(sent.elapsed());
     }
@@ -466,7 +466,7 @@ async fn watch_cost(server: &Server, watchers: usize, table: &mut Table) {
 async fn write_config_maps(writer: &mut LoadConnection, round: &str, count: usize) {
     for number in 0..count {
         let object = config_map(&format!("{round}-{number}"), round, "");
-        assert_eq!(writer.ask("POST", WATCHED, "application/json", &object).await.status, 201);
+        assert_eq!(writer.send_request("POST", WATCHED, "application/json", &object).await.status, 201);
     }
 }
 
@@ -491,7 +491,7 @@ async fn watch_latency(server: &Server, watchers: usize, table: &mut Table) {
         pace.tick().await;
         let object =
             config_map(&format!("{round}-{number}"), &round, &started.elapsed().as_nanos().to_string());
-        assert_eq!(writer.ask("POST", WATCHED, "application/json", &object).await.status, 201);
+        assert_eq!(writer.send_request("POST", WATCHED, "application/json", &object).await.status, 201);
     }
     for task in tasks {
         task.await.expect("a watcher");

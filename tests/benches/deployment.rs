@@ -74,7 +74,7 @@ async fn main() {
     row("runtime, resident", &runtime, "MiB", "");
     row("memory of all processes that a pod adds at that moment, private", &per_pod, "KiB", "");
     row(&format!("{CROWD} pods: the last is Ready"), &crowd.ready, "ms", "");
-    row("pods of these that answer", &crowd.answering, "pods", "10,000 pods");
+    row("pods of these that respond", &crowd.responding, "pods", "10,000 pods");
     row("memory of all processes that a pod adds, private, at rest", &crowd.per_pod, "KiB", "< 64 KiB");
     row("control plane and agent, resident, at rest", &crowd.control, "MiB", "");
     row("runtime, resident, at rest", &crowd.runtime, "MiB", "");
@@ -89,7 +89,7 @@ fn private_of_all(cluster: &Cluster) -> f64 {
 #[derive(Default)]
 struct Crowd {
     ready: Samples,
-    answering: Samples,
+    responding: Samples,
     per_pod: Samples,
     control: Samples,
     runtime: Samples,
@@ -104,7 +104,7 @@ async fn crowd() -> Crowd {
     let seen = roll_out(&cluster, CROWD).await;
     let ready = seen.values().filter_map(|of| of.ready).max().expect("all are ready");
     crowd.ready.push(ready.as_secs_f64() * 1000.0);
-    crowd.answering.push(count_answering(&cluster).await as f64);
+    crowd.responding.push(count_responding(&cluster).await as f64);
     tokio::time::sleep(REST).await;
     crowd.per_pod.push((private_of_all(&cluster) - idle) * 1024.0 / CROWD as f64);
     crowd.control.push(resident_mib(cluster.pid()));
@@ -112,17 +112,17 @@ async fn crowd() -> Crowd {
     crowd
 }
 
-async fn count_answering(cluster: &Cluster) -> usize {
+async fn count_responding(cluster: &Cluster) -> usize {
     let api: Api<Pod> = Api::default_namespaced(cluster.client().await);
     let pods = api.list(&Default::default()).await.expect("a list");
     let client = cluster.http();
-    let mut answering = 0;
+    let mut responding = 0;
     for pod in pods {
         let address = pod.status.and_then(|status| status.pod_ip).expect("an address");
-        let answer = client.get(format!("http://{address}:8080/")).send().await;
-        answering += usize::from(answer.is_ok_and(|answer| answer.status().is_success()));
+        let response = client.get(format!("http://{address}:8080/")).send().await;
+        responding += usize::from(response.is_ok_and(|response| response.status().is_success()));
     }
-    answering
+    responding
 }
 
 /// One pod first, so that the image is on the node and compiled, as on a node that has been up for a while.

@@ -69,11 +69,11 @@ async fn main() {
     let url = format!("http://{address}/");
     let http = cluster.http();
     let served_by = async |host: &str| {
-        let answer = http.get(&url).header("host", host).send().await.ok()?.error_for_status().ok()?;
-        answer.text().await.ok()
+        let response = http.get(&url).header("host", host).send().await.ok()?.error_for_status().ok()?;
+        response.text().await.ok()
     };
     for host in ["web", "native"] {
-        eventually("the route is served", async || served_by(host).await.ok_or("no answer")).await;
+        eventually("the route is served", async || served_by(host).await.ok_or("no response")).await;
     }
 
     let runtime = children(cluster.pid())[0];
@@ -95,7 +95,7 @@ async fn main() {
     let made = stream::iter(0..MANY_ROUTES).map(one_more).buffer_unordered(64).try_collect::<()>().await;
     made.expect("all routes");
     let last = format!("r{}", MANY_ROUTES - 1);
-    eventually("the last route is served", async || served_by(&last).await.ok_or("no answer")).await;
+    eventually("the last route is served", async || served_by(&last).await.ok_or("no response")).await;
     let name = format!("Gateway → native, {MANY_ROUTES} routes");
     let mut many = Measured::new(&name, url.clone(), Some(&last), runtime);
     (0..ROUNDS).for_each(|_| many.run());
@@ -107,7 +107,7 @@ async fn main() {
         let patch = Patch::Merge(json!({ "spec": route_spec("native", service) }));
         let began = Instant::now();
         routes.patch("native", &PatchParams::default(), &patch).await.expect("a change");
-        while !served_by("native").await.is_some_and(|answer| answer.contains(text)) {}
+        while !served_by("native").await.is_some_and(|response| response.contains(text)) {}
         changes.push(began.elapsed().as_secs_f64() * 1000.0);
     }
     table.row(&[
@@ -193,16 +193,16 @@ impl Server {
 
     fn start_nginx(dir: &Path, name: &str, location: &str, upstream: &str) -> Self {
         let (address, config) = (free_address(), dir.join(format!("{name}.conf")));
-        let folder = dir.join(name);
-        fs::create_dir(&folder).expect("a folder");
+        let nginx_dir = dir.join(name);
+        fs::create_dir(&nginx_dir).expect("a directory");
         let text = format!(
-            "daemon off; worker_processes 2; pid {folder}/pid; error_log {folder}/error.log;\n\
+            "daemon off; worker_processes 2; pid {nginx_dir}/pid; error_log {nginx_dir}/error.log;\n\
              events {{ worker_connections 4096; }}\n\
              http {{ access_log off; keepalive_requests 1000000000; {upstream}\n\
-             client_body_temp_path {folder}/a; proxy_temp_path {folder}/b; fastcgi_temp_path {folder}/c;\n\
-             uwsgi_temp_path {folder}/d; scgi_temp_path {folder}/e;\n\
+             client_body_temp_path {nginx_dir}/a; proxy_temp_path {nginx_dir}/b; fastcgi_temp_path {nginx_dir}/c;\n\
+             uwsgi_temp_path {nginx_dir}/d; scgi_temp_path {nginx_dir}/e;\n\
              server {{ listen {address}; {location} }} }}\n",
-            folder = folder.display(),
+            nginx_dir = nginx_dir.display(),
         );
         fs::write(&config, text).expect("its settings");
         Self::start(Command::new("nginx").arg("-c").arg(config), address)

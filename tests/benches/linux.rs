@@ -47,7 +47,7 @@ async fn main() {
     let wasm_in_loopback = ready_times(&loopback, "hello:v1", &[]).await;
     let [rate, rate_in_loopback] = request_rates([&linux.cluster, &loopback]);
     drop(loopback);
-    let (time, answering) = crowd(&linux).await;
+    let (time, responding) = crowd(&linux).await;
     linux.cluster.stop();
     let dir = linux.cluster.temp_dir().join("cri");
     push_pause_image(&linux, &dir);
@@ -72,8 +72,8 @@ async fn main() {
     let crowd = format!("{WASM_PODS} wasm and {LINUX_PODS} Linux pods: all are Ready");
     row(&crowd, &Samples::of_millis([time]), "ms", "");
     let mut count = Samples::default();
-    count.push(answering as f64);
-    row("pods of these that answer", &count, "pods", &format!("{} pods", WASM_PODS + LINUX_PODS));
+    count.push(responding as f64);
+    row("pods of these that respond", &count, "pods", &format!("{} pods", WASM_PODS + LINUX_PODS));
     row("CRI: a container's life, created to removed", &naru.containers, "ms", "");
     row("the same with containerd", &containerd.containers, "ms", "≥ 1.5 × Naru's");
     row("CRI: a pod's life with one container", &naru.pods, "ms", "");
@@ -146,13 +146,13 @@ async fn crowd(linux: &LinuxCluster) -> (Duration, usize) {
     let time = started.elapsed();
     let api: Api<Pod> = Api::default_namespaced(linux.cluster.client().await);
     let client = linux.cluster.http();
-    let mut answering = 0;
+    let mut responding = 0;
     for pod in api.list(&Default::default()).await.expect("a list") {
         let Some(address) = pod.status.and_then(|status| status.pod_ip) else { continue };
-        let answer = client.get(format!("http://{address}:8080/")).send().await;
-        answering += usize::from(answer.is_ok_and(|answer| answer.status().is_success()));
+        let response = client.get(format!("http://{address}:8080/")).send().await;
+        responding += usize::from(response.is_ok_and(|response| response.status().is_success()));
     }
-    (time, answering)
+    (time, responding)
 }
 
 /// A container engine that speaks CRI.
@@ -263,8 +263,8 @@ impl Lives {
         let started = Instant::now();
         let request =
             cri::RunPodSandboxRequest { config: Some(sandbox.clone()), runtime_handler: String::new() };
-        let answer = self.client.run_pod_sandbox(request).await.expect("a sandbox");
-        let pod_sandbox_id = answer.into_inner().pod_sandbox_id;
+        let response = self.client.run_pod_sandbox(request).await.expect("a sandbox");
+        let pod_sandbox_id = response.into_inner().pod_sandbox_id;
         let created = Instant::now();
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: pod_sandbox_id.clone(),
@@ -289,7 +289,7 @@ impl Lives {
 
 /// An image of busybox that sleeps, for containerd's sandboxes and the containers of both.
 fn push_pause_image(linux: &LinuxCluster, dir: &Path) {
-    fs::create_dir_all(dir).expect("a folder");
+    fs::create_dir_all(dir).expect("a directory");
     let script = format!(
         "set -e; buildah() {{ command buildah --storage-driver vfs --root {0}/images --runroot {0}/run \"$@\"; }}
         container=$(buildah from docker-archive:{1}/images/busybox.tar)

@@ -9,7 +9,7 @@ use naru_tests::{
     bench::{Samples, Table, report},
     etcd::Etcd,
     eventually,
-    machines::{Machine, Network},
+    hosts::{Host, Network},
     raw_client::Target,
 };
 use serde_json::json;
@@ -29,28 +29,28 @@ fn main() {
 
 async fn measure(mut network: Network) {
     let mut table = Table::new(&["what", "per second", "p50", "p99", "target"]);
-    let mut machines = ["amber", "birch", "cedar"].map(|name| network.machine(name));
-    machines[0].serve(&[]).await;
-    let alone = writes("alone", &machines[..1]).await;
+    let mut hosts = ["amber", "birch", "cedar"].map(|name| network.host(name));
+    hosts[0].serve(&[]).await;
+    let alone = writes("alone", &hosts[..1]).await;
     table.row(&alone.row("one member: create ConfigMap of 1 kB", ""));
 
-    let (url, token) = (machines[0].url(), machines[0].token("member"));
-    for machine in &mut machines[1..] {
-        machine.join_as_member(&url, &token).await;
+    let (url, token) = (hosts[0].url(), hosts[0].token("member"));
+    for host in &mut hosts[1..] {
+        host.join_as_member(&url, &token).await;
     }
-    leader(&machines).await;
-    let together = writes("together", &machines).await;
+    leader(&hosts).await;
+    let together = writes("together", &hosts).await;
     let ratio = format!("{:.2} × of one; ≥ 0.7", together.per_second / alone.per_second);
     table.row(&together.row("three members: the same", &ratio));
-    if let Some(etcd) = Etcd::start_members(machines.len()).await {
-        let peer = puts(&etcd, machines.len()).await;
+    if let Some(etcd) = Etcd::start_members(hosts.len()).await {
+        let peer = puts(&etcd, hosts.len()).await;
         let ratio = format!("{:.2} × of it above; ≤ 1.0", peer.per_second / together.per_second);
         table.row(&peer.row("peer: three members of etcd, raw put of 1 kB", &ratio));
     }
 
     let mut interruptions = Vec::new();
     for number in 0..KILLS {
-        interruptions.push(kill_leader(&mut machines, number).await);
+        interruptions.push(kill_leader(&mut hosts, number).await);
     }
     let interruptions = Samples::of_millis(interruptions);
     let [p50, p99] = [0.5, 0.99].map(|q| format!("{:.0} ms", interruptions.quantile(q)));
@@ -80,7 +80,7 @@ impl Load {
 }
 
 /// Creates ConfigMaps. The clients are spread over the members.
-async fn writes(round: &str, members: &[Machine]) -> Load {
+async fn writes(round: &str, members: &[Host]) -> Load {
     let targets: Vec<_> =
         members.iter().map(|member| Target::from_kubeconfig(&member.kubeconfig())).collect();
     let mut connections = Vec::new();
@@ -96,8 +96,9 @@ async fn writes(round: &str, members: &[Machine]) -> Load {
             while started.elapsed() < RUN {
                 let object = config_map(&format!("{name}-{}", latencies.len()));
                 let sent = Instant::now();
-                let answer = connection.ask("POST", CONFIG_MAPS, "application/json", object.as_bytes()).await;
-                assert_eq!(answer.status, 201, "{}", String::from_utf8_lossy(answer.body));
+                let response =
+                    connection.send_request("POST", CONFIG_MAPS, "application/json", object.as_bytes()).await;
+                assert_eq!(response.status, 201, "{}", String::from_utf8_lossy(response.body));
                 latencies.push(sent.elapsed());
             }
             latencies
@@ -140,40 +141,40 @@ fn config_map(name: &str) -> String {
 }
 
 /// Waits until all members are voters, and returns the leader's index.
-async fn leader(machines: &[Machine]) -> usize {
+async fn leader(hosts: &[Host]) -> usize {
     eventually("all members vote, and one leads", async || {
-        let answer = machines[0].naru(&["member", "ls"]);
-        let text = answer.stdout.to_lowercase();
-        let line = |machine: &Machine| {
-            let address = machine.address.to_string();
+        let response = hosts[0].naru(&["member", "ls"]);
+        let text = response.stdout.to_lowercase();
+        let line = |host: &Host| {
+            let address = host.address.to_string();
             text.lines().find(|line| line.contains(&address)).filter(|line| !line.contains("learner"))
         };
-        let lines: Option<Vec<_>> = machines.iter().map(line).collect();
+        let lines: Option<Vec<_>> = hosts.iter().map(line).collect();
         let leader = lines.and_then(|lines| lines.iter().position(|line| line.contains("leader")));
-        leader.ok_or_else(|| format!("{text}{}", answer.stderr))
+        leader.ok_or_else(|| format!("{text}{}", response.stderr))
     })
     .await
 }
 
 /// Kills the leader and starts it again. Returns the time from the kill until another member has acknowledged a write.
-async fn kill_leader(machines: &mut [Machine], number: usize) -> Duration {
-    let leader = leader(machines).await;
+async fn kill_leader(hosts: &mut [Host], number: usize) -> Duration {
+    let leader = leader(hosts).await;
     let mut others = Vec::new();
-    for (member, machine) in machines.iter().enumerate().filter(|(member, _)| *member != leader) {
-        let api = Api::with(&machine.kubeconfig()).await;
+    for (member, host) in hosts.iter().enumerate().filter(|(member, _)| *member != leader) {
+        let api = Api::with(&host.kubeconfig()).await;
         // Opens the client's connection beforehand, as an active client would have one.
         create(&api, &format!("before-{number}-{member}")).await;
         others.push((api, format!("after-{number}-{member}")));
     }
     let killed = Instant::now();
-    machines[leader].kill("server");
+    hosts[leader].kill("server");
     tokio::select! {
         () = create(&others[0].0, &others[0].1) => (),
         () = create(&others[1].0, &others[1].1) => (),
     }
     let interruption = killed.elapsed();
-    machines[leader].start_again("server");
-    machines[leader].server_is_ready().await;
+    hosts[leader].start_again("server");
+    hosts[leader].server_is_ready().await;
     interruption
 }
 

@@ -37,7 +37,7 @@ fn main() {
         let cell = |value: f64| format!("{value:.0} {unit}");
         [name.into(), cell(samples.median()), cell(samples.min()), cell(samples.max()), target.into()]
     };
-    table.row(&row("`naru up` to ready, empty folder", &first, "ms", "< 300 ms"));
+    table.row(&row("`naru up` to ready, empty directory", &first, "ms", "< 300 ms"));
     table.row(&row("`naru up` to ready, existing cluster", &again, "ms", ""));
     table.row(&row("idle: control plane and agent, resident", &control, "MiB", ""));
     table.row(&row("idle: runtime, resident", &runtime, "MiB", ""));

@@ -117,8 +117,8 @@ async fn main() {
     let mut by_step = BTreeMap::<&str, Samples>::new();
     for name in &names {
         let began = Instant::now();
-        let answer = http.get(format!("http://{}/", addresses[name])).send().await.expect("an answer");
-        assert!(answer.status().is_success());
+        let response = http.get(format!("http://{}/", addresses[name])).send().await.expect("a response");
+        assert!(response.status().is_success());
         let took = began.elapsed();
         total.push(took.as_secs_f64() * 1000.0);
         tokio::time::sleep(Duration::from_millis(100)).await; // Wait for the last events.

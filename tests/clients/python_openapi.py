@@ -2,7 +2,7 @@
 with `ok`, or with every difference.
 
 The client is made of Kubernetes' own document: each of its operations and types must be in ours, with the same
-parameters, media types, answers and properties. What isn't is named here, with the reason.
+parameters, media types, responses and properties. What isn't is named here, with the reason.
 
 Needs KUBECONFIG.
 """
@@ -82,13 +82,13 @@ class Comparison:
             self.differ(where, f"has {len(bodies)} bodies")
         elif bodies and operation.verb != "PATCH":  # A patch is anything.
             self.type(f"{where}: body", operation.body, bodies[0])
-        self.same(where, "answers", operation.answers.keys(), found["responses"].keys())
-        for status, answer in operation.answers.items():
+        self.same(where, "responses", operation.responses.keys(), found["responses"].keys())
+        for status, response in operation.responses.items():
             schema = found["responses"].get(status, {}).get("schema")
-            if answer and schema is None:
+            if response and schema is None:
                 self.differ(where, f"{status} has no schema")
-            elif answer:
-                self.type(f"{where}: {status}", answer, schema)
+            elif response:
+                self.type(f"{where}: {status}", response, schema)
 
     def type(self, where, expected, schema):
         """Compares a type by the client's name for it, such as `Dict[str, V1Pod]`, with a schema."""

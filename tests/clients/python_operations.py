@@ -24,8 +24,8 @@ class Operation:
     sends: frozenset
     """Content types that a body may have, where the client names them: of patches."""
     accepts: frozenset
-    answers: dict
-    """The name of the answer's type by status code, `None` where it has none."""
+    responses: dict
+    """The name of the response's type by status code, `None` where it has none."""
 
     def __hash__(self):
         return hash((self.api, self.name))
@@ -56,8 +56,8 @@ class _Notepad:
         return request
 
     @staticmethod
-    def _call_with_legacy_options(request, answers, *_):
-        return request, answers
+    def _call_with_legacy_options(request, responses, *_):
+        return request, responses
 
 
 # Parameters of every method, which are about the call and not about what is sent.
@@ -76,13 +76,13 @@ def _operation(api, name, method):
     parameters = inspect.signature(method).parameters
     notepad = _Notepad()
     wanted = {name: name for name in parameters if name not in _OF_THE_CALL}
-    request, answers = method(api(notepad), **wanted, _headers={})
+    request, responses = method(api(notepad), **wanted, _headers={})
     return Operation(
         api=api.__name__, name=name, verb=request["method"], path=request["resource_path"],
         query=frozenset(key for key, _ in request["query_params"]),
         body="" if request["body"] is None else _type_name(parameters["body"].annotation),
         sends=frozenset(notepad.content_types), accepts=frozenset(request["header_params"].get("Accept", [])),
-        answers=answers)
+        responses=responses)
 
 
 def stable_operations():

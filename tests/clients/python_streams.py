@@ -70,11 +70,11 @@ def a_port_is_forwarded():
     socket.setblocking(True)
     socket.settimeout(DEADLINE)
     socket.sendall(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")
-    answer = b""
+    response = b""
     while piece := socket.recv(4096):
-        answer += piece
+        response += piece
     socket.close()
-    assert answer.startswith(b"HTTP/1.1 200") and b"served by web" in answer, answer
+    assert response.startswith(b"HTTP/1.1 200") and b"served by web" in response, response
     assert forward.error(8080) is None, forward.error(8080)
 
 

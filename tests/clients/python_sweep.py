@@ -1,6 +1,6 @@
 """Every operation that the Python client has for stable versions, called. Ends with `ok`, or with what went wrong.
 
-Every answer has a status that the client expects, decodes as the type that it expects, and loses nothing thereby. At
+Every response has a status that the client expects, decodes as the type that it expects, and loses nothing thereby. At
 the end each operation was called, so those that a new version of the client brings need to be thought of here, too.
 
 Needs KUBECONFIG and the image `hello:v1`.
@@ -21,7 +21,7 @@ LABELS = {"of": "sweep"}
 
 NOT_UPGRADED = (400, "pgrade")  # Streams have tests of their own: `python_streams.py`.
 NOTHING_AT_THE_ROOT = (404, "404 page not found")  # Of nodes.
-READ_ONLY = (405, "405: Method Not Allowed")  # The node's own answer.
+READ_ONLY = (405, "405: Method Not Allowed")  # The node's own response.
 NO_STABLE_VERSION = (404, "404 page not found")  # Only an alpha version, off by default.
 NO_LOGS_HANDLER = (404, "404 page not found")  # Off by default, and deprecated.
 HEALTH_OF_VOLUMES = (404, "could not find the requested resource")  # A feature in alpha, off by default.
@@ -45,8 +45,8 @@ REFUSED = {
     f"CoreV1Api.connect_{verb}_node_proxy": READ_ONLY
     for verb in ("delete", "head", "options", "patch", "post", "put")
 }
-# Operations that are answered with a `Status`, while the client expects the object that was sent.
-ANSWERED_BY_STATUS = {"CoreV1Api.create_namespaced_binding", "CoreV1Api.create_namespaced_pod_binding",
+# Operations that are responseed with a `Status`, while the client expects the object that was sent.
+RETURNS_STATUS = {"CoreV1Api.create_namespaced_binding", "CoreV1Api.create_namespaced_pod_binding",
                       "CoreV1Api.create_namespaced_pod_eviction"}
 # Lists whose item type the client's watch cannot derive from the list's name.
 ITEMS = {"V1ResourceClaimList": "ResourceV1ResourceClaim"}
@@ -81,25 +81,25 @@ class CheckedClient(client.ApiClient):
     """A client that minds whether it understood all that it was told."""
 
     def response_deserialize(self, response_data, response_types_map=None):
-        answer = super().response_deserialize(response_data, response_types_map)
-        assert str(answer.status_code) in response_types_map, f"{answer.status_code} is not expected"
-        expected = response_types_map[str(answer.status_code)]
+        response = super().response_deserialize(response_data, response_types_map)
+        assert str(response.status_code) in response_types_map, f"{response.status_code} is not expected"
+        expected = response_types_map[str(response.status_code)]
         if expected not in (None, "str", "object"):
-            told, kept = json.loads(answer.raw_data), self.sanitize_for_serialization(answer.data)
+            told, kept = json.loads(response.raw_data), self.sanitize_for_serialization(response.data)
             # The deletion of a collection tells what was deleted, whatever Kubernetes' own description says.
             if not (expected == "V1Status" and told["kind"].endswith("List")):
                 changed = list(differences(told, kept))
                 assert not changed, f"{expected} changes {changed}"
-        return answer
+        return response
 
 
 def eventually(what, check):
-    """The first true answer of `check`, within the deadline."""
+    """The first true response of `check`, within the deadline."""
     end = time.monotonic() + DEADLINE
-    while not (answer := check()):
+    while not (response := check()):
         assert time.monotonic() < end, f"{what}: not within {DEADLINE} s"
         time.sleep(0.02)  # Another process: there is nothing to wait on.
-    return answer
+    return response
 
 
 class Caller:
@@ -117,19 +117,19 @@ class Caller:
         """`where` has what paths are made of: `name`, `namespace` and so on."""
         self.called.add(operation)
         place = {parameter: where[parameter] for parameter in operation.path_parameters}
-        refusal = REFUSED.get(str(operation))
-        by_status = str(operation) in ANSWERED_BY_STATUS
+        rejection = REFUSED.get(str(operation))
+        by_status = str(operation) in RETURNS_STATUS
         try:
-            answer = self.method(operation)(**place, **arguments, _preload_content=not by_status)
+            response = self.method(operation)(**place, **arguments, _preload_content=not by_status)
         except ApiException as error:
-            if refusal and error.status == refusal[0] and (refusal[1] in error.body or operation.verb == "HEAD"):
+            if rejection and error.status == rejection[0] and (rejection[1] in error.body or operation.verb == "HEAD"):
                 return None
             raise
-        assert not refusal, f"{operation} is not refused with {refusal}"
+        assert not rejection, f"{operation} is not refused with {rejection}"
         if by_status:
-            status = json.loads(answer.data)
-            assert (answer.status, status["kind"], status["status"]) == (201, "Status", "Success"), status
-        return answer
+            status = json.loads(response.data)
+            assert (response.status, status["kind"], status["status"]) == (201, "Status", "Success"), status
+        return response
 
     def replace(self, read, replace, where):
         """Reads and writes back what is there, again and again while controllers are faster."""
@@ -157,8 +157,8 @@ class Caller:
             (APPLY, identity),
         ):
             applied = {"field_manager": "sweep", "force": True} if content_type == APPLY else {}
-            answer = self.call(operation, where, body=body, _content_type=content_type, **applied)
-            assert str(operation) in REFUSED or answer.metadata.name == where["name"], answer
+            response = self.call(operation, where, body=body, _content_type=content_type, **applied)
+            assert str(operation) in REFUSED or response.metadata.name == where["name"], response
 
 
 class Resource:
@@ -290,7 +290,7 @@ class Sweep:
                 caller.call(posts, where, body=POSTED[part] | {"metadata": {"name": name, "namespace": NAMESPACE}})
 
     def watch(self, lists, where):
-        listed = lists.answers["200"]
+        listed = lists.responses["200"]
         expected = ITEMS.get(listed, listed.removesuffix("List"))
         watcher = watch.Watch(return_type=expected)
         place = {parameter: where[parameter] for parameter in lists.path_parameters}
@@ -354,9 +354,9 @@ def pods_are_talked_to(caller):
         else:
             where, path, said = {"name": "web", "namespace": NAMESPACE}, "", "Hello from WebAssembly\n"
         arguments = {"command": ["hello"]} if operation.name.endswith("_exec") else {}
-        answer = caller.call(operation, where | {"path": path}, **arguments)
-        if answer is not None:
-            assert answer == ("" if operation.verb == "HEAD" else said), (operation, answer)
+        response = caller.call(operation, where | {"path": path}, **arguments)
+        if response is not None:
+            assert response == ("" if operation.verb == "HEAD" else said), (operation, response)
     log = caller.operations["CoreV1Api.read_namespaced_pod_log"]
     assert isinstance(caller.call(log, {"name": "web", "namespace": NAMESPACE}), str)
 

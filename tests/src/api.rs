@@ -47,8 +47,8 @@ impl Api {
         body: impl Into<Bytes>,
     ) -> Response<Body> {
         let request = request(method, path, headers, body.into());
-        let answer = tokio::time::timeout(DEADLINE, self.0.send(request)).await;
-        answer.unwrap_or_else(|_| panic!("{method} {path}: no answer in time")).expect("an answer")
+        let response = tokio::time::timeout(DEADLINE, self.0.send(request)).await;
+        response.unwrap_or_else(|_| panic!("{method} {path}: no response in time")).expect("a response")
     }
 
     pub async fn send(
@@ -64,13 +64,13 @@ impl Api {
         Reply { status: parts.status.as_u16(), headers: parts.headers, bytes: bytes.to_bytes() }
     }
 
-    /// Sends a request to a server that may fail. `None` without a complete response within `patience`.
+    /// Sends a request to a server that may fail. `None` without a complete response within `timeout`.
     pub async fn try_send(
         &self,
         method: &str,
         path: &str,
         body: impl Into<Bytes>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Reply> {
         let request = request(method, path, &[("content-type", JSON)], body.into());
         let reply = async {
@@ -78,7 +78,7 @@ impl Api {
             let bytes = body.collect().await.ok()?.to_bytes();
             Some(Reply { status: parts.status.as_u16(), headers: parts.headers, bytes })
         };
-        tokio::time::timeout(patience, reply).await.ok()?
+        tokio::time::timeout(timeout, reply).await.ok()?
     }
 
     pub async fn get(&self, path: &str) -> Reply {

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::{
     Kubectl, checkout, eventually,
-    kubectl::{Answer, finish, tool},
+    kubectl::{CommandOutput, finish, tool},
     naru_binary, sample,
 };
 
@@ -95,8 +95,8 @@ impl Cluster {
             if text.lines().any(|line| line.starts_with("naru is ready")) {
                 return;
             }
-            let ended = self.process.as_mut().and_then(|child| child.try_wait().ok().flatten());
-            assert!(ended.is_none(), "naru up ended with {ended:?}:\n{}", self.log());
+            let exited = self.process.as_mut().and_then(|child| child.try_wait().ok().flatten());
+            assert!(exited.is_none(), "naru up exited with {exited:?}:\n{}", self.log());
             assert!(started.elapsed() < Duration::from_mins(1), "naru up is not ready:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(5)); // Another process can only be polled.
         }
@@ -110,8 +110,8 @@ impl Cluster {
 
     /// Single nodes on the host's network would share one kubelet directory by default.
     fn kubelet_args(&self) -> Vec<String> {
-        let folder = self.kubelet_dir().display().to_string();
-        if self.options.nodes == 1 { vec!["--kubelet-dir".into(), folder] } else { Vec::new() }
+        let dir = self.kubelet_dir().display().to_string();
+        if self.options.nodes == 1 { vec!["--kubelet-dir".into(), dir] } else { Vec::new() }
     }
 
     /// Where the storage drivers of the only node register.
@@ -141,11 +141,11 @@ impl Cluster {
     }
 
     /// Makes one task of this name panic, such as the scheduler, and waits until it has.
-    pub async fn fail(&self, part: &str) {
-        let order = self.panics().join(part);
+    pub async fn fail(&self, task: &str) {
+        let order = self.panics().join(task);
         std::fs::create_dir_all(self.panics()).expect("the temp dir is writable");
         File::create(&order).expect("an order");
-        eventually(&format!("{part} panics"), async || if order.exists() { Err("no") } else { Ok(()) }).await;
+        eventually(&format!("{task} panics"), async || if order.exists() { Err("no") } else { Ok(()) }).await;
     }
 
     /// The standard error of the cluster.
@@ -172,12 +172,12 @@ impl Cluster {
     }
 
     /// Helm 4.
-    pub fn helm(&self, args: &[&str]) -> Answer {
+    pub fn helm(&self, args: &[&str]) -> CommandOutput {
         self.run_client(Command::new(tool("helm")).args(args))
     }
 
     /// A program of `tests/clients`, in Python or JavaScript by its name, with that language's client at hand.
-    pub fn client_program(&self, name: &str) -> Answer {
+    pub fn client_program(&self, name: &str) -> CommandOutput {
         let language = if name.ends_with(".py") { "python3" } else { "node" };
         let mut command = Command::new(language);
         command.arg(checkout("tests/clients").join(name));
@@ -189,7 +189,7 @@ impl Cluster {
         self.run_client(&mut command)
     }
 
-    fn run_client(&self, command: &mut Command) -> Answer {
+    fn run_client(&self, command: &mut Command) -> CommandOutput {
         finish(command.env("KUBECONFIG", self.kubeconfig()).env("HOME", self.dir.path()))
     }
 
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// `naru ARGS` against this cluster.
-    pub fn naru(&self, args: &[&str]) -> Answer {
+    pub fn naru(&self, args: &[&str]) -> CommandOutput {
         self.run_client(Command::new(naru_binary()).args(args))
     }
 
@@ -232,14 +232,14 @@ impl Cluster {
     pub fn stop(&mut self) -> i32 {
         let mut child = self.process.take().expect("the cluster runs");
         signal(child.id(), rustix::process::Signal::TERM);
-        child.wait().expect("naru ends").code().unwrap_or(-1)
+        child.wait().expect("naru exits").code().unwrap_or(-1)
     }
 
     /// Waits until the cluster has exited by itself. Returns its exit code.
-    pub async fn ended(&mut self) -> i32 {
+    pub async fn exited(&mut self) -> i32 {
         let mut child = self.process.take().expect("the cluster runs");
-        let ended = async || child.try_wait().expect("a child").ok_or("it runs");
-        eventually("the cluster ends", ended).await.code().unwrap_or(-1)
+        let exited = async || child.try_wait().expect("a child").ok_or("it runs");
+        eventually("the cluster stops", exited).await.code().unwrap_or(-1)
     }
 
     /// `kill -9`.
@@ -255,7 +255,7 @@ impl Drop for Cluster {
         if let Some(child) = &mut self.process {
             signal(child.id(), rustix::process::Signal::TERM);
             let started = Instant::now();
-            while child.try_wait().is_ok_and(|ended| ended.is_none()) {
+            while child.try_wait().is_ok_and(|exited| exited.is_none()) {
                 if started.elapsed() > Duration::from_secs(20) {
                     let _ = child.kill();
                     let _ = child.wait();

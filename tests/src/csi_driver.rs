@@ -55,25 +55,25 @@ impl Default for Abilities {
 
 /// A running driver. Its thread has the namespaces of the one that started it.
 pub struct TestDriver {
-    state: Arc<State>,
+    state: Arc<DriverState>,
     kubelet: PathBuf,
     server: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
-struct State {
-    folder: PathBuf,
+struct DriverState {
+    dir: PathBuf,
     abilities: Abilities,
     faults: Mutex<BTreeMap<String, Fault>>,
     calls: Mutex<Vec<String>>,
 }
 
 impl TestDriver {
-    /// `folder` has the volumes; `kubelet` is the node's kubelet directory.
-    pub fn start(folder: &Path, kubelet: &Path, abilities: Abilities) -> Self {
-        fs::create_dir_all(folder.join("volumes")).expect("a folder");
-        fs::create_dir_all(folder.join("snapshots")).expect("a folder");
+    /// `dir` has the volumes; `kubelet` is the node's kubelet directory.
+    pub fn start(dir: &Path, kubelet: &Path, abilities: Abilities) -> Self {
+        fs::create_dir_all(dir.join("volumes")).expect("a directory");
+        fs::create_dir_all(dir.join("snapshots")).expect("a directory");
         let state =
-            State { folder: folder.into(), abilities, faults: Mutex::default(), calls: Mutex::default() };
+            DriverState { dir: dir.into(), abilities, faults: Mutex::default(), calls: Mutex::default() };
         let mut driver = Self { state: Arc::new(state), kubelet: kubelet.into(), server: None };
         driver.restart();
         driver
@@ -122,7 +122,7 @@ impl TestDriver {
         self.state.faults.lock().unwrap().insert(method.into(), fault);
     }
 
-    pub fn mend(&self) {
+    pub fn fix(&self) {
         self.state.faults.lock().unwrap().clear();
     }
 
@@ -133,7 +133,7 @@ impl TestDriver {
 
     /// The ids of all volumes.
     pub fn volumes(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.state.folder.join("volumes")).expect("a folder");
+        let entries = fs::read_dir(self.state.dir.join("volumes")).expect("a directory");
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
@@ -150,16 +150,16 @@ impl Drop for TestDriver {
 }
 
 fn listen(socket: &Path) -> UnixListenerStream {
-    fs::create_dir_all(socket.parent().expect("a folder")).expect("a folder");
+    fs::create_dir_all(socket.parent().expect("a directory")).expect("a directory");
     let _ = fs::remove_file(socket);
     UnixListenerStream::new(UnixListener::bind(socket).expect("a socket"))
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-impl State {
+impl DriverState {
     fn volume(&self, id: &str) -> PathBuf {
-        self.folder.join("volumes").join(id)
+        self.dir.join("volumes").join(id)
     }
 
     fn known(&self, id: &str) -> Result<PathBuf, Status> {
@@ -186,7 +186,7 @@ struct Registrar {
 
 #[tonic::async_trait]
 impl Registration for Registrar {
-    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<InfoRequest>) -> RpcResult<PluginInfo> {
         Ok(Response::new(PluginInfo {
             r#type: "CSIPlugin".into(),
             name: DRIVER.into(),
@@ -198,24 +198,24 @@ impl Registration for Registrar {
     async fn notify_registration_status(
         &self,
         _: Request<RegistrationStatus>,
-    ) -> Answer<RegistrationStatusResponse> {
+    ) -> RpcResult<RegistrationStatusResponse> {
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }
 
 #[tonic::async_trait]
-impl v1::identity_server::Identity for State {
+impl v1::identity_server::Identity for DriverState {
     async fn get_plugin_info(
         &self,
         _: Request<v1::GetPluginInfoRequest>,
-    ) -> Answer<v1::GetPluginInfoResponse> {
+    ) -> RpcResult<v1::GetPluginInfoResponse> {
         Ok(Response::new(v1::GetPluginInfoResponse { name: DRIVER.into(), vendor_version: "1".into() }))
     }
 
     async fn get_plugin_capabilities(
         &self,
         _: Request<v1::GetPluginCapabilitiesRequest>,
-    ) -> Answer<v1::GetPluginCapabilitiesResponse> {
+    ) -> RpcResult<v1::GetPluginCapabilitiesResponse> {
         use v1::plugin_capability::{Service, Type, service::Type as Of};
         let service =
             |of: Of| v1::PluginCapability { r#type: Some(Type::Service(Service { r#type: of.into() })) };
@@ -223,7 +223,7 @@ impl v1::identity_server::Identity for State {
         Ok(Response::new(v1::GetPluginCapabilitiesResponse { capabilities }))
     }
 
-    async fn probe(&self, _: Request<v1::ProbeRequest>) -> Answer<v1::ProbeResponse> {
+    async fn probe(&self, _: Request<v1::ProbeRequest>) -> RpcResult<v1::ProbeResponse> {
         Ok(Response::new(v1::ProbeResponse { ready: None }))
     }
 }
@@ -233,11 +233,11 @@ fn zone() -> v1::Topology {
 }
 
 #[tonic::async_trait]
-impl v1::controller_server::Controller for State {
+impl v1::controller_server::Controller for DriverState {
     async fn create_volume(
         &self,
         request: Request<v1::CreateVolumeRequest>,
-    ) -> Answer<v1::CreateVolumeResponse> {
+    ) -> RpcResult<v1::CreateVolumeResponse> {
         let request = request.into_inner();
         let id = format!("vol-{}", request.name);
         let bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
@@ -248,7 +248,7 @@ impl v1::controller_server::Controller for State {
             if !files.exists() {
                 fs::create_dir_all(&files)?;
                 let source = match request.volume_content_source.clone().and_then(|source| source.r#type) {
-                    Some(Content::Snapshot(of)) => Some(self.folder.join("snapshots").join(of.snapshot_id)),
+                    Some(Content::Snapshot(of)) => Some(self.dir.join("snapshots").join(of.snapshot_id)),
                     Some(Content::Volume(of)) => Some(self.known(&of.volume_id)?.join("files")),
                     None => None,
                 };
@@ -273,7 +273,7 @@ impl v1::controller_server::Controller for State {
     async fn delete_volume(
         &self,
         request: Request<v1::DeleteVolumeRequest>,
-    ) -> Answer<v1::DeleteVolumeResponse> {
+    ) -> RpcResult<v1::DeleteVolumeResponse> {
         if !self.begin("DeleteVolume").await? {
             let volume = self.volume(&request.into_inner().volume_id);
             if volume.join("attached").exists() {
@@ -289,7 +289,7 @@ impl v1::controller_server::Controller for State {
     async fn controller_publish_volume(
         &self,
         request: Request<v1::ControllerPublishVolumeRequest>,
-    ) -> Answer<v1::ControllerPublishVolumeResponse> {
+    ) -> RpcResult<v1::ControllerPublishVolumeResponse> {
         let request = request.into_inner();
         if !self.begin("ControllerPublishVolume").await? {
             fs::write(self.known(&request.volume_id)?.join("attached"), &request.node_id)?;
@@ -301,7 +301,7 @@ impl v1::controller_server::Controller for State {
     async fn controller_unpublish_volume(
         &self,
         request: Request<v1::ControllerUnpublishVolumeRequest>,
-    ) -> Answer<v1::ControllerUnpublishVolumeResponse> {
+    ) -> RpcResult<v1::ControllerUnpublishVolumeResponse> {
         if !self.begin("ControllerUnpublishVolume").await? {
             let volume = self.volume(&request.into_inner().volume_id);
             if volume.join("staged").exists() {
@@ -312,7 +312,7 @@ impl v1::controller_server::Controller for State {
         Ok(Response::new(v1::ControllerUnpublishVolumeResponse {}))
     }
 
-    async fn get_capacity(&self, _: Request<v1::GetCapacityRequest>) -> Answer<v1::GetCapacityResponse> {
+    async fn get_capacity(&self, _: Request<v1::GetCapacityRequest>) -> RpcResult<v1::GetCapacityResponse> {
         let maximum_volume_size = Some(v1::OptionalInt64 { value: 10 << 30 });
         Ok(Response::new(v1::GetCapacityResponse { available_capacity: 100 << 30, maximum_volume_size }))
     }
@@ -320,7 +320,7 @@ impl v1::controller_server::Controller for State {
     async fn controller_get_capabilities(
         &self,
         _: Request<v1::ControllerGetCapabilitiesRequest>,
-    ) -> Answer<v1::ControllerGetCapabilitiesResponse> {
+    ) -> RpcResult<v1::ControllerGetCapabilitiesResponse> {
         use v1::controller_service_capability::{Rpc, Type, rpc::Type as Of};
         let attaches = self.abilities.attaches.then_some(Of::PublishUnpublishVolume);
         let rpcs = [
@@ -339,14 +339,14 @@ impl v1::controller_server::Controller for State {
     async fn create_snapshot(
         &self,
         request: Request<v1::CreateSnapshotRequest>,
-    ) -> Answer<v1::CreateSnapshotResponse> {
+    ) -> RpcResult<v1::CreateSnapshotResponse> {
         let request = request.into_inner();
         self.begin("CreateSnapshot").await?;
         let id = format!("snap-{}", request.name);
-        let folder = self.folder.join("snapshots").join(&id);
-        if !folder.exists() {
-            fs::create_dir_all(&folder)?;
-            copy(&self.known(&request.source_volume_id)?.join("files"), &folder)?;
+        let dir = self.dir.join("snapshots").join(&id);
+        if !dir.exists() {
+            fs::create_dir_all(&dir)?;
+            copy(&self.known(&request.source_volume_id)?.join("files"), &dir)?;
         }
         let size = fs::read_to_string(self.known(&request.source_volume_id)?.join("size"))?;
         Ok(Response::new(v1::CreateSnapshotResponse {
@@ -363,11 +363,11 @@ impl v1::controller_server::Controller for State {
     async fn delete_snapshot(
         &self,
         request: Request<v1::DeleteSnapshotRequest>,
-    ) -> Answer<v1::DeleteSnapshotResponse> {
+    ) -> RpcResult<v1::DeleteSnapshotResponse> {
         self.begin("DeleteSnapshot").await?;
-        let folder = self.folder.join("snapshots").join(request.into_inner().snapshot_id);
-        if folder.exists() {
-            fs::remove_dir_all(folder)?;
+        let dir = self.dir.join("snapshots").join(request.into_inner().snapshot_id);
+        if dir.exists() {
+            fs::remove_dir_all(dir)?;
         }
         Ok(Response::new(v1::DeleteSnapshotResponse {}))
     }
@@ -375,7 +375,7 @@ impl v1::controller_server::Controller for State {
     async fn controller_expand_volume(
         &self,
         request: Request<v1::ControllerExpandVolumeRequest>,
-    ) -> Answer<v1::ControllerExpandVolumeResponse> {
+    ) -> RpcResult<v1::ControllerExpandVolumeResponse> {
         let request = request.into_inner();
         self.begin("ControllerExpandVolume").await?;
         let capacity_bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
@@ -388,11 +388,11 @@ impl v1::controller_server::Controller for State {
 }
 
 #[tonic::async_trait]
-impl v1::node_server::Node for State {
+impl v1::node_server::Node for DriverState {
     async fn node_stage_volume(
         &self,
         request: Request<v1::NodeStageVolumeRequest>,
-    ) -> Answer<v1::NodeStageVolumeResponse> {
+    ) -> RpcResult<v1::NodeStageVolumeResponse> {
         let request = request.into_inner();
         if !self.begin("NodeStageVolume").await? {
             let volume = self.known(&request.volume_id)?;
@@ -412,7 +412,7 @@ impl v1::node_server::Node for State {
     async fn node_unstage_volume(
         &self,
         request: Request<v1::NodeUnstageVolumeRequest>,
-    ) -> Answer<v1::NodeUnstageVolumeResponse> {
+    ) -> RpcResult<v1::NodeUnstageVolumeResponse> {
         let request = request.into_inner();
         if !self.begin("NodeUnstageVolume").await? {
             unmount(request.staging_target_path.as_ref())?;
@@ -424,7 +424,7 @@ impl v1::node_server::Node for State {
     async fn node_publish_volume(
         &self,
         request: Request<v1::NodePublishVolumeRequest>,
-    ) -> Answer<v1::NodePublishVolumeResponse> {
+    ) -> RpcResult<v1::NodePublishVolumeResponse> {
         let request = request.into_inner();
         if !self.begin("NodePublishVolume").await? {
             let is_inline = request.volume_context.get("csi.storage.k8s.io/ephemeral").map(String::as_str)
@@ -447,7 +447,7 @@ impl v1::node_server::Node for State {
     async fn node_unpublish_volume(
         &self,
         request: Request<v1::NodeUnpublishVolumeRequest>,
-    ) -> Answer<v1::NodeUnpublishVolumeResponse> {
+    ) -> RpcResult<v1::NodeUnpublishVolumeResponse> {
         let request = request.into_inner();
         if !self.begin("NodeUnpublishVolume").await? {
             unmount(request.target_path.as_ref())?;
@@ -462,7 +462,7 @@ impl v1::node_server::Node for State {
     async fn node_get_volume_stats(
         &self,
         request: Request<v1::NodeGetVolumeStatsRequest>,
-    ) -> Answer<v1::NodeGetVolumeStatsResponse> {
+    ) -> RpcResult<v1::NodeGetVolumeStatsResponse> {
         let size = fs::read_to_string(self.known(&request.into_inner().volume_id)?.join("size"))?;
         let total = size.parse().unwrap_or_default();
         let unit = v1::volume_usage::Unit::Bytes.into();
@@ -473,7 +473,7 @@ impl v1::node_server::Node for State {
     async fn node_expand_volume(
         &self,
         request: Request<v1::NodeExpandVolumeRequest>,
-    ) -> Answer<v1::NodeExpandVolumeResponse> {
+    ) -> RpcResult<v1::NodeExpandVolumeResponse> {
         self.begin("NodeExpandVolume").await?;
         let capacity_bytes = request.into_inner().capacity_range.map_or(0, |range| range.required_bytes);
         Ok(Response::new(v1::NodeExpandVolumeResponse { capacity_bytes }))
@@ -482,7 +482,7 @@ impl v1::node_server::Node for State {
     async fn node_get_capabilities(
         &self,
         _: Request<v1::NodeGetCapabilitiesRequest>,
-    ) -> Answer<v1::NodeGetCapabilitiesResponse> {
+    ) -> RpcResult<v1::NodeGetCapabilitiesResponse> {
         use v1::node_service_capability::{Rpc, Type, rpc::Type as Of};
         let capability =
             |of: Of| v1::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: of.into() })) };
@@ -491,7 +491,7 @@ impl v1::node_server::Node for State {
         Ok(Response::new(v1::NodeGetCapabilitiesResponse { capabilities }))
     }
 
-    async fn node_get_info(&self, _: Request<v1::NodeGetInfoRequest>) -> Answer<v1::NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<v1::NodeGetInfoRequest>) -> RpcResult<v1::NodeGetInfoResponse> {
         Ok(Response::new(v1::NodeGetInfoResponse {
             node_id: "machine-1".into(),
             max_volumes_per_node: self.abilities.max_volumes,

@@ -38,12 +38,12 @@ use tokio::{
 /// - `/back`: each chunk of the request's body as it arrives, then the trailers of a successful gRPC call.
 pub struct Echo {
     pub address: SocketAddr,
-    state: Arc<State>,
+    state: Arc<EchoState>,
     task: AbortHandle,
 }
 
 #[derive(Default)]
-struct State {
+struct EchoState {
     name: &'static str,
     requests: AtomicU32,
     last_body: Mutex<Bytes>,
@@ -57,7 +57,7 @@ impl Echo {
     pub async fn start(name: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it listens");
-        let state = Arc::new(State { name, ..State::default() });
+        let state = Arc::new(EchoState { name, ..EchoState::default() });
         let shared = state.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -100,21 +100,21 @@ impl Drop for Echo {
     }
 }
 
-impl State {
-    fn note(&self, body: &Bytes) {
+impl EchoState {
+    fn record(&self, body: &Bytes) {
         if !body.is_empty() {
             self.last_body.lock().unwrap().clone_from(body);
         }
     }
 }
 
-async fn serve(state: Arc<State>, stream: TcpStream) {
-    let service = service_fn(move |request| answer(state.clone(), request));
+async fn serve(state: Arc<EchoState>, stream: TcpStream) {
+    let service = service_fn(move |request| handle(state.clone(), request));
     let server = auto::Builder::new(TokioExecutor::new());
     let _ = server.serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
 
-async fn answer(state: Arc<State>, request: Request<Incoming>) -> io::Result<Response<Body>> {
+async fn handle(state: Arc<EchoState>, request: Request<Incoming>) -> io::Result<Response<Body>> {
     state.requests.fetch_add(1, Relaxed);
     let whole = |response: Response<Full<Bytes>>| {
         response.map(|body| body.map_err(|never| match never {}).boxed_unsync())
@@ -139,11 +139,11 @@ fn streamed(frames: impl Stream<Item = io::Result<Frame<Bytes>>> + Send + 'stati
     Response::new(StreamBody::new(frames).boxed_unsync())
 }
 
-fn send_back(state: Arc<State>, body: Incoming) -> Response<Body> {
+fn send_back(state: Arc<EchoState>, body: Incoming) -> Response<Body> {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     trailers.insert("x-server", HeaderValue::from_static(state.name));
-    let parts = body.into_data_stream().inspect_ok(move |part| state.note(part));
+    let parts = body.into_data_stream().inspect_ok(move |part| state.record(part));
     let parts = parts.map(|part| part.map(Frame::data).map_err(io::Error::other));
     streamed(parts.chain(stream::iter([Ok(Frame::trailers(trailers))])))
 }
@@ -158,7 +158,7 @@ async fn fail(request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
     }
 }
 
-async fn describe(state: &State, mut request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn describe(state: &EchoState, mut request: Request<Incoming>) -> Response<Full<Bytes>> {
     if let Some(protocol) = request.headers().get(header::UPGRADE).cloned() {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -189,7 +189,7 @@ async fn describe(state: &State, mut request: Request<Incoming>) -> Response<Ful
         "headers": headers,
     });
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    state.note(&body);
+    state.record(&body);
     seen["body"] = String::from_utf8_lossy(&body).into();
     let mut response = Response::new(Full::new(Bytes::from(seen.to_string())));
     if let Some(status) = path.split("/status/").nth(1).and_then(|status| status.parse().ok()) {

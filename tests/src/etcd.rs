@@ -66,8 +66,8 @@ impl Etcd {
         }
         for member in 0..count {
             let started = Instant::now();
-            while !etcd.answers(member).await {
-                assert!(started.elapsed() < Duration::from_secs(30), "etcd does not answer");
+            while !etcd.responds(member).await {
+                assert!(started.elapsed() < Duration::from_secs(30), "etcd does not respond");
                 // Another process can only be polled.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -75,7 +75,7 @@ impl Etcd {
         Some(etcd)
     }
 
-    async fn answers(&self, member: usize) -> bool {
+    async fn responds(&self, member: usize) -> bool {
         match self.connect_to(member).await {
             Ok(mut connection) => connection.put(b"ready".to_vec(), Vec::new()).await.is_ok(),
             Err(_) => false,

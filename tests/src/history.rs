@@ -61,7 +61,7 @@ pub enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// The object that was written or read.
     Object(Object),
     /// The UID of the deleted object.
@@ -89,7 +89,7 @@ pub struct Operation {
     /// When the response arrived, or the client gave up.
     pub ended: Duration,
     pub request: Request,
-    pub answer: Answer,
+    pub response: Response,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl History {
         let mut moments = Vec::new();
         for (number, operation) in self.operations.iter().enumerate() {
             moments.push((operation.began, Moment::Begin(number)));
-            if !matches!(operation.answer, Answer::Refused | Answer::Unknown) {
+            if !matches!(operation.response, Response::Refused | Response::Unknown) {
                 moments.push((operation.ended, Moment::End(number)));
             }
         }
@@ -212,18 +212,18 @@ impl History {
     fn check_deletions(&self, timeline: &Timeline, places: &[Revision]) -> Result<(), Fault> {
         let mut unexplained: BTreeMap<Revision, &Event> =
             timeline.deletions.values().map(|event| (event.object.revision, *event)).collect();
-        let mut unanswered = Vec::new();
+        let mut no_response = Vec::new();
         for (number, operation) in self.operations.iter().enumerate() {
             let Request::Delete { name, precondition } = &operation.request else { continue };
-            match &operation.answer {
-                Answer::Deleted(uid) => {
+            match &operation.response {
+                Response::Deleted(uid) => {
                     let event = timeline.deletions[&**uid];
                     if unexplained.remove(&event.object.revision).is_none() {
                         let reason = format!("two requests were told that they caused {event}");
                         return Err(self.fault(reason, name, operation.ended));
                     }
                 }
-                Answer::Unknown => unanswered.push((name, *precondition, places[number])),
+                Response::Unknown => no_response.push((name, *precondition, places[number])),
                 _ => {}
             }
         }
@@ -233,15 +233,15 @@ impl History {
             // Requests with a precondition can't explain another deletion, so they come first. Of the others, all that can
             // explain this one can explain later ones, too, so it does not matter which is taken.
             let cause = |condition: Option<Revision>| {
-                let is_cause = |(asked, precondition, began): &(&String, Option<Revision>, Revision)| {
-                    *asked == name && *precondition == condition && *began < revision
+                let is_cause = |(requested, precondition, began): &(&String, Option<Revision>, Revision)| {
+                    *requested == name && *precondition == condition && *began < revision
                 };
-                unanswered.iter().position(is_cause)
+                no_response.iter().position(is_cause)
             };
             let Some(position) = cause(replaced).or_else(|| cause(None)) else {
                 return Err(self.fault_of_event(format!("no request can have caused {event}"), event));
             };
-            unanswered.swap_remove(position);
+            no_response.swap_remove(position);
         }
         Ok(())
     }
@@ -337,11 +337,11 @@ impl<'a> Timeline<'a> {
 
     /// The revision of a request's write, if it is known and took effect.
     fn revision_of(&self, operation: &Operation) -> Option<Revision> {
-        match (&operation.request, &operation.answer) {
+        match (&operation.request, &operation.response) {
             (Request::Create { value, .. } | Request::Update { value, .. }, _) => {
                 self.writes.get(value).copied()
             }
-            (Request::Delete { .. }, Answer::Deleted(uid)) => {
+            (Request::Delete { .. }, Response::Deleted(uid)) => {
                 self.deletions.get(&**uid).map(|event| event.object.revision)
             }
             // Deletions without a response are examined later.
@@ -353,13 +353,13 @@ impl<'a> Timeline<'a> {
     /// at which its response is true. An error says why there is none.
     fn place(&self, operation: &Operation, seen: Revision) -> Result<Revision, String> {
         let is_write = !matches!(operation.request, Request::Get { .. } | Request::List);
-        match (&operation.answer, self.revision_of(operation)) {
-            (Answer::Object(_) | Answer::Deleted(_) | Answer::Unknown, Some(revision)) => {
+        match (&operation.response, self.revision_of(operation)) {
+            (Response::Object(_) | Response::Deleted(_) | Response::Unknown, Some(revision)) => {
                 self.check_write(operation, revision, seen)?;
                 Ok(revision)
             }
             (_, Some(revision)) => Err(format!("a refused write took effect at revision {revision}:")),
-            (Answer::Object(_) | Answer::Deleted(_), None) if is_write => {
+            (Response::Object(_) | Response::Deleted(_), None) if is_write => {
                 Err("an acknowledged write is lost, because no watch has it:".into())
             }
             (_, None) => self.place_read(operation, seen),
@@ -371,11 +371,11 @@ impl<'a> Timeline<'a> {
             return Err(format!("a write got revision {revision}, but {seen} had been seen when it began:"));
         }
         let name = operation.request.name();
-        if let Answer::Object(object) = &operation.answer
+        if let Response::Object(object) = &operation.response
             && self.current(name, revision) != Some(object)
         {
             return Err(format!(
-                "the answer to a write differs from what was written at revision {revision}:"
+                "the response to a write differs from what was written at revision {revision}:"
             ));
         }
         let replaced = self.current(name, revision - 1).map(|object| object.revision);
@@ -395,22 +395,24 @@ impl<'a> Timeline<'a> {
 
     /// The revision of a response that only reports state: a read or a rejected write.
     fn place_read(&self, operation: &Operation, seen: Revision) -> Result<Revision, String> {
-        let found = match (&operation.answer, &operation.request) {
-            (Answer::List { revision, objects }, _) => return self.place_list(*revision, objects, seen),
-            (Answer::Object(object), _) => self.first(operation, seen, |current| current == Some(object)),
-            (Answer::NotFound, _) => self.first(operation, seen, |current| current.is_none()),
-            (Answer::AlreadyExists, _) => self.first(operation, seen, |current| current.is_some()),
+        let found = match (&operation.response, &operation.request) {
+            (Response::List { revision, objects }, _) => return self.place_list(*revision, objects, seen),
+            (Response::Object(object), _) => self.first(operation, seen, |current| current == Some(object)),
+            (Response::NotFound, _) => self.first(operation, seen, |current| current.is_none()),
+            (Response::AlreadyExists, _) => self.first(operation, seen, |current| current.is_some()),
             (
-                Answer::Conflict,
+                Response::Conflict,
                 Request::Update { precondition: Some(revision), .. }
                 | Request::Delete { precondition: Some(revision), .. },
             ) => {
                 let is_other = |current: &Object| current.revision != *revision;
                 self.first(operation, seen, |current| current.is_some_and(is_other))
             }
-            (Answer::Conflict | Answer::Deleted(_) | Answer::Refused | Answer::Unknown, _) => Some(seen),
+            (Response::Conflict | Response::Deleted(_) | Response::Refused | Response::Unknown, _) => {
+                Some(seen)
+            }
         };
-        found.ok_or_else(|| format!("an answer was not true at revision {seen} or later:"))
+        found.ok_or_else(|| format!("a response was not true at revision {seen} or later:"))
     }
 
     /// The first revision from `seen` on, and before the end of the request, at which its object satisfies `is_so`.
@@ -493,7 +495,7 @@ impl fmt::Display for Request {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for Response {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Object(object) => write!(formatter, "{object}"),
@@ -509,8 +511,8 @@ impl fmt::Display for Answer {
 impl fmt::Display for Operation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let took = self.ended.saturating_sub(self.began).as_millis();
-        let Self { member, request, answer, .. } = self;
-        write!(formatter, "{} member {member}: {request} -> {answer} ({took} ms)", seconds(self.began))
+        let Self { member, request, response, .. } = self;
+        write!(formatter, "{} member {member}: {request} -> {response} ({took} ms)", seconds(self.began))
     }
 }
 
@@ -533,9 +535,9 @@ mod tests {
         Event { received: Duration::from_millis(received), kind, object }
     }
 
-    fn operation(began: u64, ended: u64, request: Request, answer: Answer) -> Operation {
+    fn operation(began: u64, ended: u64, request: Request, response: Response) -> Operation {
         let [began, ended] = [began, ended].map(Duration::from_millis);
-        Operation { member: 0, began, ended, request, answer }
+        Operation { member: 0, began, ended, request, response }
     }
 
     fn create(name: &str, value: u64) -> Request {
@@ -554,8 +556,8 @@ mod tests {
         Request::Get { name: name.into() }
     }
 
-    fn deleted(name: &str) -> Answer {
-        Answer::Deleted(format!("uid of {name}"))
+    fn deleted(name: &str) -> Response {
+        Response::Deleted(format!("uid of {name}"))
     }
 
     /// A valid history: sequential requests, and two watches that agree.
@@ -563,18 +565,18 @@ mod tests {
         use EventKind::*;
         let [first, second, other] = [object("a", 11, 1), object("a", 12, 2), object("b", 13, 3)];
         let operations = vec![
-            operation(0, 10, create("a", 1), Answer::Object(first.clone())),
-            operation(20, 30, update("a", 2, Some(11)), Answer::Object(second.clone())),
-            operation(40, 50, create("b", 3), Answer::Object(other.clone())),
-            operation(60, 70, get("a"), Answer::Object(second.clone())),
+            operation(0, 10, create("a", 1), Response::Object(first.clone())),
+            operation(20, 30, update("a", 2, Some(11)), Response::Object(second.clone())),
+            operation(40, 50, create("b", 3), Response::Object(other.clone())),
+            operation(60, 70, get("a"), Response::Object(second.clone())),
             operation(
                 80,
                 90,
                 Request::List,
-                Answer::List { revision: 13, objects: vec![second, other.clone()] },
+                Response::List { revision: 13, objects: vec![second, other.clone()] },
             ),
             operation(100, 110, delete("a", None), deleted("a")),
-            operation(120, 130, get("a"), Answer::NotFound),
+            operation(120, 130, get("a"), Response::NotFound),
         ];
         let events = vec![
             event(5, Added, first),
@@ -610,64 +612,64 @@ mod tests {
 
     #[test]
     fn overlapping_requests_may_see_either_state() {
-        for answer in [Answer::Object(object("a", 11, 1)), Answer::Object(object("a", 12, 2))] {
+        for response in [Response::Object(object("a", 11, 1)), Response::Object(object("a", 12, 2))] {
             is_sound(|history| {
-                history.operations.push(operation(15, 24, get("a"), answer));
+                history.operations.push(operation(15, 24, get("a"), response));
             });
         }
         // The second of two reads must not see less than the first.
         is_fault("not true at revision 12", |history| {
             history.watches.iter_mut().for_each(|events| events[1].received = Duration::from_millis(40));
-            history.operations.push(operation(21, 22, get("a"), Answer::Object(object("a", 12, 2))));
-            history.operations.push(operation(23, 24, get("a"), Answer::Object(object("a", 11, 1))));
+            history.operations.push(operation(21, 22, get("a"), Response::Object(object("a", 12, 2))));
+            history.operations.push(operation(23, 24, get("a"), Response::Object(object("a", 11, 1))));
         });
     }
 
     #[test]
-    fn writes_without_an_answer_may_have_taken_effect_or_not() {
-        is_sound(|history| history.operations[1].answer = Answer::Unknown);
-        is_sound(|history| history.operations[5].answer = Answer::Unknown);
+    fn writes_without_a_response_may_have_taken_effect_or_not() {
+        is_sound(|history| history.operations[1].response = Response::Unknown);
+        is_sound(|history| history.operations[5].response = Response::Unknown);
         is_sound(|history| {
-            history.operations.push(operation(0, 1, create("c", 9), Answer::Unknown));
-            history.operations.push(operation(0, 1, delete("b", None), Answer::Unknown));
+            history.operations.push(operation(0, 1, create("c", 9), Response::Unknown));
+            history.operations.push(operation(0, 1, delete("b", None), Response::Unknown));
         });
         // A request that began later can't have been the cause.
         is_fault("no request can have caused", |history| {
             let late = Duration::from_millis(200);
             let deletion = &mut history.operations[5];
-            (deletion.answer, deletion.began, deletion.ended) = (Answer::Unknown, late, late);
+            (deletion.response, deletion.began, deletion.ended) = (Response::Unknown, late, late);
         });
     }
 
     #[test]
     fn a_lost_write_is_found() {
         is_fault("an acknowledged write is lost", |history| {
-            let answer = Answer::Object(object("c", 15, 9));
-            history.operations.push(operation(140, 150, create("c", 9), answer));
+            let response = Response::Object(object("c", 15, 9));
+            history.operations.push(operation(140, 150, create("c", 9), response));
         });
         is_fault("an acknowledged write is lost", |history| {
             history.operations.push(operation(140, 150, delete("b", None), deleted("b")));
         });
         // The value was written, but not at the revision that the client knows.
         is_fault("differs from what was written", |history| {
-            history.operations[0].answer = Answer::Object(object("a", 10, 1));
+            history.operations[0].response = Response::Object(object("a", 10, 1));
         });
     }
 
     #[test]
     fn a_stale_read_is_found() {
         is_fault("not true at revision 13", |history| {
-            history.operations[3].answer = Answer::Object(object("a", 11, 1));
+            history.operations[3].response = Response::Object(object("a", 11, 1));
         });
-        is_fault("not true at revision 13", |history| history.operations[3].answer = Answer::NotFound);
+        is_fault("not true at revision 13", |history| history.operations[3].response = Response::NotFound);
         is_fault("not true at revision 14", |history| {
-            history.operations[6].answer = Answer::Object(object("a", 12, 2));
+            history.operations[6].response = Response::Object(object("a", 12, 2));
         });
         is_fault("not true at revision 13", |history| {
-            history.operations.push(operation(61, 62, create("c", 9), Answer::AlreadyExists));
+            history.operations.push(operation(61, 62, create("c", 9), Response::AlreadyExists));
         });
         is_fault("not true at revision 13", |history| {
-            history.operations.push(operation(61, 62, update("b", 9, Some(13)), Answer::Conflict));
+            history.operations.push(operation(61, 62, update("b", 9, Some(13)), Response::Conflict));
         });
     }
 
@@ -679,9 +681,9 @@ mod tests {
         });
         // The second attempt was refused because of the first.
         is_fault("a refused write took effect", |history| {
-            history.operations[0].answer = Answer::AlreadyExists;
+            history.operations[0].response = Response::AlreadyExists;
         });
-        is_fault("no request can have caused", |history| history.operations[5].answer = Answer::NotFound);
+        is_fault("no request can have caused", |history| history.operations[5].response = Response::NotFound);
         is_fault("two requests were told", |history| {
             history.operations.push(operation(100, 110, delete("a", None), deleted("a")));
         });
@@ -720,18 +722,18 @@ mod tests {
     fn a_list_of_different_moments_is_found() {
         is_fault("a list is not what there was at its revision", |history| {
             let objects = vec![object("a", 11, 1), object("b", 13, 3)];
-            history.operations[4].answer = Answer::List { revision: 13, objects };
+            history.operations[4].response = Response::List { revision: 13, objects };
         });
         is_fault("a list is of revision 12, but 13 had been seen", |history| {
             let objects = vec![object("a", 12, 2)];
-            history.operations[4].answer = Answer::List { revision: 12, objects };
+            history.operations[4].response = Response::List { revision: 12, objects };
         });
     }
 
     #[test]
     fn a_fault_is_told_with_what_happened_to_the_object() {
         let mut history = sound();
-        history.operations[3].answer = Answer::NotFound;
+        history.operations[3].response = Response::NotFound;
         let text = history.check().expect_err("a fault").to_string();
         assert!(
             text.contains("get a -> NotFound") && text.contains("update a=2 if at revision 11"),

@@ -58,21 +58,21 @@ impl HttpsServer {
     /// Serves under `name`. Given a CA in PEM, only clients with certificates from that CA are served.
     pub async fn start<A>(
         name: &str,
-        authority: Option<&str>,
-        answer: impl Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
+        ca: Option<&str>,
+        handler: impl Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     ) -> Self
     where
         A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
     {
         let identity = rcgen::generate_simple_self_signed(vec![name.to_owned()]).expect("a certificate");
-        Self::start_as(&identity, authority, answer).await
+        Self::start_as(&identity, ca, handler).await
     }
 
     /// Starts a server with the caller's certificate.
     pub async fn start_as<A>(
         identity: &rcgen::CertifiedKey<rcgen::KeyPair>,
-        authority: Option<&str>,
-        answer: impl Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
+        ca: Option<&str>,
+        handler: impl Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     ) -> Self
     where
         A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
@@ -82,12 +82,12 @@ impl HttpsServer {
         let config = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .expect("versions");
-        let config = match authority {
+        let config = match ca {
             None => config.with_no_client_auth(),
-            Some(authority) => {
+            Some(ca) => {
                 let mut roots = RootCertStore::empty();
-                let authority = CertificateDer::from_pem_slice(authority.as_bytes()).expect("a certificate");
-                roots.add(authority).expect("an authority");
+                let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("a certificate");
+                roots.add(ca).expect("an authority");
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
                 config.with_client_cert_verifier(verifier.build().expect("a verifier"))
             }
@@ -100,12 +100,12 @@ impl HttpsServer {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = stream.set_nodelay(true);
-                let (acceptor, answer) = (acceptor.clone(), answer.clone());
+                let (acceptor, handler) = (acceptor.clone(), handler.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = hyper::service::service_fn(move |request| {
-                        let answered = answer(request);
-                        async move { Ok::<_, Infallible>(answered.await) }
+                        let response = handler(request);
+                        async move { Ok::<_, Infallible>(response.await) }
                     });
                     let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                     let _ = builder.serve_connection(TokioIo::new(stream), service).await;

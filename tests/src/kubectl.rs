@@ -18,14 +18,14 @@ pub struct Kubectl {
 
 /// The result of a command.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct CommandOutput {
     pub command: String,
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Answer {
+impl CommandOutput {
     /// The standard output of a command that must have succeeded.
     #[track_caller]
     pub fn ok(self) -> String {
@@ -72,12 +72,12 @@ impl Kubectl {
         command
     }
 
-    pub fn run(&self, args: &[&str]) -> Answer {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         finish(&mut self.command(args))
     }
 
     /// Runs with `input` on standard input: `kubectl.run_with(&["apply", "-f", "-"], yaml)`.
-    pub fn run_with(&self, args: &[&str], input: &str) -> Answer {
+    pub fn run_with(&self, args: &[&str], input: &str) -> CommandOutput {
         let mut command = self.command(args);
         let mut child = command
             .stdin(Stdio::piped())
@@ -87,7 +87,7 @@ impl Kubectl {
             .expect("kubectl starts");
         // kubectl may refuse before it has read everything.
         let _ = child.stdin.take().expect("stdin is piped").write_all(input.as_bytes());
-        answer(&command, &child.wait_with_output().expect("kubectl ends"))
+        command_output(&command, &child.wait_with_output().expect("kubectl exits"))
     }
 
     /// Applies `yaml`, which must succeed.
@@ -131,14 +131,14 @@ impl Kubectl {
     }
 }
 
-pub(crate) fn finish(command: &mut Command) -> Answer {
+pub(crate) fn finish(command: &mut Command) -> CommandOutput {
     let output = command.stdin(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
-    answer(command, &output)
+    command_output(command, &output)
 }
 
-fn answer(command: &Command, output: &std::process::Output) -> Answer {
-    Answer {
+fn command_output(command: &Command, output: &std::process::Output) -> CommandOutput {
+    CommandOutput {
         command: format!("{command:?}"),
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),

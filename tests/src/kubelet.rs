@@ -27,7 +27,7 @@ const SYSCTLS: [&str; 6] = [
 
 /// A kubelet and its runtime. Dropping this stops both, and their containers.
 pub struct Kubelet {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The name of the cgroup above all of its pods.
     pub cgroup: String,
     runtime: Child,
@@ -38,42 +38,42 @@ impl Kubelet {
     /// Joins the cluster with a token. Pods get `name_server` as their cluster's DNS. The test must have a network and shared mounts
     /// of its own.
     pub async fn join(cluster: &Cluster, name_server: &str) -> Self {
-        let folder = cluster.temp_dir().join(NODE);
-        fs::create_dir_all(folder.join("cni")).expect("a folder");
-        shield_machine(&folder);
+        let dir = cluster.temp_dir().join(NODE);
+        fs::create_dir_all(dir.join("cni")).expect("a directory");
+        shield_host(&dir);
         run("ip", &["link", "add", "machine", "type", "bridge"]);
         run("ip", &["address", "add", NODE_IP, "dev", "machine"]);
         let cgroup = format!("kubelet-test-{}", std::process::id());
         make_cgroup(&cgroup);
         let write = |name: &str, value: serde_json::Value| {
-            fs::write(folder.join(name), value.to_string()).expect("a file");
+            fs::write(dir.join(name), value.to_string()).expect("a file");
         };
-        let ipam = json!({"type": "host-local", "dataDir": folder.join("ipam"), "subnet": "172.30.0.0/24"});
+        let ipam = json!({"type": "host-local", "dataDir": dir.join("ipam"), "subnet": "172.30.0.0/24"});
         let bridge = json!({"type": "bridge", "bridge": "pods", "isDefaultGateway": true, "ipam": ipam});
         write("cni/pods.conflist", json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}));
-        let authority = cluster.data_dir().join("server/pki/ca.crt");
-        write("bootstrap.json", bootstrap_config(cluster, &authority));
+        let ca = cluster.data_dir().join("server/pki/ca.crt");
+        write("bootstrap.json", bootstrap_config(cluster, &ca));
         write(
             "kubelet.json",
             json!({
                 "apiVersion": "kubelet.config.k8s.io/v1beta1",
                 "kind": "KubeletConfiguration",
-                "containerRuntimeEndpoint": format!("unix://{}/runtime/runtime.sock", folder.display()),
-                "authentication": {"x509": {"clientCAFile": authority}},
+                "containerRuntimeEndpoint": format!("unix://{}/runtime/runtime.sock", dir.display()),
+                "authentication": {"x509": {"clientCAFile": ca}},
                 "clusterDNS": [name_server],
                 "clusterDomain": "cluster.local",
                 "cgroupRoot": format!("/{cgroup}"),
                 "failCgroupV1": false,
                 "failSwapOn": false,
                 "makeIPTablesUtilChains": false,
-                "volumePluginDir": folder.join("plugins"),
+                "volumePluginDir": dir.join("plugins"),
                 "evictionHard": {"nodefs.available": "0%"},
                 "imageGCHighThresholdPercent": 100,
                 "featureGates": {"PodAndContainerStatsFromCRI": true},
             }),
         );
-        let runtime = start_runtime(&folder);
-        let socket = folder.join("runtime/runtime.sock");
+        let runtime = start_runtime(&dir);
+        let socket = dir.join("runtime/runtime.sock");
         eventually("the runtime serves", async || std::os::unix::net::UnixStream::connect(&socket)).await;
         let mut command = Command::new(tool("kubelet"));
         command
@@ -83,15 +83,15 @@ impl Kubelet {
                 "--kubeconfig=kubeconfig",
             ])
             .args(["--hostname-override", NODE, "--node-ip", NODE_IP]);
-        let kubelet = start(&mut command, &folder, "kubelet.log");
-        Self { folder, cgroup, runtime, kubelet }
+        let kubelet = start(&mut command, &dir, "kubelet.log");
+        Self { dir, cgroup, runtime, kubelet }
     }
 
     /// Kills the runtime with `kill -9`, and starts a new one.
     pub fn restart_runtime(&mut self) {
         self.runtime.kill().expect("it can be killed");
         self.runtime.wait().expect("it ends");
-        self.runtime = start_runtime(&self.folder);
+        self.runtime = start_runtime(&self.dir);
     }
 }
 
@@ -106,10 +106,10 @@ impl Drop for Kubelet {
             for _ in $(seq 50); do find /sys/fs/cgroup -depth -type d -path \"*/$1*\" -delete && break; sleep 0.1; done
             grep -o \" $2/[^ ]*\" /proc/self/mountinfo | tac | xargs -r umount --lazy";
         let mut command = Command::new("sh");
-        let _ = command.args(["-c", script, "sh", &self.cgroup]).arg(&self.folder).output();
+        let _ = command.args(["-c", script, "sh", &self.cgroup]).arg(&self.dir).output();
         if std::thread::panicking() {
             for log in ["runtime.log", "kubelet.log"] {
-                eprintln!("--- {log}:\n{}", fs::read_to_string(self.folder.join(log)).unwrap_or_default());
+                eprintln!("--- {log}:\n{}", fs::read_to_string(self.dir.join(log)).unwrap_or_default());
             }
         }
     }
@@ -120,19 +120,19 @@ pub fn checkpoint_tool(name: &str) -> PathBuf {
     tool(&format!("checkpoints/{name}"))
 }
 
-fn start_runtime(folder: &Path) -> Child {
+fn start_runtime(dir: &Path) -> Child {
     let path = format!("{}:{}", tool("checkpoints").display(), std::env::var("PATH").expect("a PATH"));
     let mut command = Command::new(naru_binary());
     command
         .args(["runtime", "--node-ip", NODE_IP, "--data-dir=runtime", "--cni-conf-dir=cni"])
         .args(ANY_DISK);
-    start(command.env("PATH", path), folder, "runtime.log")
+    start(command.env("PATH", path), dir, "runtime.log")
 }
 
-fn start(command: &mut Command, folder: &Path, log: &str) -> Child {
-    let log = File::options().create(true).append(true).open(folder.join(log)).expect("a log");
+fn start(command: &mut Command, dir: &Path, log: &str) -> Child {
+    let log = File::options().create(true).append(true).open(dir.join(log)).expect("a log");
     command
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log)
@@ -142,12 +142,12 @@ fn start(command: &mut Command, folder: &Path, log: &str) -> Child {
 
 /// Puts the test's own files in the place of those that a kubelet writes. So the kubelet's directory is on another file
 /// system than the runtime's.
-fn shield_machine(folder: &Path) {
+fn shield_host(dir: &Path) {
     for place in ["/var/lib", "/var/log"] {
         run("mount", &["-t", "tmpfs", "tmpfs", place]);
     }
     for name in SYSCTLS {
-        let (real, own) = (format!("/proc/sys/{name}"), folder.join(name.replace('/', ".")));
+        let (real, own) = (format!("/proc/sys/{name}"), dir.join(name.replace('/', ".")));
         fs::write(&own, "0").expect("a file");
         run("mount", &["--bind", &own.to_string_lossy(), &real]);
     }
@@ -162,14 +162,14 @@ fn make_cgroup(name: &str) {
         fs::create_dir_all(hierarchy.join(name)).expect("a cgroup");
         for file in ["cpuset.cpus", "cpuset.mems"] {
             if let Ok(all) = fs::read(hierarchy.join(file)) {
-                fs::write(hierarchy.join(name).join(file), all).expect("the machine's CPUs");
+                fs::write(hierarchy.join(name).join(file), all).expect("the host's CPUs");
             }
         }
     }
 }
 
 /// The kubeconfig with which a kubelet requests its certificate.
-fn bootstrap_config(cluster: &Cluster, authority: &Path) -> serde_json::Value {
+fn bootstrap_config(cluster: &Cluster, ca: &Path) -> serde_json::Value {
     let command = cluster.naru(&["token", "create"]).ok();
     let after = |flag| command.split_whitespace().skip_while(|word| *word != flag).nth(1).expect("a value");
     // The token's last segment is the hash of the cluster's CA, which only `naru node` accepts.
@@ -177,7 +177,7 @@ fn bootstrap_config(cluster: &Cluster, authority: &Path) -> serde_json::Value {
     json!({
         "apiVersion": "v1",
         "kind": "Config",
-        "clusters": [{"name": "naru", "cluster": {"server": after("--join"), "certificate-authority": authority}}],
+        "clusters": [{"name": "naru", "cluster": {"server": after("--join"), "certificate-authority": ca}}],
         "users": [{"name": "joining", "user": {"token": token}}],
         "contexts": [{"name": "naru", "context": {"cluster": "naru", "user": "joining"}}],
         "current-context": "naru",

@@ -74,11 +74,11 @@ impl LinuxCluster {
     /// Starts another registry with the same images. `http` is added to that section of its settings: `, tls: {…}`.
     /// `more` are further lines.
     pub async fn start_registry(&mut self, address: &str, http: &str, more: &str) {
-        let folder = self.cluster.temp_dir();
-        let settings = folder.join(format!("registry-{}.yml", self.registries.len()));
+        let dir = self.cluster.temp_dir();
+        let settings = dir.join(format!("registry-{}.yml", self.registries.len()));
         let text = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{more}",
-            folder.join("registry").display()
+            dir.join("registry").display()
         );
         std::fs::write(&settings, text).expect("settings");
         let mut command = Command::new("docker-registry");
@@ -89,11 +89,11 @@ impl LinuxCluster {
 
     /// Puts images of `samples/build-linux.sh` into the registry.
     pub fn push(&self, names: &[&str]) {
-        let folder = self.cluster.temp_dir().join("images");
+        let dir = self.cluster.temp_dir().join("images");
         let script = checkout("samples/build-linux.sh");
-        run(&script.to_string_lossy(), &[&[&*folder.to_string_lossy()], names].concat());
+        run(&script.to_string_lossy(), &[&[&*dir.to_string_lossy()], names].concat());
         for name in names {
-            let archive = format!("docker-archive:{}", folder.join(format!("{name}.tar")).display());
+            let archive = format!("docker-archive:{}", dir.join(format!("{name}.tar")).display());
             let image = format!("docker://{}", image(name));
             run(
                 "skopeo",
@@ -114,18 +114,18 @@ impl LinuxCluster {
 
     /// The directory with the files that [`Self::build`] can copy.
     pub fn build_context(&self) -> PathBuf {
-        let folder = self.cluster.temp_dir().join("context");
-        std::fs::create_dir_all(&folder).expect("a folder");
-        folder
+        let dir = self.cluster.temp_dir().join("context");
+        std::fs::create_dir_all(&dir).expect("a directory");
+        dir
     }
 
     /// Builds the image `name` in the store of [`Self::buildah`], with a layer for each step of the Containerfile.
     pub fn build(&self, name: &str, containerfile: &str, args: &[&str]) {
-        let folder = self.build_context();
-        std::fs::write(folder.join("Containerfile"), containerfile).expect("a file");
+        let dir = self.build_context();
+        std::fs::write(dir.join("Containerfile"), containerfile).expect("a file");
         let build =
             ["build", "--quiet", "--layers", "--isolation=chroot", "--tls-verify=false", "--tag", name];
-        self.buildah(&[&build, args, &[&*folder.to_string_lossy()]].concat());
+        self.buildah(&[&build, args, &[&*dir.to_string_lossy()]].concat());
     }
 
     /// Puts an image of [`Self::build`] into the registry.
@@ -135,14 +135,14 @@ impl LinuxCluster {
 
     /// Kills all processes and unmounts everything, as a reboot of the host does, and starts the cluster again.
     pub fn reboot(&mut self) {
-        let folder = self.cluster.temp_dir().display().to_string();
+        let dir = self.cluster.temp_dir().display().to_string();
         let mut processes: Vec<u32> = std::fs::read_dir("/proc")
             .expect("processes")
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
             .filter(|pid| {
                 let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
                 let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-                program == naru_binary() && String::from_utf8_lossy(&arguments).contains(&folder)
+                program == naru_binary() && String::from_utf8_lossy(&arguments).contains(&dir)
             })
             .collect();
         // The children of a killed process are reparented, so they are looked up first.
@@ -159,7 +159,7 @@ impl LinuxCluster {
         }
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
         for mount in mounts.lines().rev().filter_map(|line| line.split(' ').nth(4)) {
-            if mount.starts_with(&folder) {
+            if mount.starts_with(&dir) {
                 run("umount", &["--lazy", mount]);
             }
         }
@@ -240,31 +240,31 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Network interfaces, mounts, monitors and runtime directories of the pods of nodes with their data in `folder`. Empty
+/// Network interfaces, mounts, monitors and runtime directories of the pods of nodes with their data in `dir`. Empty
 /// without Linux pods.
-pub fn leftovers(folder: &Path) -> BTreeSet<String> {
-    let folder = folder.to_string_lossy();
+pub fn leftovers(dir: &Path) -> BTreeSet<String> {
+    let dir = dir.to_string_lossy();
     let links = run("ip", &["-brief", "link"]);
     let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo").expect("mounts");
-    let monitors = found("pgrep", &["-af", &format!("container-monitor {folder}")]);
+    let monitors = found("pgrep", &["-af", &format!("container-monitor {dir}")]);
     let of_pods = ".*/linux/(sandboxes|containers/(containers|namespaces|oci/[^/]*))/[^/]*";
-    let folders = found("find", &[&folder, "-regextype", "egrep", "-regex", of_pods, "-print", "-prune"]);
+    let dirs = found("find", &[&dir, "-regextype", "egrep", "-regex", of_pods, "-print", "-prune"]);
     let links = links.lines().filter(|line| !line.starts_with("lo "));
-    let mounts = mounts.lines().filter(|line| line.contains(&*folder));
-    links.chain(mounts).chain(monitors.lines()).chain(folders.lines()).map(str::to_owned).collect()
+    let mounts = mounts.lines().filter(|line| line.contains(&*dir));
+    links.chain(mounts).chain(monitors.lines()).chain(dirs.lines()).map(str::to_owned).collect()
 }
 
 /// Waits until nothing is left of the pods that the namespace `default` ever had: no [`leftovers`], and no cgroup or
 /// directory with a pod's uid. The kernel keeps a cgroup as long as a process is in it.
-pub async fn leaves_nothing(kubectl: &Kubectl, folder: &Path) {
+pub async fn leaves_nothing(kubectl: &Kubectl, dir: &Path) {
     let of_pods = ["get", "events", "--field-selector", "involvedObject.kind=Pod"];
     let uids = kubectl.run(&[&of_pods[..], &["-o", "jsonpath={.items[*].involvedObject.uid}"]].concat()).ok();
     let uids: BTreeSet<_> = uids.split_whitespace().collect();
     assert!(!uids.is_empty(), "there were no pods");
     eventually("nothing is left of the pods", async || {
-        let mut left = leftovers(folder);
+        let mut left = leftovers(dir);
         let cgroups = found("find", &["/sys/fs/cgroup", "-type", "d", "-not", "-fstype", "tmpfs"]);
-        let paths = cgroups + &found("find", &[&folder.to_string_lossy(), "-type", "d"]);
+        let paths = cgroups + &found("find", &[&dir.to_string_lossy(), "-type", "d"]);
         left.extend(
             paths.lines().filter(|path| uids.iter().any(|uid| path.contains(uid))).map(str::to_owned),
         );

@@ -24,12 +24,12 @@ pub struct LoadConnection {
     stream: TlsStream<TcpStream>,
     authority: String,
     request: Vec<u8>,
-    answer: Vec<u8>,
+    response: Vec<u8>,
 }
 
 /// A response: its status, and its body as it was sent.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer<'a> {
+pub struct RawResponse<'a> {
     pub status: u16,
     pub body: &'a [u8],
 }
@@ -50,23 +50,29 @@ impl Target {
             stream,
             authority: self.authority().to_owned(),
             request: Vec::new(),
-            answer: Vec::new(),
+            response: Vec::new(),
         }
     }
 }
 
 impl LoadConnection {
     /// Sends a request and waits for the whole response.
-    pub async fn ask(&mut self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Answer<'_> {
+    pub async fn send_request(
+        &mut self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &[u8],
+    ) -> RawResponse<'_> {
         self.send(method, path, content_type, body).await;
         let mut head = None;
         loop {
             self.receive().await;
-            head = head.or_else(|| Head::of(&self.answer));
+            head = head.or_else(|| Head::of(&self.response));
             if let Some(head) = head
-                && head.is_complete(&self.answer)
+                && head.is_complete(&self.response)
             {
-                return Answer { status: head.status, body: &self.answer[head.body..] };
+                return RawResponse { status: head.status, body: &self.response[head.body..] };
             }
         }
     }
@@ -75,22 +81,22 @@ impl LoadConnection {
     /// bytes including headers, and the first of them.
     pub async fn take(&mut self, path: &str) -> (usize, Vec<u8>) {
         self.send("GET", path, "application/json", &[]).await;
-        while self.answer.len() < BEGINNING
-            && !Head::of(&self.answer).is_some_and(|head| head.is_complete(&self.answer))
+        while self.response.len() < BEGINNING
+            && !Head::of(&self.response).is_some_and(|head| head.is_complete(&self.response))
         {
             self.receive().await;
         }
-        let head = Head::of(&self.answer).expect("a head is not as long");
+        let head = Head::of(&self.response).expect("a head is not as long");
         assert_eq!(head.status, 200);
-        let beginning = self.answer.clone();
-        let mut taken = self.answer.len();
-        while !head.ends(taken, &self.answer) {
+        let beginning = self.response.clone();
+        let mut taken = self.response.len();
+        while !head.ends(taken, &self.response) {
             // The terminator may span two reads.
-            let kept = self.answer.len().saturating_sub(LAST_CHUNK.len());
-            self.answer.drain(..kept);
-            let before = self.answer.len();
+            let kept = self.response.len().saturating_sub(LAST_CHUNK.len());
+            self.response.drain(..kept);
+            let before = self.response.len();
             self.receive().await;
-            taken += self.answer.len() - before;
+            taken += self.response.len() - before;
         }
         (taken, beginning)
     }
@@ -107,22 +113,22 @@ impl LoadConnection {
         self.request.extend_from_slice(body);
         self.stream.write_all(&self.request).await.expect("the connection stands");
         self.stream.flush().await.expect("the connection stands");
-        self.answer.clear();
+        self.response.clear();
     }
 
     /// Reads the next data from the connection.
     async fn receive(&mut self) {
-        self.answer.reserve(RECORD);
-        let read = self.stream.read_buf(&mut self.answer).await.expect("an answer");
+        self.response.reserve(RECORD);
+        let read = self.stream.read_buf(&mut self.response).await.expect("a response");
         assert!(read > 0, "the server closed the connection");
     }
 }
 
 impl Head {
     /// Parses the head of a response. None while it is incomplete.
-    fn of(answer: &[u8]) -> Option<Self> {
-        let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-        let text = from_utf8(&answer[..end]).expect("headers are text");
+    fn of(response: &[u8]) -> Option<Self> {
+        let end = response.windows(4).position(|window| window == b"\r\n\r\n")?;
+        let text = from_utf8(&response[..end]).expect("headers are text");
         let mut lines = text.split("\r\n");
         let status = lines.next().and_then(|line| line.split(' ').nth(1)).and_then(|code| code.parse().ok());
         let length = lines.find_map(|line| {
@@ -132,8 +138,8 @@ impl Head {
         Some(Self { status: status.expect("a status"), body: end + 4, length })
     }
 
-    fn is_complete(self, answer: &[u8]) -> bool {
-        self.ends(answer.len(), &answer[self.body.min(answer.len())..])
+    fn is_complete(self, response: &[u8]) -> bool {
+        self.ends(response.len(), &response[self.body.min(response.len())..])
     }
 
     /// Whether the response ends after `taken` bytes, of which the last ones are `end`.
@@ -151,11 +157,11 @@ mod tests {
 
     #[test]
     fn the_end_of_a_response_is_found_from_its_head() {
-        let answer = b"HTTP/1.1 201 Created\r\nContent-Type: x\r\ncontent-length: 3\r\n\r\nabc";
-        assert_eq!(Head::of(&answer[..40]), None);
-        let head = Head::of(answer).expect("a head");
-        assert_eq!((head.status, head.length, &answer[head.body..]), (201, Some(3), &b"abc"[..]));
-        assert!(head.is_complete(answer) && !head.is_complete(&answer[..answer.len() - 1]));
+        let response = b"HTTP/1.1 201 Created\r\nContent-Type: x\r\ncontent-length: 3\r\n\r\nabc";
+        assert_eq!(Head::of(&response[..40]), None);
+        let head = Head::of(response).expect("a head");
+        assert_eq!((head.status, head.length, &response[head.body..]), (201, Some(3), &b"abc"[..]));
+        assert!(head.is_complete(response) && !head.is_complete(&response[..response.len() - 1]));
 
         let chunked = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
         let head = Head::of(chunked).expect("a head");

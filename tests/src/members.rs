@@ -1,11 +1,11 @@
-//! Control planes of several members, each on a [`Machine`] of its own.
+//! Control planes of several members, each on a [`Host`] of its own.
 
 use serde_json::{Value, json};
 
 use crate::{
     api::Api,
     eventually,
-    machines::{Machine, Network},
+    hosts::{Host, Network},
 };
 
 /// The members of [`three_members`].
@@ -14,31 +14,31 @@ pub const NAMES: [&str; 3] = ["amber", "birch", "cedar"];
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A control plane of three members.
-pub async fn three_members() -> (Network, [Machine; 3]) {
+pub async fn three_members() -> (Network, [Host; 3]) {
     let mut network = Network::start();
-    let mut machines = NAMES.map(|name| network.machine(name));
-    let [first, others @ ..] = &mut machines;
+    let mut hosts = NAMES.map(|name| network.host(name));
+    let [first, others @ ..] = &mut hosts;
     first.serve(&[]).await;
     let (url, token) = (first.url(), first.token("member"));
-    for machine in others {
-        machine.join_as_member(&url, &token).await;
+    for host in others {
+        host.join_as_member(&url, &token).await;
     }
-    leader(&machines[0], 3).await;
-    (network, machines)
+    leader(&hosts[0], 3).await;
+    (network, hosts)
 }
 
 /// The lines of `naru member ls` about members, in lower case.
-pub fn members(asked: &Machine) -> Result<Vec<String>, String> {
-    let answer = asked.naru(&["member", "ls"]);
-    let text = answer.stdout.to_lowercase();
+pub fn members(queried: &Host) -> Result<Vec<String>, String> {
+    let response = queried.naru(&["member", "ls"]);
+    let text = response.stdout.to_lowercase();
     let lines = text.lines().filter(|line| line.contains("10.0.")).map(str::to_owned).collect();
-    if answer.code == 0 { Ok(lines) } else { Err(answer.stderr) }
+    if response.code == 0 { Ok(lines) } else { Err(response.stderr) }
 }
 
 /// Waits until there are this many members, all voters, and one of them is the leader. Returns the leader's line.
-pub async fn leader(asked: &Machine, voters: usize) -> String {
-    eventually(&format!("{} knows {voters} voters and their leader", asked.name), async || {
-        let lines = members(asked)?;
+pub async fn leader(queried: &Host, voters: usize) -> String {
+    eventually(&format!("{} knows {voters} voters and their leader", queried.name), async || {
+        let lines = members(queried)?;
         let may_vote = lines.len() == voters && !lines.iter().any(|line| line.contains("learner"));
         let leaders: Vec<_> = lines.iter().filter(|line| line.contains("leader")).collect();
         if may_vote && leaders.len() == 1 { Ok(leaders[0].clone()) } else { Err(lines.join("\n")) }
@@ -46,11 +46,11 @@ pub async fn leader(asked: &Machine, voters: usize) -> String {
     .await
 }
 
-/// Waits as [`leader`] does, and returns the leader's index in `machines`, which are all voters.
-pub async fn leader_among(machines: &[Machine]) -> usize {
-    let line = leader(&machines[0], machines.len()).await;
-    let is_leader = |machine: &Machine| line.contains(&format!("{}:", machine.address));
-    machines.iter().position(is_leader).expect("a member leads")
+/// Waits as [`leader`] does, and returns the leader's index in `hosts`, which are all voters.
+pub async fn leader_among(hosts: &[Host]) -> usize {
+    let line = leader(&hosts[0], hosts.len()).await;
+    let is_leader = |host: &Host| line.contains(&format!("{}:", host.address));
+    hosts.iter().position(is_leader).expect("a member leads")
 }
 
 pub fn config_map(name: &str) -> Value {

@@ -126,7 +126,7 @@ impl Connection {
         }
         let request = request.body(Full::new(body)).expect("a request");
         self.sender.ready().await.expect("the connection stands");
-        self.sender.send_request(request).await.expect("an answer")
+        self.sender.send_request(request).await.expect("a response")
     }
 
     /// Sends a request, reads the whole response, and returns its status and body.

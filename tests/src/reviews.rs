@@ -15,30 +15,30 @@ use crate::https::HttpsServer;
 pub struct ReviewServer {
     pub https: HttpsServer,
     /// The received reviews with their paths.
-    asked: Asked,
+    received: ReceivedReviews,
 }
 
-type Asked = Arc<Mutex<Vec<(String, Value)>>>;
+type ReceivedReviews = Arc<Mutex<Vec<(String, Value)>>>;
 
 impl ReviewServer {
-    /// Starts a server on `localhost`. `answer` gets the path and the request, and returns a response without
+    /// Starts a server on `localhost`. `handler` gets the path and the request, and returns a response without
     /// its uid.
-    pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
-        Self::start_as("localhost", answer).await
+    pub async fn start(handler: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
+        Self::start_as("localhost", handler).await
     }
 
     /// Starts a server with a certificate for another name.
     pub async fn start_as(
         name: &str,
-        answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static,
+        handler: impl Fn(&str, &Value) -> Value + Send + Sync + 'static,
     ) -> Self {
-        let asked = Asked::default();
-        let (answer, memory) = (Arc::new(answer), asked.clone());
+        let received = ReceivedReviews::default();
+        let (handler, memory) = (Arc::new(handler), received.clone());
         let https = HttpsServer::start(name, None, move |request| {
-            let (answer, memory) = (answer.clone(), memory.clone());
-            async move { review(request, &*answer, &memory).await }
+            let (handler, memory) = (handler.clone(), memory.clone());
+            async move { review(request, &*handler, &memory).await }
         });
-        Self { https: https.await, asked }
+        Self { https: https.await, received }
     }
 
     /// A `clientConfig` that refers to this server by URL.
@@ -49,22 +49,22 @@ impl ReviewServer {
 
     /// The requests to `path` since the last call. Queries are ignored.
     pub fn take(&self, path: &str) -> Vec<Value> {
-        let mut asked = self.asked.lock().expect("no panic");
-        let (these, others) = asked.drain(..).partition(|(of, _)| of == path);
-        *asked = others;
+        let mut received = self.received.lock().expect("no panic");
+        let (these, others) = received.drain(..).partition(|(of, _)| of == path);
+        *received = others;
         let these: Vec<(String, Value)> = these;
         these.into_iter().map(|(_, mut review)| review["request"].take()).collect()
     }
 
     /// All reviews since the last call.
     pub fn reviews(&self) -> Vec<Value> {
-        self.asked.lock().expect("no panic").drain(..).map(|(_, review)| review).collect()
+        self.received.lock().expect("no panic").drain(..).map(|(_, review)| review).collect()
     }
 }
 
 async fn review(
     request: Request<Incoming>,
-    answer: &(dyn Fn(&str, &Value) -> Value + Send + Sync),
+    handler: &(dyn Fn(&str, &Value) -> Value + Send + Sync),
     memory: &Mutex<Vec<(String, Value)>>,
 ) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
@@ -74,11 +74,11 @@ async fn review(
     if path.ends_with("/never") {
         std::future::pending::<()>().await;
     }
-    let mut response = answer(&path, &review["request"]);
+    let mut response = handler(&path, &review["request"]);
     response["uid"] = review["request"]["uid"].clone();
-    let answer =
+    let reply =
         json!({ "apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response });
-    Response::new(Bytes::from(answer.to_string()).into())
+    Response::new(Bytes::from(reply.to_string()).into())
 }
 
 pub fn allow() -> Value {

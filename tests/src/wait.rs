@@ -24,11 +24,11 @@ pub async fn eventually_within<T, E: Display>(
 ) -> T {
     let started = Instant::now();
     loop {
-        let refusal = match check().await {
+        let error = match check().await {
             Ok(value) => return value,
-            Err(refusal) => refusal,
+            Err(error) => error,
         };
-        assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}; last seen: {refusal}");
+        assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}; last seen: {error}");
         // The interval for polling an external process; nothing relies on its length.
         tokio::time::sleep(Duration::from_millis(25)).await;
     }

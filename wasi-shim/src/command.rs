@@ -10,7 +10,7 @@ use std::{
 use crate::{
     container::ContainerState,
     cpu_scheduler::{GuestRun, Metered},
-    failure::Ending,
+    failure::Termination,
     guest::Guest,
     instances::InstancePermit,
     worlds::World,
@@ -21,13 +21,13 @@ pub async fn run(container: Arc<ContainerState>, permit: InstancePermit) {
     container.environment.cpu.wait_for_quota().await;
     let run = GuestRun::on_guest_thread(container.environment.cpu.clone());
     let guest = call(container.clone(), run.clone());
-    let ending = until_ended(&container, Metered::new(run, Box::pin(guest))).await;
+    let termination = until_exited(&container, Metered::new(run, Box::pin(guest))).await;
     drop(permit);
-    container.end(&ending);
+    container.terminate(&termination);
 }
 
 /// Drops the store before it returns, so that all output is in the log when the container counts as exited.
-async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Ending {
+async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Termination {
     let store = match container.tiers.module().world {
         World::Preview1(_) => {
             Guest::preview1_store(container.tiers.module().engine.wasmtime(), &container.environment, run)
@@ -36,7 +36,7 @@ async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Ending {
     };
     let mut store = match store {
         Ok(store) => store,
-        Err(message) => return Ending::Trap(message),
+        Err(message) => return Termination::Trap(message),
     };
     let result = match &container.tiers.module().world {
         World::Preview1(command) => command.run(&mut store).await,
@@ -44,27 +44,27 @@ async fn call(container: Arc<ContainerState>, run: Arc<GuestRun>) -> Ending {
         World::Command03(command) => command.run(&mut store).await,
         World::Http02(_) | World::Http03(_) => unreachable!("a service is no command"),
     };
-    Ending::of(result)
+    Termination::of(result)
 }
 
 /// A kill terminates the guest at any point. A stop request terminates it only while it waits for I/O or a timer, not
 /// for CPU time.
-async fn until_ended<F: Future<Output = Ending> + Send>(
+async fn until_exited<F: Future<Output = Termination> + Send>(
     container: &ContainerState,
     mut guest: Metered<F>,
-) -> Ending {
+) -> Termination {
     let mut killed = pin!(container.killed.cancelled());
     let mut stopping = pin!(container.stopping.cancelled());
     poll_fn(|context| {
-        if let Poll::Ready(ending) = Pin::new(&mut guest).poll(context) {
-            return Poll::Ready(ending);
+        if let Poll::Ready(termination) = Pin::new(&mut guest).poll(context) {
+            return Poll::Ready(termination);
         }
         if killed.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Ending::Killed);
+            return Poll::Ready(Termination::Killed);
         }
-        let asked_to_end = container.stopping.is_cancelled() || stopping.as_mut().poll(context).is_ready();
-        if asked_to_end && !guest.run().is_waiting() {
-            return Poll::Ready(Ending::Stopped);
+        let told_to_end = container.stopping.is_cancelled() || stopping.as_mut().poll(context).is_ready();
+        if told_to_end && !guest.run().is_waiting() {
+            return Poll::Ready(Termination::Stopped);
         }
         Poll::Pending
     })

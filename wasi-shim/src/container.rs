@@ -30,8 +30,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Engine, Folder, HttpBody, Module, NetworkError, PodNetwork, RequestEvent, RequestObserver, command,
-    cpu_scheduler::CpuAccount, exec::Streams, failure::Ending, guest::Environment,
+    Engine, HostDir, HttpBody, Module, NetworkError, PodNetwork, RequestEvent, RequestObserver, command,
+    cpu_scheduler::CpuAccount, exec::Streams, failure::Termination, guest::Environment,
     idle_instances::IdleInstances, instances::Instances, listen, memory::MemoryAccount, pipe::Stdin, serve,
     tiers::ModuleTiers,
 };
@@ -49,7 +49,7 @@ pub trait LogWriter: Send + Sync + 'static {
 
 #[derive(Debug, Clone)]
 pub struct Mount {
-    pub folder: Folder,
+    pub dir: HostDir,
     /// If only one file of the directory is mounted, its name. `guest_path` is then the path of the file.
     pub file: Option<String>,
     pub guest_path: String,
@@ -155,7 +155,7 @@ pub struct ContainerState {
     pub requests: AtomicU64,
     pub listeners: TaskTracker,
     /// How long the container waits for more requests while it stops. Set when a stop is requested.
-    drain_pause: OnceLock<Duration>,
+    drain_idle_time: OnceLock<Duration>,
     /// The number of clients, or [`CLOSED`] if no more are accepted.
     clients: AtomicUsize,
     became_idle: Notify,
@@ -184,7 +184,7 @@ impl Container {
             container.optimize();
         } else {
             let permit = container.tiers.instances().try_permit();
-            let permit = permit.ok_or("the node has no room for another wasm instance")?;
+            let permit = permit.ok_or("the node has no capacity for another wasm instance")?;
             engine.cpu().threads().spawn(command::run(container.clone(), permit));
         }
         Ok(Self::of(container))
@@ -271,14 +271,14 @@ impl Container {
     /// Stops the container gracefully, kills it after `grace`, and returns when it has exited.
     pub async fn stop(&self, grace: Duration) -> ExitStatus {
         let container = &self.0.0;
-        let _ = container.drain_pause.set(listen::DRAIN_PAUSE.min(grace / 10));
+        let _ = container.drain_idle_time.set(listen::DRAIN_IDLE_TIME.min(grace / 10));
         container.stopping.cancel();
         let ended = async {
             if container.is_http() {
                 container.listeners.close();
                 container.listeners.wait().await;
                 container.close_when_idle().await;
-                container.end(&Ending::Exit(0));
+                container.terminate(&Termination::Exit(0));
             }
             self.wait().await
         };
@@ -342,7 +342,7 @@ impl ContainerState {
             let container = self.clone();
             self.listeners.spawn(async move {
                 let accept = || listen::accept(&container, &listener);
-                container.engine.parts().finish("container listener", accept).await;
+                container.engine.supervisor().finish("container listener", accept).await;
             });
         }
         Ok(())
@@ -417,7 +417,7 @@ impl ContainerState {
             killed,
             requests: AtomicU64::new(0),
             listeners: TaskTracker::new(),
-            drain_pause: OnceLock::new(),
+            drain_idle_time: OnceLock::new(),
             clients: AtomicUsize::new(0),
             became_idle: Notify::new(),
             input: tokio::sync::Mutex::default(),
@@ -433,15 +433,15 @@ impl ContainerState {
     pub fn kill(&self) {
         self.environment.killed.store(true, Relaxed);
         if self.is_http() {
-            self.end(&Ending::Killed);
+            self.terminate(&Termination::Killed);
         } else {
             self.killed.cancel();
         }
     }
 
     /// Records the exit status, once, and stops everything that still runs.
-    pub fn end(&self, ending: &Ending) {
-        let status = ExitStatus::of(ending);
+    pub fn terminate(&self, termination: &Termination) {
+        let status = ExitStatus::of(termination);
         self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
             if first {
@@ -463,8 +463,8 @@ impl ContainerState {
     }
 
     /// How long the container waits for more requests while it stops.
-    pub fn drain_pause(&self) -> Duration {
-        self.drain_pause.get().copied().unwrap_or_default()
+    pub fn drain_idle_time(&self) -> Duration {
+        self.drain_idle_time.get().copied().unwrap_or_default()
     }
 
     /// Whether there is more than one client.
@@ -531,14 +531,14 @@ impl Drop for Client {
 }
 
 impl ExitStatus {
-    fn of(ending: &Ending) -> Self {
-        let (code, reason, message) = match ending {
-            Ending::Exit(0) => (0, ExitReason::Completed, String::new()),
-            Ending::Exit(code) => (code & 0xff, ExitReason::Error, String::new()),
-            Ending::Trap(message) => (134, ExitReason::Error, message.clone()),
-            Ending::OutOfMemory(message) => (137, ExitReason::OomKilled, message.clone()),
-            Ending::Stopped => (143, ExitReason::Error, String::new()),
-            Ending::Killed => (137, ExitReason::Error, String::new()),
+    fn of(termination: &Termination) -> Self {
+        let (code, reason, message) = match termination {
+            Termination::Exit(0) => (0, ExitReason::Completed, String::new()),
+            Termination::Exit(code) => (code & 0xff, ExitReason::Error, String::new()),
+            Termination::Trap(message) => (134, ExitReason::Error, message.clone()),
+            Termination::OutOfMemory(message) => (137, ExitReason::OomKilled, message.clone()),
+            Termination::Stopped => (143, ExitReason::Error, String::new()),
+            Termination::Killed => (137, ExitReason::Error, String::new()),
         };
         Self { code, reason, message, finished_at: SystemTime::now() }
     }

@@ -591,10 +591,10 @@ mod tests {
         let _both = [first.enqueue().await.unwrap(), second.enqueue().await.unwrap()];
     }
 
-    /// Simulates a guest that is checked up to `looks` times, and gets `nanos` of CPU time in between.
-    fn run(account: &Arc<CpuAccount>, looks: usize, nanos: u64) -> Arc<GuestRun> {
+    /// Simulates a guest that is checked up to `samples` times, and gets `nanos` of CPU time in between.
+    fn run(account: &Arc<CpuAccount>, samples: usize, nanos: u64) -> Arc<GuestRun> {
         let run = GuestRun::on_io_thread(account.clone());
-        for _ in 0..looks {
+        for _ in 0..samples {
             run.computed.fetch_add(nanos, Relaxed);
             UNCHARGED_SINCE.set(Moment::now());
             if run.is_slice_over() {
@@ -608,7 +608,7 @@ mod tests {
     #[test]
     fn waiting_for_a_cpu_does_not_mark_a_request_as_long() {
         let account = account(&CpuScheduler::with_slots(1).unwrap());
-        assert!(!run(&account, 1, 4_000_000).is_long.load(Relaxed), "the first look tells nothing");
+        assert!(!run(&account, 1, 4_000_000).is_long.load(Relaxed), "the first sample tells nothing");
         assert!(!run(&account, 20, 10_000).is_long.load(Relaxed));
         assert!(run(&account, 2, 1_000_000).is_long.load(Relaxed));
     }

@@ -65,9 +65,9 @@ impl Descriptors {
 }
 
 fn count() -> (u64, Duration) {
-    const FOLDER: &str = "/proc/self/fd";
-    match fs::metadata(FOLDER).map_or(0, |folder| folder.len()) {
-        0 => (fs::read_dir(FOLDER).map_or(0, |entries| entries.count() as u64), FRESH_WHERE_SLOW),
+    const DIR: &str = "/proc/self/fd";
+    match fs::metadata(DIR).map_or(0, |dir| dir.len()) {
+        0 => (fs::read_dir(DIR).map_or(0, |entries| entries.count() as u64), FRESH_WHERE_SLOW),
         used => (used, FRESH),
     }
 }
@@ -96,10 +96,10 @@ impl OpenFiles {
             files.retain(|file| file.strong_count() > 0);
         }
         (files.len() < allowed).then(|| {
-            let place = Arc::new(());
-            let weak: Weak<()> = Arc::downgrade(&place);
+            let slot = Arc::new(());
+            let weak: Weak<()> = Arc::downgrade(&slot);
             files.push(weak);
-            FileReservation(place)
+            FileReservation(slot)
         })
     }
 
@@ -125,13 +125,13 @@ impl OpenFiles {
     }
 
     /// Whether the container may open another file, if it has `own` files that are not counted here.
-    pub fn has_room_beside(&self, own: usize) -> bool {
+    pub fn has_capacity_beside(&self, own: usize) -> bool {
         let sockets = self.sockets.load(Relaxed) as usize;
         own + sockets < Descriptors::now().per_container() as usize
     }
 
     /// True for the first call only, so that the limit is logged once.
-    pub fn is_first_refusal(&self) -> bool {
+    pub fn is_first_rejection(&self) -> bool {
         !self.is_told.swap(true, Relaxed)
     }
 }
@@ -163,9 +163,9 @@ mod tests {
         let held = OpenFiles::default();
         let file = Arc::new(File::open("/dev/null").unwrap());
         let open = || held.files.lock().unwrap().iter().filter(|file| file.strong_count() > 0).count();
-        let place = held.reserve().unwrap();
+        let slot = held.reserve().unwrap();
         held.add(&file);
-        drop(place);
+        drop(slot);
         assert_eq!(open(), 1);
         let stream = file.clone();
         drop(file);

@@ -82,9 +82,9 @@ pub fn check(wasm: &[u8]) -> Result<(), LoadError> {
 
 /// The wasmtime engines, loaded modules, CPU scheduler and event loops of a node. Clones share them.
 #[derive(Clone)]
-pub struct Engine(Arc<Shared>);
+pub struct Engine(Arc<EngineInner>);
 
-struct Shared {
+struct EngineInner {
     settings: EngineSettings,
     standard: Arc<PooledEngine>,
     /// Created for the first module that needs it.
@@ -96,7 +96,7 @@ struct Shared {
     compiler: Arc<Compiler>,
     cpu: Arc<CpuScheduler>,
     event_loops: EventLoops,
-    parts: Supervisor,
+    supervisor: Supervisor,
     default_memory_limit: u64,
     /// The inner lock is held while a module is being loaded, so that it is compiled once.
     modules: Mutex<AHashMap<ModuleKey, Arc<Loading>>>,
@@ -147,7 +147,7 @@ impl Engine {
         )?;
         let cpu = CpuScheduler::new()?;
         cpu.interrupt(standard.wasmtime().clone());
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(EngineInner {
             settings,
             standard: Arc::new(standard),
             per_request: Mutex::default(),
@@ -156,7 +156,7 @@ impl Engine {
             compiler,
             cpu,
             event_loops: EventLoops::default(),
-            parts: Supervisor::default(),
+            supervisor: Supervisor::default(),
             default_memory_limit: default_memory_limit(),
             modules: Mutex::default(),
             choosing: tokio::sync::Mutex::default(),
@@ -289,8 +289,8 @@ impl Engine {
     }
 
     /// Supervises the listeners of containers, and other long-running tasks of the runtime.
-    pub fn parts(&self) -> &Supervisor {
-        &self.0.parts
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.0.supervisor
     }
 
     /// Whether the module with this `digest` is being loaded. That takes longer than a moment only if it is compiled,
@@ -325,7 +325,7 @@ impl Engine {
     }
 }
 
-impl Shared {
+impl EngineInner {
     /// Whether the file is a service that takes long to compile and is not in the cache. Commands are excluded, because
     /// they would run the slower code until they exit.
     fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {

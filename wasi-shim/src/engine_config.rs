@@ -78,7 +78,7 @@ pub fn engine(
                 tracing::warn!(
                     instances,
                     error = format!("{error:#}"),
-                    "no room for that many wasm instances"
+                    "no capacity for that many wasm instances"
                 );
                 instances /= 2;
             }
@@ -102,7 +102,7 @@ fn instances(kind: EngineKind, wanted: Option<u32>) -> u32 {
         tracing::warn!(
             wanted,
             possible,
-            "fewer wasm instances at once than asked for: raise vm.max_map_count (sysctl) for more"
+            "fewer wasm instances at once than requested: raise vm.max_map_count (sysctl) for more"
         );
     }
     wanted.unwrap_or(DEFAULT_INSTANCES).min(possible).max(1)

@@ -32,9 +32,11 @@ pub enum ExecError {
     )]
     NoProgram,
     #[error("the container does not run any more")]
-    Ended,
-    #[error("no room for another wasm instance: the container has as many as it may, or the node is full")]
-    NoRoom,
+    Exited,
+    #[error(
+        "no capacity for another wasm instance: the container has as many as it may, or the node is full"
+    )]
+    NoCapacity,
 }
 
 /// Standard streams that are not connected to the log.
@@ -55,9 +57,9 @@ impl Container {
             return Err(ExecError::NoProgram);
         }
         if self.exit_status().is_some() {
-            return Err(ExecError::Ended);
+            return Err(ExecError::Exited);
         }
-        let permit = container.tiers.instances().try_permit().ok_or(ExecError::NoRoom)?;
+        let permit = container.tiers.instances().try_permit().ok_or(ExecError::NoCapacity)?;
         let (stdin, input) = with_stdin.then(Stdin::new).unzip();
         let (stdout, stderr) = (PipeWriter::default(), PipeWriter::default());
         let readers = (stdout.reader(), stderr.reader());

@@ -12,7 +12,7 @@ pub struct Killed;
 
 /// The result of a guest's call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum Termination {
     /// The guest returned, or exited with this code.
     Exit(i32),
     /// The guest trapped, or a host function failed. With the backtrace.
@@ -23,7 +23,7 @@ pub enum Ending {
     Killed,
 }
 
-impl Ending {
+impl Termination {
     pub fn of(result: Result<i32, Error>) -> Self {
         match result {
             Ok(code) => Self::Exit(code),

@@ -94,7 +94,7 @@ impl FunctionCache {
 
     /// Records the duration of a look-up, and discards the file if look-ups take longer than compiling. With damaged
     /// pages, redb may read hundreds of megabytes for each.
-    fn note_look_up(&self, took: Duration) {
+    fn record_look_up(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let all = self.look_up_micros.fetch_add(micros, Relaxed) + micros;
         if self.look_ups.fetch_add(1, Relaxed) % LOOK_UPS == LOOK_UPS - 1 {
@@ -177,7 +177,7 @@ impl CacheStore for FunctionCache {
         let look_up = |database: &Database| {
             let began = Instant::now(); // Opening the file does not count.
             let found = find(database, key);
-            self.note_look_up(began.elapsed());
+            self.record_look_up(began.elapsed());
             found
         };
         self.with_database(look_up).flatten().map(Cow::Owned)

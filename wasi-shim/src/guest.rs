@@ -87,7 +87,7 @@ impl Environment {
 
     /// Writes to the container's log, once, that it has too many files or sockets open. WASI has no error for that.
     fn tell_of_limit(&self) {
-        if self.open_files.is_first_refusal() {
+        if self.open_files.is_first_rejection() {
             let text = "naru: the container has as many files and sockets open as it may; more are refused\n";
             self.log.write(LogStream::Stderr, text.as_bytes());
         }
@@ -229,20 +229,20 @@ impl Guest {
 
     /// Reserves a file or directory. `None` if the container has too many.
     pub fn reserve_file(&self) -> Option<FileReservation> {
-        let place = self.environment.open_files.reserve();
-        if place.is_none() {
+        let slot = self.environment.open_files.reserve();
+        if slot.is_none() {
             self.environment.tell_of_limit();
         }
-        place
+        slot
     }
 
     /// Whether a core module with `open` files may open another one.
-    pub fn has_room_for_file(&self, open: usize) -> bool {
-        let has_room = self.environment.open_files.has_room_beside(open);
-        if !has_room {
+    pub fn has_capacity_for_file(&self, open: usize) -> bool {
+        let has_capacity = self.environment.open_files.has_capacity_beside(open);
+        if !has_capacity {
             self.environment.tell_of_limit();
         }
-        has_room
+        has_capacity
     }
 
     pub fn close_socket(&mut self) {
@@ -297,7 +297,7 @@ fn is_allowed(pod: &Environment, sockets: &AtomicU32, address: SocketAddr, purpo
         // An accepted connection is a socket, too, and is closed if the container has too many.
         SocketAddrUse::TcpAccept => pod.open_socket(sockets),
         SocketAddrUse::UdpReceive => {
-            pod.network.note_sender(address);
+            pod.network.record_sender(address);
             true
         }
         SocketAddrUse::TcpConnect | SocketAddrUse::UdpSend => true,

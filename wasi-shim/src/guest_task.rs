@@ -17,11 +17,11 @@ const GRACE: Duration = Duration::from_secs(30);
 type Guest = Metered<dyn Future<Output = ()> + Send>;
 
 pub struct GuestTask {
-    state: State,
+    state: GuestTaskState,
     client: Arc<Client>,
 }
 
-enum State {
+enum GuestTaskState {
     Inline(Guest),
     /// The guest runs on the guest threads. Dropping the sender tells it that nobody reads the response any more.
     Detached {
@@ -32,18 +32,18 @@ enum State {
 
 impl GuestTask {
     pub fn new(guest: Guest, client: Arc<Client>) -> Self {
-        Self { state: State::Inline(guest), client }
+        Self { state: GuestTaskState::Inline(guest), client }
     }
 
     /// Polls the guest, unless it runs on the guest threads.
     pub fn poll(&mut self, context: &mut Context<'_>) {
-        let State::Inline(guest) = &mut self.state else { return };
+        let GuestTaskState::Inline(guest) = &mut self.state else { return };
         if guest.run().take_detach_request() {
             // The guest has not started: all recent requests of its container were long.
             return self.detach();
         }
         if Pin::new(&mut *guest).poll(context).is_ready() {
-            self.state = State::Finished;
+            self.state = GuestTaskState::Finished;
         } else if guest.run().take_detach_request() {
             self.detach();
         }
@@ -51,11 +51,13 @@ impl GuestTask {
 
     /// Whether the guest must be polled here.
     pub fn is_inline(&self) -> bool {
-        matches!(self.state, State::Inline(_))
+        matches!(self.state, GuestTaskState::Inline(_))
     }
 
     fn detach(&mut self) {
-        let State::Inline(guest) = mem::replace(&mut self.state, State::Finished) else { return };
+        let GuestTaskState::Inline(guest) = mem::replace(&mut self.state, GuestTaskState::Finished) else {
+            return;
+        };
         guest.run().set_detached();
         let (reader, gone) = oneshot::channel();
         let client = self.client.clone();
@@ -63,11 +65,11 @@ impl GuestTask {
             if finish(guest, gone, GRACE).await.is_err() {
                 let seconds = GRACE.as_secs();
                 client.log(&format!(
-                    "a guest was ended {seconds} s after its client had the answer, or was gone"
+                    "a guest was terminated {seconds} s after its client had the response, or was gone"
                 ));
             }
         });
-        self.state = State::Detached { _reader: reader };
+        self.state = GuestTaskState::Detached { _reader: reader };
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::{
 use crate::Module;
 
 /// How long a request waits for an instance.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The instance pool of an engine.
 pub struct InstancePool {
@@ -91,7 +91,7 @@ impl Instances {
     /// # Errors
     /// No instance became free in time.
     pub async fn permit(&self) -> Result<InstancePermit, NoInstance> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let take = async |free: &Arc<Semaphore>| {
             let permit = timeout_at(deadline, free.clone().acquire_many_owned(self.module.slots())).await;
             permit.ok().and_then(Result::ok)

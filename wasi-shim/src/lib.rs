@@ -52,7 +52,7 @@ pub use container::{
 pub use descriptors::Descriptors;
 pub use engine::{Engine, EngineSettings, LoadError, check};
 pub use exec::{Exec, ExecError};
-pub use files::{Folder, OpenFolder};
+pub use files::{HostDir, OpenDir};
 pub use module::{Module, ModuleKind};
 pub use network::{
     HttpBody, NetworkError, NetworkNamespace, PodNetwork, Protocol, RequestEvent, RequestObserver,

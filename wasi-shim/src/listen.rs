@@ -41,14 +41,14 @@ use crate::{
 const BACKLOG: u32 = 1024;
 
 /// The back-off after `accept` failed, for example because there are no free file descriptors.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// How long a stopping container waits for further connections, and on idle connections for further requests. It is a
 /// tenth of the grace period if that is less.
-pub const DRAIN_PAUSE: Duration = Duration::from_secs(1);
+pub const DRAIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The maximum number of drain delays that a listener waits while connections keep arriving. Some probes never stop.
-const PATIENCE: u32 = 5;
+const MAX_DRAIN_ROUNDS: u32 = 5;
 
 /// Makes the listeners for a port.
 pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
@@ -93,13 +93,13 @@ pub async fn accept(container: &Arc<ContainerState>, listener: &TcpListener) {
         };
         take(container, accepted).await;
     }
-    let drain_pause = container.drain_pause();
-    let end = Instant::now() + drain_pause * PATIENCE;
+    let drain_idle_time = container.drain_idle_time();
+    let end = Instant::now() + drain_idle_time * MAX_DRAIN_ROUNDS;
     // A container that never had a request is not known to any client.
     while container.requests.load(Relaxed) > 0 {
         tokio::select! {
             accepted = listener.accept() => take(container, accepted).await,
-            () = tokio::time::sleep_until(end.min(Instant::now() + drain_pause)) => break,
+            () = tokio::time::sleep_until(end.min(Instant::now() + drain_idle_time)) => break,
             () = container.killed.cancelled() => return,
         }
     }
@@ -117,7 +117,7 @@ async fn take(container: &Arc<ContainerState>, accepted: io::Result<(TcpStream, 
         }
         Err(error) => {
             tracing::warn!(container = container.name, %error, "cannot accept a connection");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
     }
 }
@@ -178,7 +178,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn answer(&self, request: Request<Incoming>) -> http::Response<HttpBody> {
+    async fn handle(&self, request: Request<Incoming>) -> http::Response<HttpBody> {
         let is_http2 = request.version() == Version::HTTP_2;
         if is_http2 {
             self.is_http2.store(true, Relaxed);
@@ -190,7 +190,7 @@ impl Connection {
         response
     }
 
-    fn note_move(&self) {
+    fn record_move(&self) {
         self.moves.fetch_add(1, Relaxed);
     }
 
@@ -203,7 +203,7 @@ impl Connection {
             if seen.replace(moves) == Some(moves) {
                 return;
             }
-            tokio::time::sleep(self.client.drain_pause()).await;
+            tokio::time::sleep(self.client.drain_idle_time()).await;
         }
     }
 }
@@ -214,11 +214,11 @@ async fn serve_connection(client: Arc<Client>, streams: Streams, stream: TcpStre
         Arc::new(Connection { client, stopping, is_http2: AtomicBool::new(false), moves: AtomicU64::new(0) });
     let service = service_fn(|request: Request<Incoming>| {
         let known = known.clone();
-        async move { Ok::<_, Infallible>(known.answer(request).await) }
+        async move { Ok::<_, Infallible>(known.handle(request).await) }
     });
     let (on_read, on_write) = (known.clone(), known.clone());
-    let stream = InspectWriter::new(stream, move |_: &[u8]| on_write.note_move());
-    let stream = InspectReader::new(stream, move |_: &[u8]| on_read.note_move());
+    let stream = InspectWriter::new(stream, move |_: &[u8]| on_write.record_move());
+    let stream = InspectReader::new(stream, move |_: &[u8]| on_read.record_move());
     let builder = auto::Builder::new(streams);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {

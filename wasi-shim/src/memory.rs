@@ -19,7 +19,7 @@ const TABLE_ELEMENT_BYTES: u64 = 8;
 /// The container has reached its memory limit. This error terminates the guest.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "out of memory: the container may use {limit} bytes, {used} are in use and {wanted} more were asked for"
+    "out of memory: the container may use {limit} bytes, {used} are in use and {wanted} more were requested"
 )]
 pub struct OutOfMemory {
     pub limit: u64,

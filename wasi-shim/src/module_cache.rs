@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_modules_are_found_in_a_private_folder() {
+    fn cached_modules_are_found_in_a_private_directory() {
         let (_dir, cache) = cache();
         assert!(cache.find("sha256:1").is_none());
         let path = cache.put("sha256:1", b"code").unwrap();

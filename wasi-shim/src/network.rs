@@ -46,7 +46,7 @@ pub enum Protocol {
 pub enum RequestEvent {
     Began,
     /// The response begins.
-    Answered {
+    Responded {
         after: Duration,
         is_error: bool,
     },
@@ -81,7 +81,7 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError>;
     /// Called for each sender of datagrams that a guest receives. The guest may reply to it, even if
     /// [`PodNetwork::connect`] would otherwise reject the address.
-    fn note_sender(&self, _sender: SocketAddr) {}
+    fn record_sender(&self, _sender: SocketAddr) {}
     /// Called for every request that the pod gets.
     fn observe(&self, _event: RequestEvent) {}
 }

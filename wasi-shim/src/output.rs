@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_passed_on_whole_and_the_last_one_when_the_instance_ends() {
+    fn lines_are_passed_on_whole_and_the_last_one_when_the_instance_exits() {
         check(&["a", "b\n", "c\nd\ne", "f"], &["ab\n", "c\nd\n", "ef"]);
         check(&[""], &[]);
     }

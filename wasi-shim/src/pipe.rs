@@ -23,19 +23,19 @@ const MAX_WAITING: usize = 1024;
 
 /// The writing end of an output stream. Clones share the stream.
 #[derive(Clone, Default)]
-pub struct PipeWriter(Arc<Mutex<Shared>>);
+pub struct PipeWriter(Arc<Mutex<PipeState>>);
 
 /// The reading end of a [`PipeWriter`].
-pub struct PipeReader(Arc<Mutex<Shared>>);
+pub struct PipeReader(Arc<Mutex<PipeState>>);
 
 #[derive(Default)]
-struct Shared {
+struct PipeState {
     waiting: BytesMut,
     reader: Option<Waker>,
     writers: Vec<Waker>,
 }
 
-impl Shared {
+impl PipeState {
     /// Wakes `writer` when there is capacity. A guest may request that any number of times.
     fn wait(&mut self, writer: &Waker) {
         if self.writers.iter().any(|waiting| waiting.will_wake(writer)) {
@@ -53,7 +53,7 @@ impl PipeWriter {
         PipeReader(self.0.clone())
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, PipeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -63,18 +63,18 @@ impl PipeWriter {
         shared.reader.take().inspect(Waker::wake_by_ref);
     }
 
-    fn room(&self) -> usize {
+    fn remaining(&self) -> usize {
         CAPACITY.saturating_sub(self.shared().waiting.len())
     }
 
-    fn poll_room(&self, context: &mut Context<'_>) -> Poll<usize> {
+    fn poll_capacity(&self, context: &mut Context<'_>) -> Poll<usize> {
         let mut shared = self.shared();
         match CAPACITY.saturating_sub(shared.waiting.len()) {
             0 => {
                 shared.wait(context.waker());
                 Poll::Pending
             }
-            room => Poll::Ready(room),
+            remaining => Poll::Ready(remaining),
         }
     }
 }
@@ -105,7 +105,7 @@ impl PipeReader {
         shared.waiting.split().freeze()
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, PipeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,7 +129,7 @@ impl StdoutStream for PipeWriter {
 #[async_trait::async_trait]
 impl Pollable for PipeWriter {
     async fn ready(&mut self) {
-        std::future::poll_fn(|context| self.poll_room(context)).await;
+        std::future::poll_fn(|context| self.poll_capacity(context)).await;
     }
 }
 
@@ -144,14 +144,14 @@ impl OutputStream for PipeWriter {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        Ok(self.room())
+        Ok(self.remaining())
     }
 }
 
 impl AsyncWrite for PipeWriter {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_room(context).map(|room| {
-            let accepted = bytes.len().min(room);
+        self.poll_capacity(context).map(|remaining| {
+            let accepted = bytes.len().min(remaining);
             self.put(&bytes[..accepted]);
             Ok(accepted)
         })

@@ -20,7 +20,7 @@ use crate::{
     HttpBody, Module, RequestEvent, Reuse,
     container::{Client, ContainerState},
     cpu_scheduler::{FREE_TICKS, GuestRun, Metered},
-    failure::Ending,
+    failure::Termination,
     guest::Guest,
     guest_task::GuestTask,
     instances::{InstancePermit, NoInstance},
@@ -74,44 +74,44 @@ pub async fn serve(client: &Arc<Client>, request: Request<HttpBody>) -> Response
         return plain(StatusCode::BAD_REQUEST, "the request names no host");
     }
     container.sample_cpu(container.requests.fetch_add(1, Relaxed));
-    let (began, underway) = (Instant::now(), Underway::new(client.clone()));
+    let (began, in_flight) = (Instant::now(), InFlight::new(client.clone()));
     container.environment.cpu.wait_for_quota().await;
     let start = match start(container).await {
         Ok(start) => start,
-        Err(response) => return answered(client, began, response),
+        Err(response) => return observe_response(client, began, response),
     };
     let run = start.run().clone();
     let (respond, response) = oneshot::channel();
-    let guest = run_guest(underway, start, request, Respond(respond));
+    let guest = run_guest(in_flight, start, request, Respond(respond));
     let task = GuestTask::new(Metered::new(run, Box::pin(guest)), client.clone());
-    let answer = answered(client, began, Answer { task: Some(task), response }.await);
+    let response = observe_response(client, began, ResponseFuture { task: Some(task), response }.await);
     if container.has_several_clients() {
         // Let the guests of other connections run first, so that all responses are sent one after another. Waking a
         // client once for several responses takes less time on this thread.
         tokio::task::yield_now().await;
     }
-    answer
+    response
 }
 
 /// A request in flight.
-struct Underway(Arc<Client>);
+struct InFlight(Arc<Client>);
 
-impl Underway {
+impl InFlight {
     fn new(client: Arc<Client>) -> Self {
         client.observe(RequestEvent::Began);
         Self(client)
     }
 }
 
-impl Drop for Underway {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.observe(RequestEvent::Ended);
     }
 }
 
-fn answered(client: &Client, began: Instant, response: Response<HttpBody>) -> Response<HttpBody> {
+fn observe_response(client: &Client, began: Instant, response: Response<HttpBody>) -> Response<HttpBody> {
     let is_error = response.status().is_server_error();
-    client.observe(RequestEvent::Answered { after: began.elapsed(), is_error });
+    client.observe(RequestEvent::Responded { after: began.elapsed(), is_error });
     response
 }
 
@@ -148,10 +148,10 @@ async fn wait_for_permit(
 }
 
 /// Runs the guest until it is finished or killed.
-async fn run_guest(underway: Underway, start: Start, request: Request<HttpBody>, respond: Respond) {
-    let container: &Arc<ContainerState> = &underway.0;
+async fn run_guest(in_flight: InFlight, start: Start, request: Request<HttpBody>, respond: Respond) {
+    let container: &Arc<ContainerState> = &in_flight.0;
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let failed = |error: &wasmtime::Error| report(container, &method, &uri, &Ending::of_error(error));
+    let failed = |error: &wasmtime::Error| report(container, &method, &uri, &Termination::of_error(error));
     let served = async {
         let mut instance = match start.instantiate().await {
             Ok(instance) => instance,
@@ -175,16 +175,17 @@ async fn run_guest(underway: Underway, start: Start, request: Request<HttpBody>,
     }
 }
 
-fn report(container: &ContainerState, method: &Method, uri: &Uri, ending: &Ending) {
-    match ending {
-        Ending::Killed | Ending::Stopped => {}
-        Ending::Trap(message) => container.log(&format!("{method} {}: {message}", uri.path())),
-        Ending::Exit(code) => {
-            container.log(&format!("{method} {}: the guest exited with {code}, unanswered", uri.path()));
+fn report(container: &ContainerState, method: &Method, uri: &Uri, termination: &Termination) {
+    match termination {
+        Termination::Killed | Termination::Stopped => {}
+        Termination::Trap(message) => container.log(&format!("{method} {}: {message}", uri.path())),
+        Termination::Exit(code) => {
+            container
+                .log(&format!("{method} {}: the guest exited with {code} without responding", uri.path()));
         }
-        Ending::OutOfMemory(message) => {
+        Termination::OutOfMemory(message) => {
             container.log(&format!("{method} {}: {message}", uri.path()));
-            container.end(ending);
+            container.terminate(termination);
         }
     }
 }
@@ -250,13 +251,13 @@ fn keep(container: &Arc<ContainerState>, mut instance: Instance) {
 }
 
 /// Polls the guest until there is a response.
-struct Answer {
+struct ResponseFuture {
     /// `None` after the response.
     task: Option<GuestTask>,
     response: oneshot::Receiver<GuestResponse>,
 }
 
-impl Future for Answer {
+impl Future for ResponseFuture {
     type Output = Response<HttpBody>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -277,7 +278,7 @@ impl Future for Answer {
 
 /// The client is only told that the guest failed. The cause is in the container's log.
 fn failed() -> Response<HttpBody> {
-    plain(StatusCode::INTERNAL_SERVER_ERROR, "the guest failed before it answered")
+    plain(StatusCode::INTERNAL_SERVER_ERROR, "the guest failed before it responded")
 }
 
 fn plain(status: StatusCode, text: &str) -> Response<HttpBody> {

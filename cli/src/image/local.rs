@@ -34,19 +34,19 @@ const QUEUE: usize = 4;
 /// Images in a temporary directory, which is removed on drop.
 pub struct LocalImages {
     images: ImageStore,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl LocalImages {
     pub fn open() -> anyhow::Result<Self> {
-        let folder = Builder::new().prefix("naru-image-").tempdir();
-        let folder = folder.context("cannot make a temporary folder")?;
+        let dir = Builder::new().prefix("naru-image-").tempdir();
+        let dir = dir.context("cannot make a temporary directory")?;
         let settings = Settings {
             registries: vec!["/etc/naru/certs.d".into()],
             keeps_layers_packed: true,
             ..Settings::default()
         };
-        Ok(Self { images: ImageStore::open_with(folder.path(), settings)?, _folder: folder })
+        Ok(Self { images: ImageStore::open_with(dir.path(), settings)?, _dir: dir })
     }
 
     /// Reads the images of an archive or directory.
@@ -166,9 +166,8 @@ fn replacement_for(file: &Path) -> io::Result<Option<TempPath>> {
         return Ok(None);
     }
     let permissions = earlier.as_ref().map_or(Permissions::from_mode(0o666), Metadata::permissions);
-    let folder = file.parent().unwrap_or(file);
-    let replacement = match Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(folder)
-    {
+    let dir = file.parent().unwrap_or(file);
+    let replacement = match Builder::new().prefix(".naru-image-").permissions(permissions).tempfile_in(dir) {
         // The file itself may be writable all the same.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
         made => made?,

@@ -147,7 +147,7 @@ pub struct Expression {
 
 /// Why an expression has no result, in Kubernetes' words.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum ExpressionError {
     #[error("{0}")]
     Failed(String),
     /// The budget is used up, so the remaining expressions are not evaluated either.
@@ -160,11 +160,11 @@ impl Expression {
         &self.source
     }
 
-    pub fn evaluate(&self, input: &Input, budget: &mut Budget) -> Result<Value, Failure> {
+    pub fn evaluate(&self, input: &Input, budget: &mut Budget) -> Result<Value, ExpressionError> {
         let program = self
             .program
             .as_ref()
-            .map_err(|problem| Failure::Failed(format!("compilation error: {problem}")))?;
+            .map_err(|problem| ExpressionError::Failed(format!("compilation error: {problem}")))?;
         let mut values =
             vec![input.object.clone(), input.old.clone(), input.request.clone(), input.namespace.clone()];
         values.extend(self.has_params.then(|| input.params.clone()));
@@ -172,9 +172,9 @@ impl Expression {
         values.extend(self.has_variables.then(|| input.variables.clone()));
         program.evaluate_within(CALL_STEPS, values, budget).map_err(|error| {
             if error == EvalError::TooExpensive && budget.left() == 0 {
-                return Failure::OutOfBudget;
+                return ExpressionError::OutOfBudget;
             }
-            Failure::Failed(format!("expression '{}' resulted in error: {error}", self.source))
+            ExpressionError::Failed(format!("expression '{}' resulted in error: {error}", self.source))
         })
     }
 }
@@ -205,8 +205,8 @@ impl Conditions {
             match condition.evaluate(input, &mut budget) {
                 Ok(Value::Bool(true)) => (),
                 Ok(_) => return Ok(false),
-                Err(failure @ Failure::OutOfBudget) => return Err(failure.to_string()),
-                Err(Failure::Failed(text)) => failures.push(text),
+                Err(failure @ ExpressionError::OutOfBudget) => return Err(failure.to_string()),
+                Err(ExpressionError::Failed(text)) => failures.push(text),
             }
         }
         failures.dedup();
@@ -380,6 +380,6 @@ mod tests {
             failure.to_string().ends_with("operation cancelled: actual cost limit exceeded"),
             "{failure}"
         );
-        assert_eq!(expression.evaluate(&input(deployment()), &mut budget), Err(Failure::OutOfBudget));
+        assert_eq!(expression.evaluate(&input(deployment()), &mut budget), Err(ExpressionError::OutOfBudget));
     }
 }

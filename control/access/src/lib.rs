@@ -5,7 +5,7 @@
 
 pub mod audit;
 pub mod auth;
-pub mod cluster_authority; // Finds the CA of a cluster that this host joins.
+pub mod cluster_ca; // Finds the CA of a cluster that this host joins.
 pub mod dialing; // Why connections to other servers fail.
 pub mod expressions;
 pub mod log_limit; // Log lines about events that may come in thousands.

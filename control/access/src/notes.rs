@@ -136,13 +136,13 @@ fn within_limits(mut warnings: Vec<String>) -> Vec<String> {
     if warnings.iter().map(length).sum::<usize>() <= MAX_WARNINGS {
         return warnings;
     }
-    let mut room = MAX_WARNINGS;
+    let mut remaining = MAX_WARNINGS;
     warnings.retain_mut(|text| {
         if let Some((end, _)) = text.char_indices().nth(MAX_CUT_WARNING) {
             text.truncate(end);
         }
-        let fits = length(text) <= room;
-        room = room.saturating_sub(length(text));
+        let fits = length(text) <= remaining;
+        remaining = remaining.saturating_sub(length(text));
         fits
     });
     warnings

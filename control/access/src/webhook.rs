@@ -23,15 +23,15 @@ use tokio_rustls::TlsConnector;
 use crate::{dialing, trust::client_tls};
 
 /// Largest response of a webhook, in bytes.
-const MAX_ANSWER_BYTES: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// Characters of an error response that are quoted.
 const MAX_SHOWN_CHARS: usize = 2048;
 /// Number of idle connections that are kept for later calls, and for how long.
 const MAX_IDLE: usize = 16;
-const IDLE_PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of attempts on transient errors, and the back-off after the first; each later back-off is 1.5 times as long.
 const ATTEMPTS: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 
 /// A webhook: its address, how to verify its certificate, and its idle connections.
 pub struct Webhook {
@@ -55,7 +55,7 @@ struct Connection {
 }
 
 /// Why an exchange failed.
-struct Failure {
+struct ExchangeError {
     problem: String,
     /// The server may have closed an idle connection just before it was used.
     is_hangup: bool,
@@ -63,7 +63,7 @@ struct Failure {
     is_busy: bool,
 }
 
-impl<T: std::fmt::Display> From<T> for Failure {
+impl<T: std::fmt::Display> From<T> for ExchangeError {
     fn from(problem: T) -> Self {
         Self { problem: problem.to_string(), is_hangup: false, is_busy: false }
     }
@@ -75,7 +75,7 @@ pub struct WebhookAddress<'a> {
     pub url: Option<&'a str>,
     pub service: Option<ServiceAddress<'a>>,
     /// CA certificates as PEM; if empty, this host's CAs are trusted.
-    pub authority: &'a [u8],
+    pub ca: &'a [u8],
 }
 
 #[derive(Debug, Clone, Default)]
@@ -108,7 +108,7 @@ impl Webhook {
             (None, None) => return Err("neither a URL nor a service is given".into()),
         };
         let uri: Uri = text.parse().map_err(|error| format!("{text:?} is no URL: {error}"))?;
-        let config = client_tls(address.authority)
+        let config = client_tls(address.ca)
             .map_err(|problem| format!("unable to load root certificates: {problem}"))?
             .with_no_client_auth();
         Ok(Self {
@@ -149,35 +149,35 @@ impl Webhook {
     ///
     /// # Errors
     /// The error of the last attempt.
-    pub async fn call_patiently(&self, review: &Value) -> Result<Value, String> {
-        let mut pause = FIRST_PAUSE;
+    pub async fn call_with_retries(&self, review: &Value) -> Result<Value, String> {
+        let mut backoff = INITIAL_BACKOFF;
         for _ in 1..ATTEMPTS {
             match self.attempt(review).await {
                 Err(failure) if failure.is_busy || failure.is_hangup => (),
                 outcome => return outcome.map_err(|failure| failure.problem),
             }
-            tokio::time::sleep(pause).await;
-            pause = pause * 3 / 2;
+            tokio::time::sleep(backoff).await;
+            backoff = backoff * 3 / 2;
         }
         self.call(review).await
     }
 
-    async fn attempt(&self, review: &Value) -> Result<Value, Failure> {
+    async fn attempt(&self, review: &Value) -> Result<Value, ExchangeError> {
         let called = tokio::time::timeout(self.timeout, self.exchange(review)).await;
         let result = called.unwrap_or_else(|_| Err("context deadline exceeded".into()));
         result.map_err(|failure| {
             let problem = format!("Post \"{}?{}\": {}", self.uri, self.query(), failure.problem);
-            Failure { problem, ..failure }
+            ExchangeError { problem, ..failure }
         })
     }
 
     /// The query of the URL, which tells the webhook our timeout.
     fn query(&self) -> String {
-        let patience = SignedDuration::try_from(self.timeout).unwrap_or_default();
-        format!("timeout={}", naru_model::duration::go(patience))
+        let timeout = SignedDuration::try_from(self.timeout).unwrap_or_default();
+        format!("timeout={}", naru_model::duration::go(timeout))
     }
 
-    async fn exchange(&self, review: &Value) -> Result<Value, Failure> {
+    async fn exchange(&self, review: &Value) -> Result<Value, ExchangeError> {
         let body = Bytes::from(review.to_string());
         let host = self.address()?;
         if let Some(connection) = self.take_idle(&host) {
@@ -193,7 +193,7 @@ impl Webhook {
     fn take_idle(&self, host: &str) -> Option<Connection> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some((since, connection)) = idle.pop() {
-            if since.elapsed() < IDLE_PATIENCE && !connection.sender.is_closed() && connection.host == host {
+            if since.elapsed() < IDLE_TIMEOUT && !connection.sender.is_closed() && connection.host == host {
                 return Some(connection);
             }
         }
@@ -215,7 +215,7 @@ impl Webhook {
         self.uri.port_u16().unwrap_or(443)
     }
 
-    async fn connect(&self, host: String) -> Result<Connection, Failure> {
+    async fn connect(&self, host: String) -> Result<Connection, ExchangeError> {
         let stream = dial(&host, self.port()).await?;
         let name = self.server_name.as_deref().unwrap_or(without_brackets(self.host()?));
         let name = ServerName::try_from(name.to_owned())?;
@@ -226,7 +226,7 @@ impl Webhook {
         Ok(Connection { host, sender })
     }
 
-    async fn send(&self, mut connection: Connection, body: Bytes) -> Result<Value, Failure> {
+    async fn send(&self, mut connection: Connection, body: Bytes) -> Result<Value, ExchangeError> {
         let mut request = Request::builder()
             .method(Method::POST)
             .uri(format!("{}?{}", self.uri.path(), self.query()))
@@ -237,18 +237,18 @@ impl Webhook {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(header::AUTHORIZATION, authorization.clone());
         }
-        let hangup = |error: hyper::Error| Failure {
+        let hangup = |error: hyper::Error| ExchangeError {
             is_hangup: error.is_canceled() || error.is_closed() || error.is_incomplete_message(),
             ..error.into()
         };
         connection.sender.ready().await.map_err(hangup)?;
         let response = connection.sender.send_request(request).await.map_err(hangup)?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await?.to_bytes();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await?.to_bytes();
         self.keep_idle(connection);
         if !status.is_success() {
             let is_busy = matches!(status.as_u16(), 429 | 500 | 504);
-            return Err(Failure { is_busy, ..status_error(status, &body).into() });
+            return Err(ExchangeError { is_busy, ..status_error(status, &body).into() });
         }
         Ok(serde_json::from_slice(&body)?)
     }
@@ -338,15 +338,15 @@ mod tests {
 
     #[test]
     fn an_error_status_of_a_webhook_quotes_its_body() {
-        let refusal =
+        let rejection =
             |code, body: &str| status_error(StatusCode::from_u16(code).expect("a code"), body.as_bytes());
         assert_eq!(
-            refusal(500, "oops \"x\"\n"),
+            rejection(500, "oops \"x\"\n"),
             r#"an error on the server ("oops \"x\"") has prevented the request from succeeding"#
         );
-        assert_eq!(refusal(404, ""), "the server could not find the requested resource");
+        assert_eq!(rejection(404, ""), "the server could not find the requested resource");
         let told = "the server responded with the status code 418 but did not return more information";
-        assert_eq!(refusal(418, "teapot"), told);
+        assert_eq!(rejection(418, "teapot"), told);
     }
 
     #[test]

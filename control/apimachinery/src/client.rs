@@ -17,7 +17,7 @@ use crate::{AnyObject, Catalog, Served};
 
 /// The target of an update: the whole object or a subresource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum Subresource {
     Whole,
     Status,
     /// The `approval` subresource of a certificate signing request.
@@ -30,9 +30,9 @@ pub enum Part {
     Scale,
 }
 
-impl Part {
+impl Subresource {
     /// The subresource's name; "" for the whole object.
-    pub fn subresource(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Whole => "",
             Self::Status => "status",
@@ -60,10 +60,15 @@ pub trait ApiWriter: Send + Sync {
     async fn update(
         &self,
         target: Target<'_>,
-        part: Part,
+        subresource: Subresource,
         object: Box<dyn AnyObject>,
     ) -> Result<Arc<Entry>, ApiError>;
-    async fn patch(&self, target: Target<'_>, part: Part, patch: Patch) -> Result<Arc<Entry>, ApiError>;
+    async fn patch(
+        &self,
+        target: Target<'_>,
+        subresource: Subresource,
+        patch: Patch,
+    ) -> Result<Arc<Entry>, ApiError>;
     async fn delete(&self, target: Target<'_>, options: Delete) -> Result<(), ApiError>;
     async fn update_scale(&self, target: Target<'_>, scale: Scale) -> Result<(), ApiError>;
     async fn bind(&self, target: Target<'_>, binding: Binding) -> Result<(), ApiError>;
@@ -121,11 +126,11 @@ impl ApiClient {
 
     /// Replaces the object; a `resourceVersion` in it is a precondition.
     pub async fn update<T: Object>(&self, object: &T) -> Result<Arc<Entry>, ApiError> {
-        self.put(object, Part::Whole).await
+        self.put(object, Subresource::Whole).await
     }
 
     pub async fn update_status<T: Object>(&self, object: &T) -> Result<Arc<Entry>, ApiError> {
-        self.put(object, Part::Status).await
+        self.put(object, Subresource::Status).await
     }
 
     /// Patches an object. `subresource` is "" or, say, `status`.
@@ -137,7 +142,9 @@ impl ApiClient {
         patch: Patch,
     ) -> Result<Arc<Entry>, ApiError> {
         let served = self.served::<T>()?;
-        self.writer.patch(Target { served: &served, namespace, name }, part(subresource)?, patch).await
+        self.writer
+            .patch(Target { served: &served, namespace, name }, parse_subresource(subresource)?, patch)
+            .await
     }
 
     pub async fn delete<T: Object>(
@@ -173,7 +180,9 @@ impl ApiClient {
         patch: Patch,
     ) -> Result<Arc<Entry>, ApiError> {
         let served = self.named(resource)?;
-        self.writer.patch(Target { served: &served, namespace, name }, part(subresource)?, patch).await
+        self.writer
+            .patch(Target { served: &served, namespace, name }, parse_subresource(subresource)?, patch)
+            .await
     }
 
     /// Sets the number of replicas of an object of any scalable kind, if the object still has this uid.
@@ -218,10 +227,10 @@ impl ApiClient {
         self.catalog.kinds().stored().map(|served| served.info.clone()).collect()
     }
 
-    async fn put<T: Object>(&self, object: &T, part: Part) -> Result<Arc<Entry>, ApiError> {
+    async fn put<T: Object>(&self, object: &T, subresource: Subresource) -> Result<Arc<Entry>, ApiError> {
         let served = self.served::<T>()?;
         let target = Target { served: &served, namespace: object.namespace(), name: object.name() };
-        self.writer.update(target, part, Box::new(object.clone())).await
+        self.writer.update(target, subresource, Box::new(object.clone())).await
     }
 
     fn served<T: Object>(&self) -> Result<Arc<Served>, ApiError> {
@@ -233,12 +242,12 @@ impl ApiClient {
     }
 }
 
-fn part(subresource: &str) -> Result<Part, ApiError> {
+fn parse_subresource(subresource: &str) -> Result<Subresource, ApiError> {
     match subresource {
-        "" => Ok(Part::Whole),
-        "status" => Ok(Part::Status),
-        "approval" => Ok(Part::Approval),
-        "finalize" => Ok(Part::Finalize),
+        "" => Ok(Subresource::Whole),
+        "status" => Ok(Subresource::Status),
+        "approval" => Ok(Subresource::Approval),
+        "finalize" => Ok(Subresource::Finalize),
         _ => Err(ApiError::NoSuchPath),
     }
 }

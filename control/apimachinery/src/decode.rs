@@ -107,11 +107,11 @@ pub fn object(served: &Served, text: &Text, validation: FieldValidation) -> Resu
         }
     };
     let object = result.map_err(|error| undecodable_body(served, json, &error))?;
-    let refusal = |why: &str| cannot_be_handled(served, served.info.kind, why);
+    let rejection = |why: &str| cannot_be_handled(served, served.info.kind, why);
     if let Some(why) = wrong_time(served, &unusual_times) {
-        return Err(refusal(&why));
+        return Err(rejection(&why));
     }
-    object.check_quantities().map_err(|error| refusal(&error.to_string()))?;
+    object.check_quantities().map_err(|error| rejection(&error.to_string()))?;
     let mut problems = Vec::new();
     if validation != FieldValidation::Ignore {
         add(&mut problems, repeated_keys(&text.repeated, validation));
@@ -126,7 +126,7 @@ pub fn object(served: &Served, text: &Text, validation: FieldValidation) -> Resu
         };
         add(&mut problems, fields.iter().map(problem_of));
     }
-    Ok((object, apply_validation(problems, validation, refusal)?))
+    Ok((object, apply_validation(problems, validation, rejection)?))
 }
 
 /// Removes zero values that Go would not keep. Returns whether there were any.
@@ -337,15 +337,15 @@ pub fn patched(
             .and_then(|stored| served.kind.decode_value(stored, &mut unknown)),
     };
     let object = decoded.map_err(|error| invalid_patch_result(served, &shown, &error))?;
-    let refusal = |why: &str| match shown() {
+    let rejection = |why: &str| match shown() {
         Ok(shown) => invalid_patch(shown.text(), why),
         Err(error) => error,
     };
     if let Some(why) = wrong_time(served, &times) {
-        return Err(refusal(&why));
+        return Err(rejection(&why));
     }
-    object.check_quantities().map_err(|error| refusal(&error.to_string()))?;
-    Ok((object, apply_validation(problems, validation, refusal)?))
+    object.check_quantities().map_err(|error| rejection(&error.to_string()))?;
+    Ok((object, apply_validation(problems, validation, rejection)?))
 }
 
 /// Whether a value needs the special treatment in [`patched`].
@@ -392,11 +392,11 @@ fn add(problems: &mut Vec<String>, more: impl IntoIterator<Item = String>) {
 fn apply_validation(
     problems: Vec<String>,
     validation: FieldValidation,
-    refusal: impl FnOnce(&str) -> ApiError,
+    rejection: impl FnOnce(&str) -> ApiError,
 ) -> Result<Vec<String>, ApiError> {
     match validation {
         FieldValidation::Strict if !problems.is_empty() => {
-            Err(refusal(&format!("strict decoding error: {}", problems.join(", "))))
+            Err(rejection(&format!("strict decoding error: {}", problems.join(", "))))
         }
         FieldValidation::Ignore => Ok(Vec::new()),
         _ => Ok(problems),

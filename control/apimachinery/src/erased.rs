@@ -255,11 +255,11 @@ impl<K: Kind> ErasedKind for Erase<K> {
     }
 
     fn decode(&self, json: &[u8], unknown: OnUnknown<'_>) -> Result<Box<dyn AnyObject>, DecodeError> {
-        Ok(Box::new(json::from_slice_noting::<K::Object>(json, unknown)?))
+        Ok(Box::new(json::from_slice_reporting::<K::Object>(json, unknown)?))
     }
 
     fn decode_value(&self, value: Value, unknown: OnUnknown<'_>) -> Result<Box<dyn AnyObject>, DecodeError> {
-        Ok(Box::new(json::from_value_noting::<K::Object>(&value, unknown)?))
+        Ok(Box::new(json::from_value_reporting::<K::Object>(&value, unknown)?))
     }
 
     fn load(&self, entry: &Entry) -> Result<Arc<dyn AnyObject>, serde_json::Error> {

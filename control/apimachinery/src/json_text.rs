@@ -213,7 +213,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Records a string if it may be a time in an unusual notation, up to [`MOST_TIMES`].
-    fn note_time(&mut self, text: &[u8], has_micros: bool) {
+    fn record_time(&mut self, text: &[u8], has_micros: bool) {
         if self.unusual_times.len() == MOST_TIMES
             || rfc3339::is_plain(text, has_micros)
             || length(&self.path) > MAX_PATH
@@ -242,7 +242,7 @@ impl<'a> Scanner<'a> {
         self.path.pop();
     }
 
-    fn note_problem(&mut self, kind: fn(String) -> FieldProblem) {
+    fn record_problem(&mut self, kind: fn(String) -> FieldProblem) {
         if self.field_problems.len() < MOST_PROBLEMS {
             let mut place = self.place();
             place.truncate(place.floor_char_boundary(MAX_PATH));
@@ -272,7 +272,7 @@ impl<'a> Scanner<'a> {
             b'"' => {
                 let text = self.string()?;
                 if let Some(has_micros) = self.times.filter(|_| may_be_time(text)) {
-                    self.note_time(text, has_micros);
+                    self.record_time(text, has_micros);
                 }
                 Some(())
             }
@@ -327,7 +327,7 @@ impl<'a> Scanner<'a> {
                     let is_unknown = self.leads.contains(&"");
                     if (is_unknown || is_known) && told.len() < MOST_PROBLEMS && !told.contains(&name) {
                         told.push(name);
-                        self.note_problem(if is_unknown {
+                        self.record_problem(if is_unknown {
                             FieldProblem::Unknown
                         } else {
                             FieldProblem::Duplicate

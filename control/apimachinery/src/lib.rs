@@ -23,7 +23,7 @@ mod version_conversion; // Converts between the versions of a resource.
 pub mod yaml_text; // YAML bodies, with duplicate keys.
 
 pub use capabilities::Scale;
-pub use client::{ApiClient, ApiWriter, Part, Target};
+pub use client::{ApiClient, ApiWriter, Subresource, Target};
 pub use erased::{AnyObject, ErasedKind};
 pub use kind::{Behavior, Column, Context, Kind};
 pub use served::{Catalog, Conversion, Kinds, Served};

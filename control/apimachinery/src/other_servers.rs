@@ -17,12 +17,12 @@ use crate::{pod_traffic::TrafficCounts, resource_usage::Usages};
 pub trait OtherServers: Send + Sync {
     /// Deletes all objects of a namespace on these servers, and returns what is left. `versions` are their
     /// API versions (`shop.example.com/v1`).
-    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, Found>;
+    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, RemainingContent>;
 }
 
 /// The contents of a namespace on other servers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct RemainingContent {
     /// API versions (`shop.example.com/v1`) whose server does not list its resources.
     pub undiscovered: BTreeSet<String>,
     /// Errors from listing and deleting objects.
@@ -33,7 +33,7 @@ pub struct Found {
     pub finalizers: BTreeMap<String, usize>,
 }
 
-impl Found {
+impl RemainingContent {
     pub fn is_nothing(&self) -> bool {
         *self == Self::default()
     }
@@ -48,7 +48,7 @@ pub trait MetricsApis: Send + Sync {
     ///
     /// # Errors
     /// The server's error message, or that of Go's client if there is none.
-    fn ask<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>>;
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>>;
 }
 
 /// A query for metrics of another API server.

@@ -94,7 +94,7 @@ fn measure(fairness: &Fairness, request: &Request, threads: usize) -> Duration {
             for _ in 0..BATCH {
                 let schema = fairness.classify(&request.user, &request.attributes);
                 let seat = fairness.seat(&schema, 1, &request.user, &request.attributes, "/").now_or_never();
-                let permit = seat.expect("there is room").unwrap_or_else(|_| panic!("there is room"));
+                let permit = seat.expect("there is capacity").unwrap_or_else(|_| panic!("there is capacity"));
                 std::hint::black_box(&permit);
             }
             served += BATCH;

@@ -8,11 +8,11 @@ use std::{
 use async_trait::async_trait;
 use k8s_openapi::api::{autoscaling::v1::Scale, core::v1::Binding};
 use naru_access::{
-    audit::{self, Answer},
+    audit::{self, AuditedResponse},
     auth::User,
     notes::Notes,
 };
-use naru_apimachinery::{AnyObject, ApiClient, ApiWriter, Part, Target};
+use naru_apimachinery::{AnyObject, ApiClient, ApiWriter, Subresource, Target};
 use naru_model::{ApiError, Delete, Patch};
 use naru_store::Entry;
 
@@ -43,21 +43,26 @@ impl ApiWriter for Writer {
     async fn update(
         &self,
         target: Target<'_>,
-        part: Part,
+        subresource: Subresource,
         object: Box<dyn AnyObject>,
     ) -> Result<Arc<Entry>, ApiError> {
         let notes = self.notes();
         let call = self.call(target, &notes);
         let make = |_: Option<&Arc<Entry>>| Ok(object.boxed());
-        let work = pin!(async { written(self.registry.update(&call, part, make).await?) });
-        self.carry_out(&call, "update", part.subresource(), work).await
+        let work = pin!(async { written(self.registry.update(&call, subresource, make).await?) });
+        self.carry_out(&call, "update", subresource.name(), work).await
     }
 
-    async fn patch(&self, target: Target<'_>, part: Part, patch: Patch) -> Result<Arc<Entry>, ApiError> {
+    async fn patch(
+        &self,
+        target: Target<'_>,
+        subresource: Subresource,
+        patch: Patch,
+    ) -> Result<Arc<Entry>, ApiError> {
         let notes = self.notes();
         let call = self.call(target, &notes);
-        let work = pin!(async { written(self.registry.patch(&call, part, &patch, &[]).await?) });
-        self.carry_out(&call, "patch", part.subresource(), work).await
+        let work = pin!(async { written(self.registry.patch(&call, subresource, &patch, &[]).await?) });
+        self.carry_out(&call, "patch", subresource.name(), work).await
     }
 
     async fn delete(&self, target: Target<'_>, options: Delete) -> Result<(), ApiError> {
@@ -108,11 +113,13 @@ impl Writer {
         match &done {
             Ok(_) => {
                 let code = if verb == "create" { 201 } else { 200 };
-                record.answered(Answer { code, body: None }, false).await;
+                record.record_response(AuditedResponse { code, body: None }, false).await;
             }
             Err(error) => {
                 let status = serde_json::to_vec(&error.to_status()).unwrap_or_default().into();
-                record.answered(Answer { code: error.code(), body: Some(&status) }, false).await;
+                record
+                    .record_response(AuditedResponse { code: error.code(), body: Some(&status) }, false)
+                    .await;
             }
         }
         done

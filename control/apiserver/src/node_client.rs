@@ -79,8 +79,8 @@ where
         request.headers_mut().insert(header::HOST, host);
     }
     let url = format!("https://{}{}", agent.address(), request.uri());
-    let answer = agent.send(request, shutdown).await;
-    answer.map_err(|error| ApiError::Internal(format!("Get {url:?}: {error}")))
+    let response = agent.send(request, shutdown).await;
+    response.map_err(|error| ApiError::Internal(format!("Get {url:?}: {error}")))
 }
 
 /// Address and port of the agent of `node`.
@@ -111,11 +111,11 @@ fn agent_of(store: &Store, node: &str) -> Result<(IpAddr, u16), ApiError> {
 
 /// The name of the requested container. It must be given if the pod has several; init containers count if
 /// `with_init`.
-pub fn container(pod: &str, spec: &PodSpec, asked: &str, with_init: bool) -> Result<String, ApiError> {
+pub fn container(pod: &str, spec: &PodSpec, requested: &str, with_init: bool) -> Result<String, ApiError> {
     let containers: Vec<&str> = spec.containers.iter().map(|container| container.name.as_str()).collect();
     let init: Vec<&str> =
         spec.init_containers.iter().flatten().map(|container| container.name.as_str()).collect();
-    if asked.is_empty() {
+    if requested.is_empty() {
         return match (containers.as_slice(), init.is_empty() || !with_init) {
             ([one], true) => Ok((*one).into()),
             _ => {
@@ -130,11 +130,11 @@ pub fn container(pod: &str, spec: &PodSpec, asked: &str, with_init: bool) -> Res
             }
         };
     }
-    let ephemeral = spec.ephemeral_containers.iter().flatten().any(|container| container.name == asked);
-    if containers.contains(&asked) || init.contains(&asked) || ephemeral {
-        return Ok(asked.into());
+    let ephemeral = spec.ephemeral_containers.iter().flatten().any(|container| container.name == requested);
+    if containers.contains(&requested) || init.contains(&requested) || ephemeral {
+        return Ok(requested.into());
     }
-    Err(ApiError::BadRequest(format!("container {asked} is not valid for pod {pod}")))
+    Err(ApiError::BadRequest(format!("container {requested} is not valid for pod {pod}")))
 }
 
 #[cfg(test)]
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn the_container_must_be_named_for_pods_with_several() {
-        let choose = |names: &[&str], asked| {
-            container("web", &spec(names), asked, true).map_err(|error| error.to_string())
+        let choose = |names: &[&str], requested| {
+            container("web", &spec(names), requested, true).map_err(|error| error.to_string())
         };
         assert_eq!(choose(&["a"], ""), Ok("a".into()));
         assert_eq!(

@@ -36,7 +36,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_mins(1);
 /// Timeout for one agent's counts. It must stay below the age up to which counts let a workload sleep (3 s in
 /// `idle_workloads`). Otherwise, one agent that hangs makes all counts too old.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before reconnecting to an agent.
 const RETRY: Duration = Duration::from_millis(300);
 const CONCURRENT_READINGS: usize = 16;
@@ -44,9 +44,9 @@ const MAX_BYTES: usize = 64 << 20;
 
 /// The request counts of all nodes.
 #[derive(Clone)]
-pub struct NodeTraffic(Arc<Shared>);
+pub struct NodeTraffic(Arc<NodeTrafficInner>);
 
-struct Shared {
+struct NodeTrafficInner {
     store: Store,
     nodes: NodeClient,
     shutdown: CancellationToken,
@@ -59,7 +59,7 @@ type History = VecDeque<(Instant, Arc<TrafficCounts>)>;
 
 impl NodeTraffic {
     pub fn new(store: Store, nodes: NodeClient, shutdown: CancellationToken) -> Self {
-        Self(Arc::new(Shared { store, nodes, shutdown, history: Mutex::default() }))
+        Self(Arc::new(NodeTrafficInner { store, nodes, shutdown, history: Mutex::default() }))
     }
 
     /// The newest counts, and older ones to compare them with.
@@ -94,11 +94,11 @@ impl TrafficReports for NodeTraffic {
     }
 }
 
-impl Shared {
+impl NodeTrafficInner {
     async fn counts(&self) -> Arc<TrafficCounts> {
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         let mut history = self.history.lock().await;
-        if let Some((_, counts)) = history.back().filter(|(began_at, _)| *began_at + MAX_AGE > asked_at) {
+        if let Some((_, counts)) = history.back().filter(|(began_at, _)| *began_at + MAX_AGE > requested_at) {
             return counts.clone();
         }
         let began_at = Instant::now();
@@ -117,8 +117,8 @@ impl Shared {
     async fn read(&self) -> TrafficCounts {
         let taken_at = Timestamp::now();
         let readings = self.ready_nodes().into_iter().map(async |node| {
-            let read = tokio::time::timeout(PATIENCE, self.read_node(&node)).await;
-            match read.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}"))) {
+            let read = tokio::time::timeout(TIMEOUT, self.read_node(&node)).await;
+            match read.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}"))) {
                 Ok(pods) => Some((node, pods)),
                 Err(why) => {
                     tracing::debug!(node, why, "cannot read the requests of a node's pods");
@@ -131,12 +131,12 @@ impl Shared {
     }
 
     async fn read_node(&self, node: &str) -> Result<Vec<PodTraffic>, String> {
-        let answer = self.nodes.get(&self.store, node, "/traffic", &self.shutdown).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        if !answer.status().is_success() {
-            return Err(format!("answered with {}", answer.status()));
+        let response = self.nodes.get(&self.store, node, "/traffic", &self.shutdown).await;
+        let response = response.map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("responded with {}", response.status()));
         }
-        let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await;
+        let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         serde_json::from_slice(&body).map_err(|error| error.to_string())
     }
@@ -170,8 +170,8 @@ impl Shared {
         gone: CancellationToken,
     ) {
         while !gone.is_cancelled() {
-            let answer = self.follow_answer(&node, &changes);
-            if let Some(Err(why)) = gone.run_until_cancelled(answer).await {
+            let response = self.follow_response(&node, &changes);
+            if let Some(Err(why)) = gone.run_until_cancelled(response).await {
                 tracing::debug!(node, why, "a node does not tell which services are wanted");
             }
             // No connections wait at a node or runtime that is gone.
@@ -181,14 +181,18 @@ impl Shared {
     }
 
     /// Forwards each line, until the response ends.
-    async fn follow_answer(&self, node: &str, changes: &mpsc::Sender<WantedServices>) -> Result<(), String> {
-        let answer = self.nodes.get(&self.store, node, "/wanted", &self.shutdown).await;
-        let mut answer = answer.map_err(|error| error.to_string())?;
-        if !answer.status().is_success() {
-            return Err(format!("answered with {}", answer.status()));
+    async fn follow_response(
+        &self,
+        node: &str,
+        changes: &mpsc::Sender<WantedServices>,
+    ) -> Result<(), String> {
+        let response = self.nodes.get(&self.store, node, "/wanted", &self.shutdown).await;
+        let mut response = response.map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("responded with {}", response.status()));
         }
         let mut text = Vec::new();
-        while let Some(frame) = answer.body_mut().frame().await {
+        while let Some(frame) = response.body_mut().frame().await {
             let Ok(data) = frame.map_err(|error| error.to_string())?.into_data() else { continue };
             text.extend_from_slice(&data);
             if text.len() > MAX_BYTES {

@@ -18,7 +18,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server to which requests are forwarded.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl Upstream {
         B::Error: Into<Box<dyn StdError + Send + Sync>>,
     {
         let address = self.address();
-        let connected = tokio::time::timeout(CONNECT_PATIENCE, self.connect(shutdown)).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(shutdown)).await;
         let mut sender = connected.map_err(|_| UpstreamError::TimedOut(address))??;
         sender.send_request(request).await.map_err(UpstreamError::Failed)
     }

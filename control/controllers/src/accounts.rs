@@ -37,10 +37,10 @@ impl Controller for ServiceAccounts {
         "service-account-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let is_gone =
             change.is_deleted && change.is::<ServiceAccount>() && change.entry.key.name() == ACCOUNT;
-        look_at_namespace(change, is_gone, look);
+        enqueue_namespace(change, is_gone, enqueue);
     }
 
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan {
@@ -58,9 +58,9 @@ impl Controller for RootCa {
         "root-ca-cert-publisher"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let is_ours = change.is::<ConfigMap>() && change.entry.key.name() == ROOT_CA;
-        look_at_namespace(change, is_ours, look);
+        enqueue_namespace(change, is_ours, enqueue);
     }
 
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan {
@@ -85,11 +85,11 @@ impl Controller for RootCa {
     }
 }
 
-fn look_at_namespace(change: &Change<'_>, is_content: bool, look: &mut dyn FnMut(Key)) {
+fn enqueue_namespace(change: &Change<'_>, is_content: bool, enqueue: &mut dyn FnMut(Key)) {
     if change.is::<Namespace>() {
-        look(change.entry.key.clone());
+        enqueue(change.entry.key.clone());
     } else if is_content {
-        look(key_of::<Namespace>("", change.entry.key.namespace()));
+        enqueue(key_of::<Namespace>("", change.entry.key.namespace()));
     }
 }
 

@@ -17,14 +17,14 @@ impl Controller for BootstrapTokens {
         "token-cleaner"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         let expires = || {
             let secret = change.entry.typed::<Secret>();
             secret.is_ok_and(|secret| bootstrap_expiration(&secret).is_some())
         };
         if change.is::<Secret>() && !change.is_deleted && key.namespace() == "kube-system" && expires() {
-            look(key.clone());
+            enqueue(key.clone());
         }
     }
 
@@ -38,7 +38,7 @@ impl Controller for BootstrapTokens {
         if wait.is_zero() {
             plan.then([Write::delete(&*secret)]);
         } else {
-            plan.look_again(wait);
+            plan.requeue_after(wait);
         }
         plan
     }
@@ -65,16 +65,16 @@ mod tests {
             });
             cluster.add(serde_json::from_value::<Secret>(secret).expect("a secret"));
         }
-        let mut look = |seconds| {
+        let mut reconcile = |seconds| {
             cluster.advance(seconds);
             let plans = ["short", "odd", "endless"]
-                .map(|name| cluster.look(&BootstrapTokens, &key_of::<Secret>("kube-system", name)));
+                .map(|name| cluster.reconcile(&BootstrapTokens, &key_of::<Secret>("kube-system", name)));
             let left = cluster.list::<Secret>();
             let left: Vec<_> = left.iter().filter_map(|secret| secret.metadata.name.clone()).collect();
             (plans[0].again.map(|wait| wait.as_secs()), left)
         };
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        assert_eq!(look(0), (Some(60), names(&["endless", "short"])));
-        assert_eq!(look(60), (None, names(&["endless"])));
+        assert_eq!(reconcile(0), (Some(60), names(&["endless", "short"])));
+        assert_eq!(reconcile(60), (None, names(&["endless"])));
     }
 }

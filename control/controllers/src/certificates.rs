@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use naru_access::auth::{
     Attributes, Authorizer, User,
-    signing::{Authority, SigningRequest},
+    signing::{CertificateAuthority, SigningRequest},
 };
 use naru_model::{Object, Patch};
 use naru_store::Key;
@@ -26,7 +26,7 @@ const KEEP_PENDING: SignedDuration = SignedDuration::from_hours(24);
 
 /// The key is a CertificateSigningRequest.
 pub struct Certificates {
-    pub authority: Arc<Authority>,
+    pub ca: Arc<CertificateAuthority>,
     pub authorizer: Arc<Authorizer>,
 }
 
@@ -35,9 +35,9 @@ impl Controller for Certificates {
         "certificate-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<CertificateSigningRequest>() && !change.is_deleted {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
@@ -101,14 +101,15 @@ impl Certificates {
         if ![CLIENT, KUBELET_CLIENT, KUBELET_SERVING].contains(&signer) {
             return None;
         }
-        let asked = request.spec.expiration_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
-        let validity = asked.unwrap_or(MAX_VALIDITY).min(MAX_VALIDITY);
+        let requested_validity =
+            request.spec.expiration_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
+        let validity = requested_validity.unwrap_or(MAX_VALIDITY).min(MAX_VALIDITY);
         let issue = || {
             let requested =
                 SigningRequest::parse(&request.spec.request.0).ok_or("the request cannot be read")?;
             check(signer, &requested, request)?;
             let usages = request.spec.usages.as_deref().unwrap_or_default();
-            self.authority.sign(requested, usages, now, validity)
+            self.ca.sign(requested, usages, now, validity)
         };
         Some(issue())
     }
@@ -223,18 +224,18 @@ mod tests {
     struct Desk {
         cluster: SimulatedCluster,
         controller: Certificates,
-        _folder: tempfile::TempDir,
+        _dir: tempfile::TempDir,
     }
 
     impl Desk {
         fn new() -> Self {
-            let folder = tempfile::tempdir().expect("a folder");
-            let authority = Pki::open(folder.path(), &["localhost".into()]).expect("an authority").signer();
+            let dir = tempfile::tempdir().expect("a directory");
+            let ca = Pki::open(dir.path(), &["localhost".into()]).expect("a CA").signer();
             let authorizer = Arc::new(Authorizer::of_defaults());
             Self {
                 cluster: SimulatedCluster::default(),
-                controller: Certificates { authority, authorizer },
-                _folder: folder,
+                controller: Certificates { ca, authorizer },
+                _dir: dir,
             }
         }
 
@@ -336,7 +337,7 @@ mod tests {
     #[test]
     fn node_certificates_are_approved_automatically_only_for_authorized_requesters() {
         let node = [(DnType::CommonName, "system:node:amber"), (DnType::OrganizationName, "system:nodes")];
-        let ask = |username: &str, group: &str| {
+        let request_by = |username: &str, group: &str| {
             json!({
                 "spec": {
                     "signerName": KUBELET_CLIENT,
@@ -357,7 +358,11 @@ mod tests {
             ("system:node:amber", "system:nodes", issued),
             ("system:node:birch", "system:nodes", ""),
         ] {
-            assert_eq!(Desk::new().outcome(ask(username, group), &node, &[]), expected, "{username} {group}");
+            assert_eq!(
+                Desk::new().outcome(request_by(username, group), &node, &[]),
+                expected,
+                "{username} {group}"
+            );
         }
     }
 }

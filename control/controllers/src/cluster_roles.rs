@@ -17,12 +17,12 @@ impl Controller for ClusterRoleAggregation {
     }
 
     /// Every change of a ClusterRole enqueues all aggregated ones, since there are few.
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<ClusterRole>() {
             return;
         }
         for role in cache.list::<ClusterRole>(None).filter(|role| role.aggregation_rule.is_some()) {
-            look(super::framework::key_of::<ClusterRole>("", role.name()));
+            enqueue(super::framework::key_of::<ClusterRole>("", role.name()));
         }
     }
 

@@ -10,7 +10,7 @@ use k8s_openapi::{
 use naru_model::{Object, condition, owner::controller_reference, selector};
 use serde_json::json;
 
-use super::framework::{Action, Note, Report, Write, key_of};
+use super::framework::{Action, Event, Report, Write, key_of};
 
 /// A reference to the object, as events and endpoints use it.
 pub fn reference<T: Object>(object: &T) -> ObjectReference {
@@ -27,8 +27,8 @@ pub fn reference<T: Object>(object: &T) -> ObjectReference {
 }
 
 /// Writes an event about the object, without any other change.
-pub fn tell<T: Object>(object: &T, note: Note) -> Write {
-    let report = Report { about: reference(object), success: Some(note), failure: None };
+pub fn tell<T: Object>(object: &T, event: Event) -> Write {
+    let report = Report { about: reference(object), success: Some(event), failure: None };
     Write::from(Action::Tell).reported(report)
 }
 

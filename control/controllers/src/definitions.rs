@@ -25,7 +25,7 @@ use super::{
 };
 
 /// The delay before checking again whether the cache has the definition's objects.
-const PATIENCE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub struct Definitions;
 
@@ -36,18 +36,18 @@ impl Reconciler for Definitions {
         "custom-resource-definition-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         // A deleted definition may free names that others are waiting for.
         if change.is::<CustomResourceDefinition>() {
             let others = cache.list::<CustomResourceDefinition>(None);
             let waiting = others.filter(|other| !is_true(other, "NamesAccepted"));
-            waiting.for_each(|other| look(key_of::<CustomResourceDefinition>("", other.name())));
+            waiting.for_each(|other| enqueue(key_of::<CustomResourceDefinition>("", other.name())));
             return;
         }
         if change.is_deleted {
             let key = key_of::<CustomResourceDefinition>("", change.entry.key.resource());
             if cache.entry(&key).is_some_and(|entry| entry.meta.deletion_timestamp.is_some()) {
-                look(key);
+                enqueue(key);
             }
         }
     }
@@ -91,7 +91,7 @@ fn clean_up(definition: &CustomResourceDefinition, view: &ClusterView<'_>, plan:
     let is_served = is_true(definition, "Established");
     if is_served && view.cache.resource(definition.name()).is_none() {
         // There may be objects that are not in the cache yet.
-        plan.look_again(PATIENCE);
+        plan.requeue_after(RETRY_DELAY);
         return;
     }
     let remains: Vec<_> = view.cache.entries(definition.name(), None).collect();
@@ -176,7 +176,7 @@ fn accepted(
             kinds.extend(names.list_kind.clone());
         }
     }
-    let asked = &definition.spec.names;
+    let requested = &definition.spec.names;
     let held = definition.status.as_ref().and_then(|status| status.accepted_names.clone());
     let mut names = held.unwrap_or_default();
     let mut conflict = None;
@@ -196,23 +196,23 @@ fn accepted(
         }
         false
     };
-    if are_free(&resources, &[&asked.plural], "PluralConflict") {
-        names.plural.clone_from(&asked.plural);
+    if are_free(&resources, &[&requested.plural], "PluralConflict") {
+        names.plural.clone_from(&requested.plural);
     }
-    if are_free(&resources, &[asked.singular.as_deref().unwrap_or_default()], "SingularConflict") {
-        names.singular.clone_from(&asked.singular);
+    if are_free(&resources, &[requested.singular.as_deref().unwrap_or_default()], "SingularConflict") {
+        names.singular.clone_from(&requested.singular);
     }
-    let short_names: Vec<&str> = asked.short_names.iter().flatten().map(String::as_str).collect();
+    let short_names: Vec<&str> = requested.short_names.iter().flatten().map(String::as_str).collect();
     if are_free(&resources, &short_names, "ShortNamesConflict") {
-        names.short_names.clone_from(&asked.short_names);
+        names.short_names.clone_from(&requested.short_names);
     }
-    if are_free(&kinds, &[&asked.kind], "KindConflict") {
-        names.kind.clone_from(&asked.kind);
+    if are_free(&kinds, &[&requested.kind], "KindConflict") {
+        names.kind.clone_from(&requested.kind);
     }
-    if are_free(&kinds, &[asked.list_kind.as_deref().unwrap_or_default()], "ListKindConflict") {
-        names.list_kind.clone_from(&asked.list_kind);
+    if are_free(&kinds, &[requested.list_kind.as_deref().unwrap_or_default()], "ListKindConflict") {
+        names.list_kind.clone_from(&requested.list_kind);
     }
-    names.categories.clone_from(&asked.categories);
+    names.categories.clone_from(&requested.categories);
     (names, conflict)
 }
 
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_crd_whose_names_are_in_use_has_a_names_accepted_condition_with_the_reason() {
         let mut cluster = SimulatedCluster::default();
-        let mut look = |definition: CustomResourceDefinition| {
+        let mut reconcile = |definition: CustomResourceDefinition| {
             let key = key_of::<CustomResourceDefinition>("", definition.name());
             let name = definition.name().to_owned();
             cluster.add(definition);
@@ -251,17 +251,17 @@ mod tests {
             (accepted.reason.unwrap_or_default(), accepted.message.unwrap_or_default())
         };
         let fine = ("NoConflicts".into(), "no conflicts found".into());
-        assert_eq!(look(definition("carts", &["ct", "crt"], "Cart")), fine);
+        assert_eq!(reconcile(definition("carts", &["ct", "crt"], "Cart")), fine);
         assert_eq!(
-            look(definition("trolleys", &["ct", "tr", "crt"], "Trolley")),
+            reconcile(definition("trolleys", &["ct", "tr", "crt"], "Trolley")),
             ("ShortNamesConflict".into(), r#"["ct" is already in use, "crt" is already in use]"#.into())
         );
         assert_eq!(
-            look(definition("barrows", &["ct"], "Barrow")),
+            reconcile(definition("barrows", &["ct"], "Barrow")),
             ("ShortNamesConflict".into(), r#""ct" is already in use"#.into())
         );
         assert_eq!(
-            look(definition("wagons", &["ct"], "Cart")),
+            reconcile(definition("wagons", &["ct"], "Cart")),
             ("ListKindConflict".into(), r#""CartList" is already in use"#.into())
         );
     }

@@ -26,9 +26,9 @@ impl Controller for EventTtl {
         "event-ttl-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Event>() && !change.is_deleted {
-            look(Key::new("events", "", ""));
+            enqueue(Key::new("events", "", ""));
         }
     }
 
@@ -36,7 +36,7 @@ impl Controller for EventTtl {
         let mut plan = Plan::nothing();
         let mut events = view.cache.entries("events", None).peekable();
         if events.peek().is_some() {
-            plan.look_again(SWEEP);
+            plan.requeue_after(SWEEP);
         }
         let is_past = |then| view.now.duration_since(then) > TTL;
         // Most events are younger than the TTL and need not be decoded.
@@ -83,10 +83,10 @@ mod tests {
         cluster.advance(3000);
         let now = cluster.now;
         cluster.edit::<Event>("default", "repeated", |event| event.last_timestamp = Some(Time(now)));
-        cluster.look(&EventTtl, &sweep);
+        cluster.reconcile(&EventTtl, &sweep);
         assert_eq!(cluster.list::<Event>().len(), 2);
         cluster.advance(700);
-        let plan = cluster.look(&EventTtl, &sweep);
+        let plan = cluster.reconcile(&EventTtl, &sweep);
         assert!(cluster.find::<Event>("default", "old").is_none());
         assert!(cluster.find::<Event>("default", "repeated").is_some());
         assert_eq!(plan.again, Some(SWEEP));

@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 use super::{
     common::until,
     framework::{
-        Action, Cache, Change, ClusterView, Controller, Errand, Hub, Member, Note, Plan, Report, Sleeper,
+        Action, Cache, Change, ClusterView, Controller, Effect, Event, Hub, Member, Plan, Report, Sleeper,
         Write,
     },
 };
@@ -113,7 +113,7 @@ impl fmt::Debug for ReadCounts {
     }
 }
 
-impl Errand for ReadCounts {
+impl Effect for ReadCounts {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let counts = self.0.reports.counts().await;
@@ -139,7 +139,7 @@ pub async fn follow(traffic: Arc<Traffic>, hub: Arc<Hub>) {
         });
         traffic.set_wanted(node, services.into_iter().collect(), Timestamp::now());
         for key in concerned {
-            hub.look(NAME, key);
+            hub.enqueue(NAME, key);
         }
     }
 }
@@ -149,10 +149,10 @@ impl Controller for IdleWorkloads {
         NAME
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if cache.sleeper(&change.entry.key).is_some() {
             self.traffic.is_needed.notify_one();
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
@@ -169,34 +169,34 @@ impl Controller for IdleWorkloads {
             services.filter(|service| sleeper.is_behind(service))
         };
         let is_wanted = self.traffic.is_any_wanted(services());
-        let scale_to = |replicas, note| {
+        let scale_to = |replicas, event| {
             let action = Action::Scale { key: key.clone(), uid: entry.meta.uid.clone(), replicas };
             let about = reference_to(entry, view.cache);
-            Write::from(action).reported(Report { about, success: Some(note), failure: None })
+            Write::from(action).reported(Report { about, success: Some(event), failure: None })
         };
         match (scale.spec_replicas, is_wanted) {
             (0, true) => {
                 let message = "A connection to one of its Services waits for a pod";
-                plan.then([scale_to(1, Note::normal("WokenUp", message))]);
+                plan.then([scale_to(1, Event::normal("WokenUp", message))]);
             }
             (0, false) => {}
-            (_, true) => plan.look_again(sleeper.idle_timeout),
+            (_, true) => plan.requeue_after(sleeper.idle_timeout),
             // Nothing would wake the workload. A Service may be created later.
             (_, false) if !services().any(|service| has_address(&service)) => {
-                plan.look_again(sleeper.idle_timeout);
+                plan.requeue_after(sleeper.idle_timeout);
             }
             (_, false) => match self.rest(sleeper, self.traffic.wanted_until(services()), view) {
                 Rest::Over => {
                     let idle =
                         duration::go(SignedDuration::try_from(sleeper.idle_timeout).unwrap_or_default());
                     let message = format!("No requests for {idle}");
-                    plan.then([scale_to(0, Note::normal("FellAsleep", message))]);
+                    plan.then([scale_to(0, Event::normal("FellAsleep", message))]);
                 }
-                Rest::Lasts(rest) => plan.look_again(rest),
+                Rest::Lasts(rest) => plan.requeue_after(rest),
                 Rest::Endless => {}
                 Rest::Unknown => {
-                    plan.then([Write::errand(ReadCounts(self.traffic.clone()))]);
-                    plan.look_again(Duration::ZERO); // The counts will be fresh then.
+                    plan.then([Write::effect(ReadCounts(self.traffic.clone()))]);
+                    plan.requeue_after(Duration::ZERO); // The counts will be fresh then.
                 }
             },
         }
@@ -342,28 +342,28 @@ mod tests {
         let node = Arc::new(Amber(Mutex::new((cluster.now, 10))));
         let controller = controller(node.clone());
         let key = key_of::<Deployment>("default", "web");
-        let look = |cluster: &mut SimulatedCluster| {
+        let reconcile = |cluster: &mut SimulatedCluster| {
             node.0.lock().unwrap().0 = cluster.now;
-            let again = (0..3).map(|_| cluster.look(&controller, &key).again).last().flatten();
+            let again = (0..3).map(|_| cluster.reconcile(&controller, &key).again).last().flatten();
             (cluster.get::<Deployment>("default", "web").spec.replicas, again)
         };
         // A new pod cannot have been idle for long.
-        assert_eq!(look(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
+        assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(60);
-        assert_eq!(look(&mut cluster), (Some(1), Some(Duration::from_secs(20))));
+        assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(20))));
         node.0.lock().unwrap().1 = 30;
         cluster.advance(20);
-        assert_eq!(look(&mut cluster), (Some(0), None));
+        assert_eq!(reconcile(&mut cluster), (Some(0), None));
         let wanted = HashSet::from(["default/front".to_owned()]);
         controller.traffic.set_wanted("amber".into(), wanted, cluster.now);
-        assert_eq!(look(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
+        assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         // A pod that never becomes ready stays for the idle timeout after the last connection has given up.
         cluster.advance(60);
         node.0.lock().unwrap().1 = 1000;
         controller.traffic.set_wanted("amber".into(), HashSet::new(), cluster.now);
-        assert_eq!(look(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
+        assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(30);
-        assert_eq!(look(&mut cluster), (Some(0), None));
+        assert_eq!(reconcile(&mut cluster), (Some(0), None));
     }
 
     #[test]
@@ -375,12 +375,12 @@ mod tests {
             service.spec.as_mut().unwrap().cluster_ip = Some("None".into());
         });
         cluster.advance(60);
-        assert_eq!(cluster.look(&controller, &key).again, Some(Duration::from_secs(30)));
+        assert_eq!(cluster.reconcile(&controller, &key).again, Some(Duration::from_secs(30)));
         assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(1));
     }
 
     #[test]
-    fn a_node_that_does_not_answer_lets_nothing_sleep() {
+    fn a_node_that_does_not_respond_lets_nothing_sleep() {
         let mut cluster = cluster_with_web("30s");
         cluster.advance(60);
         let controller = controller(Arc::new(Amber(Mutex::new((cluster.now, 60)))));
@@ -388,8 +388,8 @@ mod tests {
         let birch = json!({ "metadata": { "name": "birch" }, "status": status });
         cluster.add::<Node>(serde_json::from_value(birch).unwrap());
         let key = key_of::<Deployment>("default", "web");
-        cluster.look(&controller, &key); // Reads the counts.
-        assert_eq!(cluster.look(&controller, &key).again, Some(RETRY));
+        cluster.reconcile(&controller, &key); // Reads the counts.
+        assert_eq!(cluster.reconcile(&controller, &key).again, Some(RETRY));
         assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(1));
     }
 
@@ -400,7 +400,7 @@ mod tests {
         let key = key_of::<Deployment>("default", "web");
         cluster.edit::<Pod>("default", "web-1", |pod| pod.spec.as_mut().unwrap().host_network = Some(true));
         cluster.advance(60);
-        assert!(cluster.look(&controller, &key).is_nothing());
+        assert!(cluster.reconcile(&controller, &key).is_nothing());
     }
 
     #[test]
@@ -410,7 +410,7 @@ mod tests {
         let counts = TrafficCounts::new(cluster.now, [("amber".into(), Vec::new())]);
         *controller.traffic.counts.lock().unwrap() = Arc::new(counts);
         cluster.advance(2);
-        cluster.look(&controller, &key_of::<Deployment>("default", "web"));
+        cluster.reconcile(&controller, &key_of::<Deployment>("default", "web"));
         assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(1));
     }
 }

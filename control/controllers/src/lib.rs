@@ -51,7 +51,7 @@ mod volumes;
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::jiff::Timestamp;
-use naru_access::auth::{Authorizer, TokenIssuer, signing::Authority};
+use naru_access::auth::{Authorizer, TokenIssuer, signing::CertificateAuthority};
 use naru_apimachinery::{
     ApiClient,
     other_servers::{MetricsApis, OtherServers, StorageDrivers, TrafficReports},
@@ -80,7 +80,7 @@ pub struct ControllerSettings {
     pub token_issuer: Option<Arc<TokenIssuer>>,
     /// Signs certificates, and decides which requests are approved automatically. Without it, requests stay
     /// pending.
-    pub certificates: Option<(Arc<Authority>, Arc<Authorizer>)>,
+    pub certificates: Option<(Arc<CertificateAuthority>, Arc<Authorizer>)>,
     /// Access to aggregated API servers, for deleting namespaces. Without it, only stored objects are
     /// deleted.
     pub other_servers: Option<Arc<dyn OtherServers>>,
@@ -114,10 +114,10 @@ impl Default for ControllerSettings {
 }
 
 /// Starts all controllers, each as a named task, and the hub that updates their cache.
-pub fn spawn(client: &ApiClient, settings: ControllerSettings, parts: &Supervisor) {
+pub fn spawn(client: &ApiClient, settings: ControllerSettings, supervisor: &Supervisor) {
     let issuer = settings.token_issuer.clone();
     let traffic = settings.traffic.clone().map(|reports| Arc::new(Traffic::new(reports)));
-    let mut hub = Hub::new(client, parts.clone());
+    let mut hub = Hub::new(client, supervisor.clone());
     let runner = |controller| Runner::new(&mut hub, controller, client, RunnerSettings::default());
     let mut controllers = controllers(settings, client);
     if let Some(traffic) = traffic.clone() {
@@ -127,17 +127,18 @@ pub fn spawn(client: &ApiClient, settings: ControllerSettings, parts: &Superviso
     let hub = Arc::new(hub);
     for runner in runners {
         let hub = hub.clone();
-        parts.keep(runner.name(), move |shutdown| runner.clone().run(hub.clone(), shutdown));
+        supervisor.keep(runner.name(), move |shutdown| runner.clone().run(hub.clone(), shutdown));
     }
     if let Some(issuer) = issuer {
         let client = client.clone();
-        parts.keep_endless("uses of tokens", move || token_uses::follow(issuer.clone(), client.clone()));
+        supervisor.keep_endless("uses of tokens", move || token_uses::follow(issuer.clone(), client.clone()));
     }
     if let Some(traffic) = traffic {
         let hub = hub.clone();
-        parts.keep_endless("wanted services", move || idle_workloads::follow(traffic.clone(), hub.clone()));
+        supervisor
+            .keep_endless("wanted services", move || idle_workloads::follow(traffic.clone(), hub.clone()));
     }
-    parts.keep("watch hub", move |shutdown| {
+    supervisor.keep("watch hub", move |shutdown| {
         let hub = hub.clone();
         async move { hub.run(shutdown).await }
     });
@@ -200,8 +201,8 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         controllers.push(Arc::new(Typed(csi::Capacities { calls: calls.clone() })));
         controllers.push(Arc::new(csi::Snapshotter { calls }));
     }
-    if let Some((authority, authorizer)) = settings.certificates {
-        controllers.push(Arc::new(certificates::Certificates { authority, authorizer }));
+    if let Some((ca, authorizer)) = settings.certificates {
+        controllers.push(Arc::new(certificates::Certificates { ca, authorizer }));
     }
     if let Some(issuer) = settings.token_issuer {
         controllers.push(Arc::new(token_secrets::TokenSecrets { issuer, root_ca: settings.root_ca }));

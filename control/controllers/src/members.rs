@@ -17,7 +17,7 @@ pub fn concerned<T: Object>(
     change: &Change<'_>,
     cache: &Cache,
     selects: impl Fn(&T, &Meta) -> bool,
-    look: &mut dyn FnMut(Key),
+    enqueue: &mut dyn FnMut(Key),
 ) {
     // Only a change of labels or controller can lead to an adoption. Checking all workloads takes long, so
     // skip other changes.
@@ -27,13 +27,13 @@ pub fn concerned<T: Object>(
     for object in change.states() {
         let namespace = &object.meta.namespace;
         match controller_of(&object.meta) {
-            Some(owner) if owner.kind == T::KIND => look(key_of::<T>(namespace, &owner.name)),
+            Some(owner) if owner.kind == T::KIND => enqueue(key_of::<T>(namespace, &owner.name)),
             Some(_) => (),
             None if change.is_deleted || was_free => (),
             None => cache
                 .list::<T>(Some(namespace))
                 .filter(|workload| selects(workload, &object.meta))
-                .for_each(|workload| look(key_of::<T>(namespace, workload.name()))),
+                .for_each(|workload| enqueue(key_of::<T>(namespace, workload.name()))),
         }
     }
 }

@@ -25,7 +25,7 @@ impl Reconciler for PodCertificateRequests {
         if wait.is_zero() {
             plan.then([Write::delete(request)]);
         } else {
-            plan.look_again(wait);
+            plan.requeue_after(wait);
         }
         plan
     }
@@ -48,9 +48,9 @@ mod tests {
         let (controller, key) =
             (Typed(PodCertificateRequests), key_of::<PodCertificateRequest>("default", "web"));
         cluster.advance(600);
-        assert_eq!(cluster.look(&controller, &key).again, Some(Duration::from_mins(5)));
+        assert_eq!(cluster.reconcile(&controller, &key).again, Some(Duration::from_mins(5)));
         cluster.advance(300);
-        cluster.look(&controller, &key);
+        cluster.reconcile(&controller, &key);
         assert!(cluster.find::<PodCertificateRequest>("default", "web").is_none());
     }
 }

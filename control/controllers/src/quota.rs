@@ -27,19 +27,19 @@ impl Reconciler for ResourceQuotas {
         "resourcequota-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let namespace = change.entry.key.namespace();
         if namespace.is_empty() || !may_lower_usage(change) {
             return;
         }
         for quota in cache.list::<ResourceQuota>(Some(namespace)) {
-            look(key_of::<ResourceQuota>(namespace, quota.name()));
+            enqueue(key_of::<ResourceQuota>(namespace, quota.name()));
         }
     }
 
     fn reconcile(&self, quota: &ResourceQuota, view: &ClusterView<'_>) -> Plan {
         let mut plan = Plan::nothing();
-        plan.look_again(RECOUNT);
+        plan.requeue_after(RECOUNT);
         let namespace = quota.namespace();
         let used = quota::recount(quota, view.now, |resource| {
             view.cache.entries(resource, Some(namespace)).cloned().collect()
@@ -85,8 +85,8 @@ fn may_lower_usage(change: &Change<'_>) -> bool {
     }
     let Some(previous) = change.previous else { return false };
     if change.is::<Pod>() {
-        let has_ended = |entry| brief(entry).is_some_and(|pod| pod.is_terminal);
-        return has_ended(change.entry) && !has_ended(previous);
+        let has_finished = |entry| brief(entry).is_some_and(|pod| pod.is_terminal);
+        return has_finished(change.entry) && !has_finished(previous);
     }
     matches!(change.entry.key.resource(), quota::usage::SERVICES | quota::usage::CLAIMS)
 }
@@ -126,13 +126,13 @@ mod tests {
         for name in ["a", "b"] {
             cluster.add(pod(name, "web"));
         }
-        cluster.look(&controller, &key);
+        cluster.reconcile(&controller, &key);
         let leases = "count/leases.coordination.k8s.io";
         assert_eq!(used(&cluster), expected(&[("pods", "2"), ("count/pods", "2"), (leases, "0")]));
         cluster.report::<Pod>("default", "a", |pod| {
             pod.status.get_or_insert_default().phase = Some("Succeeded".into());
         });
-        cluster.look(&controller, &key);
+        cluster.reconcile(&controller, &key);
         assert_eq!(used(&cluster), expected(&[("pods", "1"), ("count/pods", "2"), (leases, "0")]));
         cluster.edit::<ResourceQuota>("default", "all", |all| {
             *all = ResourceQuota {
@@ -142,7 +142,7 @@ mod tests {
             }
         });
         cluster.delete(&key_of::<Pod>("default", "b"), &Default::default());
-        cluster.look(&controller, &key);
+        cluster.reconcile(&controller, &key);
         assert_eq!(used(&cluster), expected(&[("pods", "0")]));
         assert!(
             cluster.plan(&controller, &key).writes().next().is_none(),

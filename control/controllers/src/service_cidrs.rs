@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{
     common::{is_deleting, reference, until},
-    framework::{Cache, Change, ClusterView, Note, Plan, Reconciler, Report, Write, key_of, resource_of},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write, key_of, resource_of},
     volume_protection::protect,
 };
 
@@ -36,13 +36,13 @@ impl Reconciler for ServiceCidrs {
     }
 
     /// Ranges that are being deleted may be removed when an address is released or another range is added.
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<IPAddress>() && !change.is::<ServiceCIDR>() {
             return;
         }
         let ranges = cache.entries(&resource_of::<ServiceCIDR>(), None);
         for range in ranges.filter(|range| range.meta.deletion_timestamp.is_some()) {
-            look(range.key.clone());
+            enqueue(range.key.clone());
         }
     }
 
@@ -57,7 +57,7 @@ impl Reconciler for ServiceCidrs {
         if is_needed(range, view.cache) {
             plan.then(tell(range, false, view));
         } else if view.now < end {
-            plan.look_again(until(end, view.now));
+            plan.requeue_after(until(end, view.now));
         } else {
             return protect(range, SERVICE_CIDR_FINALIZER, || false);
         }
@@ -103,7 +103,7 @@ fn tell(range: &ServiceCIDR, is_ready: bool, view: &ClusterView<'_>) -> Option<W
     let patch = json!({ "metadata": { "uid": range.uid() }, "status": { "conditions": [condition] } });
     let failure = is_ready.then(|| {
         let message = "The ServiceCIDR Status can not be set to Ready=True";
-        Note::warning("KubernetesServiceCIDRError", message)
+        Event::warning("KubernetesServiceCIDRError", message)
     });
     let report = Report { about: reference(range), success: None, failure };
     Some(Write::strategic_status_patch(key_of::<ServiceCIDR>("", range.name()), patch).reported(report))
@@ -218,7 +218,7 @@ mod tests {
         let mut cluster = SimulatedCluster::default();
         add(&mut cluster, "more", "10.97.0.0/24");
         cluster.delete(&key("more"), &Default::default());
-        let plan = cluster.look(&Typed(ServiceCidrs), &key("more"));
+        let plan = cluster.reconcile(&Typed(ServiceCidrs), &key("more"));
         assert!(plan.is_nothing());
         assert_eq!(plan.again, Some(Duration::from_secs(10)));
         cluster.advance(10);

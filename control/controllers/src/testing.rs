@@ -27,7 +27,7 @@ pub struct SimulatedCluster {
     pub create_failures: VecDeque<String>,
     /// Whether deleted pods stay until `finish_pods` is called, as they do until their kubelet has stopped
     /// them.
-    pub pods_end_slowly: bool,
+    pub pods_terminate_slowly: bool,
     pub revision: u64,
     pub uid: u64,
 }
@@ -42,7 +42,7 @@ impl Default for SimulatedCluster {
             events: Vec::new(),
             last_failure: None,
             create_failures: VecDeque::new(),
-            pods_end_slowly: false,
+            pods_terminate_slowly: false,
             revision: 0,
             uid: 0,
         }
@@ -93,7 +93,7 @@ impl SimulatedCluster {
     }
 
     /// Reconciles one key and carries out the plan, which it returns.
-    pub fn look(&mut self, controller: &dyn Controller, key: &Key) -> Plan {
+    pub fn reconcile(&mut self, controller: &dyn Controller, key: &Key) -> Plan {
         let plan = self.plan(controller, key);
         self.carry_out(&plan);
         plan
@@ -102,7 +102,7 @@ impl SimulatedCluster {
     /// Reconciles the key until there is nothing left to write.
     pub fn settle(&mut self, controller: &dyn Controller, key: &Key) {
         for _ in 0..50 {
-            if self.look(controller, key).is_nothing() {
+            if self.reconcile(controller, key).is_nothing() {
                 return;
             }
         }
@@ -134,10 +134,10 @@ impl SimulatedCluster {
                 .filter(|finalizer| !entry.meta.finalizers.iter().any(|f| f == finalizer))
                 .map(Into::into),
         );
-        let ends_slowly =
-            key.resource() == "pods" && self.pods_end_slowly && options.grace_period_seconds != Some(0);
+        let terminates_slowly =
+            key.resource() == "pods" && self.pods_terminate_slowly && options.grace_period_seconds != Some(0);
         let has_spec_finalizers = value.pointer("/spec/finalizers").is_some_and(|list| list != &json!([]));
-        if finalizers.is_empty() && !ends_slowly && !has_spec_finalizers {
+        if finalizers.is_empty() && !terminates_slowly && !has_spec_finalizers {
             self.cache.remove(key, self.now);
             return;
         }
@@ -188,15 +188,15 @@ impl SimulatedCluster {
     fn write(&mut self, write: &Write) -> bool {
         let result = self.attempt(&write.action);
         let report = write.report.as_ref();
-        let note =
+        let event =
             report.and_then(
                 |report| if result.is_ok() { report.success.as_ref() } else { report.failure.as_ref() },
             );
-        if let Some(note) = note {
+        if let Some(event) = event {
             let name = result.as_ref().map(String::as_str).unwrap_or_default();
             let error = result.as_ref().err().map_or("", String::as_str);
-            let message = note.message.replace("{name}", name).replace("{error}", error);
-            self.events.push((note.reason.to_string(), message));
+            let message = event.message.replace("{name}", name).replace("{error}", error);
+            self.events.push((event.reason.to_string(), message));
             if result.is_err() {
                 self.last_failure = Some(error.into());
             }
@@ -262,8 +262,8 @@ impl SimulatedCluster {
                 Ok(key.name().into())
             }
             Action::Tell => Ok(String::new()),
-            Action::Errand(errand) => {
-                futures::executor::block_on(errand.run());
+            Action::Effect(effect) => {
+                futures::executor::block_on(effect.run());
                 Ok(String::new())
             }
         }
@@ -274,13 +274,13 @@ impl SimulatedCluster {
         let value: Value = serde_json::from_slice(&entry.json).unwrap();
         let has_spec_finalizers = value.pointer("/spec/finalizers").is_some_and(|list| list != &json!([]));
         let phase = value.pointer("/status/phase").and_then(Value::as_str);
-        let ends_slowly = key.resource() == "pods"
-            && self.pods_end_slowly
+        let terminates_slowly = key.resource() == "pods"
+            && self.pods_terminate_slowly
             && !matches!(phase, Some("Succeeded" | "Failed"));
         if entry.meta.deletion_timestamp.is_some()
             && entry.meta.finalizers.is_empty()
             && !has_spec_finalizers
-            && !ends_slowly
+            && !terminates_slowly
         {
             self.cache.remove(key, self.now);
         }

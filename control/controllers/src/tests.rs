@@ -25,13 +25,13 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// A control plane without HTTP, and the kubelet of one node.
 struct Cluster {
     client: ApiClient,
-    parts: Supervisor,
+    supervisor: Supervisor,
 }
 
 impl Cluster {
     async fn start() -> Self {
         let client = naru_testing::client();
-        let parts = Supervisor::default();
+        let supervisor = Supervisor::default();
         for name in ["default", "kube-system", "kube-node-lease"] {
             client.create(&from::<Namespace>(json!({"metadata": {"name": name}}))).await.unwrap();
         }
@@ -41,10 +41,10 @@ impl Cluster {
             root_ca: "PEM".into(),
             ..ControllerSettings::default()
         };
-        spawn(&client, settings, &parts);
+        spawn(&client, settings, &supervisor);
         let api = client.clone();
-        parts.keep("kubelet", move |shutdown| kubelet(api.clone(), shutdown));
-        let cluster = Self { client, parts };
+        supervisor.keep("kubelet", move |shutdown| kubelet(api.clone(), shutdown));
+        let cluster = Self { client, supervisor };
         cluster
             .until("the default account", |cluster| {
                 cluster.find::<ServiceAccount>("default", "default").is_some()
@@ -54,9 +54,9 @@ impl Cluster {
     }
 
     async fn stop(self) {
-        self.parts.shutdown().cancel();
-        tokio::time::timeout(DEADLINE, self.parts.ended()).await.expect("all parts end at shutdown");
-        assert!(self.parts.failures().is_empty(), "{:?}", self.parts.failures());
+        self.supervisor.shutdown().cancel();
+        tokio::time::timeout(DEADLINE, self.supervisor.stopped()).await.expect("all tasks stop at shutdown");
+        assert!(self.supervisor.failures().is_empty(), "{:?}", self.supervisor.failures());
     }
 
     async fn create<T: Object>(&self, value: Value) -> Arc<T> {

@@ -32,15 +32,15 @@ impl Controller for TokenSecrets {
         "tokens-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         if change.is::<Secret>() {
             if !change.is_deleted && change.entry.typed::<Secret>().is_ok_and(|secret| is_token(&secret)) {
-                look(key.clone());
+                enqueue(key.clone());
             }
         } else if change.is::<ServiceAccount>() {
             for secret in cache.list::<Secret>(Some(key.namespace())).filter(|secret| is_token(secret)) {
-                look(key_of::<Secret>(key.namespace(), secret.name()));
+                enqueue(key_of::<Secret>(key.namespace(), secret.name()));
             }
         }
     }
@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn a_token_secret_gets_a_token_and_is_deleted_with_its_service_account() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let issuer = Arc::new(TokenIssuer::open(folder.path(), "cluster.local").expect("a key"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let issuer = Arc::new(TokenIssuer::open(dir.path(), "cluster.local").expect("a key"));
         let controller = TokenSecrets { issuer, root_ca: "PEM".into() };
         let mut cluster = SimulatedCluster::default();
         let account = json!({ "metadata": { "name": "ci", "namespace": "shop" } });

@@ -53,7 +53,7 @@ mod tests {
             // Another member whose clock is behind does not change the label.
             ("2026-01-31T23:59:59Z", "2026-02-01"),
         ] {
-            uses.note(&stored(), time.parse().expect("a time"));
+            uses.record(&stored(), time.parse().expect("a time"));
             // The label may be right already.
             for token_use in uses.next().now_or_never().unwrap_or_default() {
                 write(&token_use, &client).await;
@@ -61,7 +61,7 @@ mod tests {
             let labels = stored().metadata.labels.clone().expect("labels");
             assert_eq!((labels[LAST_USED].as_str(), labels["a"].as_str()), (day, "b"));
         }
-        uses.note(&stored(), "2026-02-01T12:00:00Z".parse().expect("a time"));
+        uses.record(&stored(), "2026-02-01T12:00:00Z".parse().expect("a time"));
         assert_eq!(uses.next().now_or_never(), None, "one write a day is enough");
     }
 }

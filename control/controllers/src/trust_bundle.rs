@@ -32,10 +32,10 @@ impl Controller for TrustBundle {
         "kube-apiserver-serving-clustertrustbundle-publisher"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let is_first = change.is::<Namespace>() && change.entry.key.name() == FIRST_NAMESPACE;
         if is_first || change.is::<ClusterTrustBundle>() {
-            look(key_of::<ClusterTrustBundle>("", &self.bundle_name()));
+            enqueue(key_of::<ClusterTrustBundle>("", &self.bundle_name()));
         }
     }
 

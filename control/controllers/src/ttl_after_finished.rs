@@ -6,7 +6,7 @@ use naru_model::{Delete, Object};
 use super::{
     common::{is_deleting, until},
     framework::{Action, ClusterView, Plan, Reconciler, key_of},
-    job::end_of,
+    job::finished_condition,
 };
 
 pub struct TtlAfterFinished;
@@ -21,14 +21,14 @@ impl Reconciler for TtlAfterFinished {
     fn reconcile(&self, job: &Job, view: &ClusterView<'_>) -> Plan {
         let mut plan = Plan::nothing();
         let seconds = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished);
-        let ended = end_of(job).and_then(|condition| condition.last_transition_time.as_ref());
+        let ended = finished_condition(job).and_then(|condition| condition.last_transition_time.as_ref());
         let (Some(seconds), Some(ended)) = (seconds, ended) else { return plan };
         if is_deleting(job) {
             return plan;
         }
         let wait = until(ended.0 + SignedDuration::from_secs(seconds.into()), view.now);
         if !wait.is_zero() {
-            plan.look_again(wait);
+            plan.requeue_after(wait);
             return plan;
         }
         // Delete in the foreground, so that the pods are gone when the job is. The resource version makes
@@ -69,16 +69,16 @@ mod tests {
         let spec = JobSpec { ttl_seconds_after_finished: Some(30), ..JobSpec::default() };
         cluster.add(Job { metadata: named("done"), spec: Some(spec), status: None });
         let (controller, key) = (Typed(TtlAfterFinished), key_of::<Job>("default", "done"));
-        assert!(cluster.look(&controller, &key).again.is_none(), "it is not over");
+        assert!(cluster.reconcile(&controller, &key).again.is_none(), "it is not over");
 
         cluster.report::<Job>("default", "done", |job| {
             job.status = Some(JobStatus { conditions: Some(vec![condition]), ..JobStatus::default() });
         });
         cluster.advance(10);
-        assert_eq!(cluster.look(&controller, &key).again.map(|wait| wait.as_secs()), Some(20));
+        assert_eq!(cluster.reconcile(&controller, &key).again.map(|wait| wait.as_secs()), Some(20));
         assert!(cluster.find::<Job>("default", "done").is_some_and(|job| !is_deleting(&*job)));
         cluster.advance(20);
-        cluster.look(&controller, &key);
+        cluster.reconcile(&controller, &key);
         assert!(is_deleting(&*cluster.get::<Job>("default", "done")), "it waits for its pods");
     }
 }

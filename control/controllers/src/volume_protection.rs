@@ -27,7 +27,7 @@ impl Reconciler for Claims {
         "pvc-protection-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<Pod>() {
             return;
         }
@@ -36,7 +36,7 @@ impl Reconciler for Claims {
             for name in &brief.claims {
                 let key = key_of::<PersistentVolumeClaim>(&pod.meta.namespace, name);
                 if cache.entry(&key).is_some_and(|claim| claim.meta.deletion_timestamp.is_some()) {
-                    look(key);
+                    enqueue(key);
                 }
             }
         }

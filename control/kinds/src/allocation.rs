@@ -112,8 +112,8 @@ fn allocate_address(
     spec.ip_family_policy.get_or_insert_with(|| "SingleStack".into());
     let single = spec.cluster_ip.clone().filter(|address| !address.is_empty());
     let all = spec.cluster_ips.clone().filter(|addresses| !addresses.is_empty());
-    let asked = all.unwrap_or_else(|| single.into_iter().collect());
-    let is_headless = asked.first().is_some_and(|address| address == "None");
+    let requested = all.unwrap_or_else(|| single.into_iter().collect());
+    let is_headless = requested.first().is_some_and(|address| address == "None");
     // The endpoints of a headless Service without a selector are not ours, so it may have any family.
     if !is_headless || spec.selector.iter().flatten().next().is_some() {
         choose_families(spec, pools.settings.has_ipv6, path, errors);
@@ -127,11 +127,11 @@ fn allocate_address(
     }
     let mut addresses: Vec<String> = Vec::new();
     for (index, family) in spec.ip_families.iter().flatten().enumerate() {
-        let address = match asked.get(index) {
+        let address = match requested.get(index) {
             Some(address) => {
                 let is_new = !allocated.addresses.contains(&canonical(address));
-                if let Some(refusal) = is_new.then(|| refuse_address(address, pools)).flatten() {
-                    let detail = format!("failed to allocate IP {address}: {refusal}");
+                if let Some(rejection) = is_new.then(|| refuse_address(address, pools)).flatten() {
+                    let detail = format!("failed to allocate IP {address}: {rejection}");
                     errors.invalid(&path.child("clusterIPs"), json!([address]), &detail);
                 }
                 address.clone()
@@ -163,8 +163,8 @@ fn free_address(
 
 /// Gives the Service the families that its policy allows. The one that it names first comes first.
 fn choose_families(spec: &mut ServiceSpec, has_ipv6: bool, path: &Path, errors: &mut FieldErrors) {
-    let asked = spec.ip_families.take().unwrap_or_default();
-    for (index, _) in asked.iter().enumerate().filter(|(_, family)| *family == "IPv6" && !has_ipv6) {
+    let requested = spec.ip_families.take().unwrap_or_default();
+    for (index, _) in requested.iter().enumerate().filter(|(_, family)| *family == "IPv6" && !has_ipv6) {
         let path = path.child("ipFamilies").index(index);
         errors.invalid(&path, "IPv6", "not configured on this cluster");
     }
@@ -173,7 +173,7 @@ fn choose_families(spec: &mut ServiceSpec, has_ipv6: bool, path: &Path, errors: 
         let detail = "this cluster is not configured for dual-stack services";
         errors.invalid(&path.child("ipFamilyPolicy"), policy, detail);
     }
-    let is_ipv6_first = asked.first().is_some_and(|family| family == "IPv6");
+    let is_ipv6_first = requested.first().is_some_and(|family| family == "IPv6");
     let mut families = if is_ipv6_first { vec!["IPv6", "IPv4"] } else { vec!["IPv4", "IPv6"] };
     if !has_ipv6 || policy == "SingleStack" {
         families.truncate(1);
@@ -224,12 +224,13 @@ fn allocate_node_ports(
         .collect();
     // Check the ports that the client chose first, so that none of them is allocated to another port.
     for (index, port) in spec.ports.iter().flatten().enumerate() {
-        let Some(asked) = port.node_port.filter(|port| *port != 0 && !allocated.node_ports.contains(port))
+        let Some(requested) =
+            port.node_port.filter(|port| *port != 0 && !allocated.node_ports.contains(port))
         else {
             continue;
         };
-        if let Some(refusal) = refuse_node_port(asked, pools) {
-            errors.invalid(&path.child("ports").index(index).child("nodePort"), asked, &refusal);
+        if let Some(rejection) = refuse_node_port(requested, pools) {
+            errors.invalid(&path.child("ports").index(index).child("nodePort"), requested, &rejection);
         }
     }
     for port in spec.ports.iter_mut().flatten() {
@@ -243,22 +244,22 @@ fn allocate_node_ports(
     if !wants_health_check_port(spec) || !errors.0.is_empty() {
         return Ok(());
     }
-    let Some(asked) = spec.health_check_node_port.filter(|port| *port != 0) else {
+    let Some(requested) = spec.health_check_node_port.filter(|port| *port != 0) else {
         let free = pools.free_node_port(&own).ok_or_else(|| none_left("HealthCheck NodePort 0"))?;
         spec.health_check_node_port = Some(free);
         return Ok(());
     };
-    let refusal = if spec.ports.iter().flatten().any(|port| port.node_port == Some(asked)) {
+    let rejection = if spec.ports.iter().flatten().any(|port| port.node_port == Some(requested)) {
         Some(TAKEN.to_owned())
-    } else if allocated.node_ports.contains(&asked) {
+    } else if allocated.node_ports.contains(&requested) {
         None
     } else {
-        refuse_node_port(asked, pools)
+        refuse_node_port(requested, pools)
     };
     // As in Kubernetes, this is not a field error.
-    refusal.map_or(Ok(()), |refusal| {
+    rejection.map_or(Ok(()), |rejection| {
         Err(ApiError::Internal(format!(
-            "failed to allocate requested HealthCheck NodePort {asked}: {refusal}"
+            "failed to allocate requested HealthCheck NodePort {requested}: {rejection}"
         )))
     })
 }
@@ -372,28 +373,28 @@ mod tests {
         Pools { settings: &SETTINGS, view, seed: 0, is_dry_run }
     }
 
-    fn refusal(client: &ApiClient, address: &str) -> Option<String> {
+    fn rejection(client: &ApiClient, address: &str) -> Option<String> {
         refuse_address(address, &pools(&client.store().snapshot(), false))
     }
 
     #[tokio::test]
     async fn a_service_address_must_be_in_a_ready_range() {
         let client = naru_testing::client();
-        assert_eq!(refusal(&client, "127.4.0.9"), None);
-        assert_eq!(refusal(&client, "10.97.0.9").as_deref(), Some(ELSEWHERE));
+        assert_eq!(rejection(&client, "127.4.0.9"), None);
+        assert_eq!(rejection(&client, "10.97.0.9").as_deref(), Some(ELSEWHERE));
         add(&client, "more", "10.97.0.0/24", "True").await;
         add(&client, "early", "10.98.0.0/24", "False").await;
         for address in ["127.4.0.9", "10.97.0.1", "10.97.0.254"] {
-            assert_eq!(refusal(&client, address), None, "{address}");
+            assert_eq!(rejection(&client, address), None, "{address}");
         }
         for address in ["10.97.0.0", "10.97.0.255", "10.98.0.9", "fd00::1"] {
-            assert_eq!(refusal(&client, address).as_deref(), Some(ELSEWHERE), "{address}");
+            assert_eq!(rejection(&client, address).as_deref(), Some(ELSEWHERE), "{address}");
         }
         let new = json!({ "metadata": { "name": "new" }, "spec": { "cidrs": ["10.99.0.0/24"] } });
         client.create(&object::<ServiceCIDR>(new)).await.expect("created");
-        assert_eq!(refusal(&client, "10.99.0.9"), None, "its controller has not seen it yet");
+        assert_eq!(rejection(&client, "10.99.0.9"), None, "its controller has not seen it yet");
         client.delete::<ServiceCIDR>("", "more", Delete::default()).await.expect("accepted");
-        assert_eq!(refusal(&client, "10.97.0.1").as_deref(), Some(ELSEWHERE), "its range is about to go");
+        assert_eq!(rejection(&client, "10.97.0.1").as_deref(), Some(ELSEWHERE), "its range is about to go");
     }
 
     fn allocated(spec: &str, has_ipv6: bool) -> Result<Vec<String>, String> {
@@ -426,8 +427,8 @@ mod tests {
         assert_eq!(allocated("{ipFamilies: [IPv6]}", true), Ok(vec![v6.into()]));
         let v6_first = "{ipFamilyPolicy: PreferDualStack, ipFamilies: [IPv6]}";
         assert_eq!(allocated(v6_first, true), Ok(vec![v6.into(), "10.4.1.0".into()]));
-        let asked = "{ipFamilies: [IPv6], clusterIP: 'fd6e:6172:7500:0::a04:9'}";
-        assert_eq!(allocated(asked, true), Ok(vec!["fd6e:6172:7500:0::a04:9".into()]));
+        let requested = "{ipFamilies: [IPv6], clusterIP: 'fd6e:6172:7500:0::a04:9'}";
+        assert_eq!(allocated(requested, true), Ok(vec!["fd6e:6172:7500:0::a04:9".into()]));
         let error = allocated("{ipFamilies: [IPv6], clusterIP: 'fd00::9'}", true).expect_err("elsewhere");
         assert!(error.contains(ELSEWHERE), "{error}");
         let error = allocated("{ipFamilies: [IPv6]}", false).expect_err("there is no IPv6");

@@ -173,12 +173,12 @@ impl Kind for SigningRequests {
         // Only approvers may change these conditions.
         let list = Path::new("status").child("conditions");
         for kind in ["Approved", "Denied"] {
-            let verdict = match (condition(old, kind), condition(new, kind)) {
+            let decision = match (condition(old, kind), condition(new, kind)) {
                 (None, Some(_)) => "add",
                 (Some(old), Some(new)) if old != new => "modify",
                 _ => continue,
             };
-            errors.forbidden(&list, &format!("updates may not {verdict} a condition of type {kind:?}"));
+            errors.forbidden(&list, &format!("updates may not {decision} a condition of type {kind:?}"));
         }
     }
 

@@ -98,8 +98,8 @@ impl Kind for DaemonSets {
     fn prepare_create(&self, set: &mut DaemonSet, _context: &Context<'_>) {
         set.status = Some(DaemonSetStatus::default());
         podspec::drop_disabled_in_template(&mut set.spec.template, None);
-        let asked = template_generation(set);
-        set_template_generation(set, asked.max(1));
+        let requested = template_generation(set);
+        set_template_generation(set, requested.max(1));
     }
 
     fn prepare_update(&self, new: &mut DaemonSet, old: &DaemonSet, _context: &Context<'_>) {

@@ -326,10 +326,10 @@ fn class_update(
 }
 
 fn set_request(allowed: &mut PersistentVolumeClaimSpec, spec: &PersistentVolumeClaimSpec) {
-    let asked = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get("storage"));
-    if let Some(asked) = asked {
+    let requested = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get("storage"));
+    if let Some(requested) = requested {
         let resources = allowed.resources.get_or_insert_default();
-        resources.requests.get_or_insert_default().insert("storage".into(), asked.clone());
+        resources.requests.get_or_insert_default().insert("storage".into(), requested.clone());
     }
 }
 

@@ -30,7 +30,7 @@ const MAX_UID: usize = 128;
 const MAX_REQUEST: usize = 10 << 10;
 const MAX_CHAIN: usize = 100 << 10;
 /// The terminal conditions of a request.
-const VERDICTS: &[&str] = &["Issued", "Denied", "Failed"];
+const DECISIONS: &[&str] = &["Issued", "Denied", "Failed"];
 
 static RESOURCE: ResourceInfo = ResourceInfo {
     group: "certificates.k8s.io",
@@ -43,7 +43,7 @@ const COLUMNS: &[Column] = &[
     table::column("PodName", "string", 0, "Name of the pod that the certificate is for."),
     table::column("ServiceAccountName", "string", 0, "Name of the service account that the pod runs as."),
     table::column("NodeName", "string", 0, "Name of the node that the pod runs on."),
-    table::column("SignerName", "string", 0, "The signer that is asked."),
+    table::column("SignerName", "string", 0, "The requested signer."),
     table::column("State", "string", 0, "Whether the certificate was issued, or why not."),
     table::column("UnverifiedUserAnnotations", "string", 0, "What the pod tells the signer, unchecked."),
 ];
@@ -139,27 +139,27 @@ impl Kind for PodCertificateRequests {
         let (path, empty) = (Path::new("status"), PodCertificateRequestStatus::default());
         let (before, after) = (old.status.as_ref().unwrap_or(&empty), new.status.as_ref().unwrap_or(&empty));
         let known = errors.0.len();
-        validate_verdict(after.conditions.or_empty(), &path.child("conditions"), errors);
+        validate_decision(after.conditions.or_empty(), &path.child("conditions"), errors);
         if errors.0.len() > known {
             return;
         }
-        if verdict(before).is_some() {
+        if decision(before).is_some() {
             if before != after {
                 let detail = "immutable after PodCertificateRequest is issued, denied, or failed";
                 errors.invalid(&path, json!(after), detail);
             }
             return;
         }
-        let is_only_verdict = || {
+        let is_only_decision = || {
             let conditions = after.conditions.clone();
             *after == PodCertificateRequestStatus { conditions, ..PodCertificateRequestStatus::default() }
         };
-        match verdict(after) {
+        match decision(after) {
             Some("Issued") => validate_chain(&new.spec, after, &path, errors),
-            Some(_) if is_only_verdict() => (),
+            Some(_) if is_only_decision() => (),
             None if before == after => (),
-            verdict => {
-                let detail = match verdict {
+            decision => {
+                let detail = match decision {
                     Some(_) => {
                         "non-condition status fields must be empty when denying or failing the PodCertificateRequest"
                     }
@@ -176,7 +176,7 @@ impl Kind for PodCertificateRequests {
 
     fn row(&self, request: &PodCertificateRequest, _now: Timestamp) -> Vec<Value> {
         let spec = &request.spec;
-        let state = request.status.as_ref().and_then(verdict).unwrap_or("Pending");
+        let state = request.status.as_ref().and_then(decision).unwrap_or("Pending");
         vec![
             request.metadata.name.or_empty().into(),
             spec.pod_name.as_str().into(),
@@ -219,12 +219,12 @@ fn validate_names(spec: &PodCertificateRequestSpec, path: &Path, errors: &mut Fi
     }
 }
 
-/// Allows at most one condition, which must be one of [`VERDICTS`] and true.
-fn validate_verdict(list: &[Condition], path: &Path, errors: &mut FieldErrors) {
+/// Allows at most one condition, which must be one of [`DECISIONS`] and true.
+fn validate_decision(list: &[Condition], path: &Path, errors: &mut FieldErrors) {
     for (index, condition) in list.iter().enumerate() {
         let path = path.index(index);
-        if !VERDICTS.contains(&condition.type_.as_str()) {
-            errors.not_supported(&path.child("type"), condition.type_.as_str(), VERDICTS);
+        if !DECISIONS.contains(&condition.type_.as_str()) {
+            errors.not_supported(&path.child("type"), condition.type_.as_str(), DECISIONS);
             continue;
         }
         if index > 0 {
@@ -238,9 +238,9 @@ fn validate_verdict(list: &[Condition], path: &Path, errors: &mut FieldErrors) {
     conditions::validate(list, path, errors);
 }
 
-fn verdict(status: &PodCertificateRequestStatus) -> Option<&'static str> {
+fn decision(status: &PodCertificateRequestStatus) -> Option<&'static str> {
     let list = status.conditions.or_empty();
-    VERDICTS.iter().copied().find(|kind| conditions::is_true(list, kind))
+    DECISIONS.iter().copied().find(|kind| conditions::is_true(list, kind))
 }
 
 /// Checks that the certificates match the request's key and the times in the status. Stops at the first error, because
@@ -404,31 +404,31 @@ mod tests {
     }
 
     #[test]
-    fn an_answered_pod_certificate_request_cannot_change() {
+    fn a_decided_pod_certificate_request_cannot_change() {
         let (kind, ours) = (PodCertificateRequests, request());
         let old = create(&kind, &ours).0;
         let with = |status: &str| {
             decode::<PodCertificateRequests>(&ours.replace("spec:", &format!("status: {status}, spec:")))
         };
-        let verdict = |of: &str, rest: &str| {
+        let decision = |of: &str, rest: &str| {
             with(&format!(
                 "{{conditions: [{{type: {of}, status: 'True', reason: R, message: '', lastTransitionTime: \
                  '2026-01-01T00:00:00Z'}}]{rest}}}"
             ))
         };
-        let (denied, errors) = update_status(&kind, &old, verdict("Denied", ""));
+        let (denied, errors) = update_status(&kind, &old, decision("Denied", ""));
         assert_errors(&errors, &[], "denied");
-        let changed = update_status(&kind, &denied, verdict("Failed", "")).1;
+        let changed = update_status(&kind, &denied, decision("Failed", "")).1;
         assert_errors(&changed, &["status: Invalid value: …"], "failed after denied");
-        let odd = update_status(&kind, &old, verdict("Lost", "")).1;
+        let odd = update_status(&kind, &old, decision("Lost", "")).1;
         assert_errors(&odd, &["status.conditions[0].type: Unsupported value: \"Lost\"…"], "lost");
-        let empty = update_status(&kind, &old, verdict("Issued", "")).1;
+        let empty = update_status(&kind, &old, decision("Issued", "")).1;
         assert_errors(&empty, &["status.certificateChain: Invalid value: \"\"…"], "issued without a chain");
 
         let chain = |pem: String| format!(", certificateChain: {}", json!(pem));
         let stranger = CertificateParams::default().self_signed(&KeyPair::generate().expect("a key"));
         let stranger = chain(stranger.expect("a certificate").pem());
-        let stranger = update_status(&kind, &old, verdict("Issued", &stranger)).1;
+        let stranger = update_status(&kind, &old, decision("Issued", &stranger)).1;
         let expected = ["status.certificateChain: Invalid value: …"];
         assert_errors(&stranger, &expected, "another's certificate");
     }

@@ -39,7 +39,7 @@ const SERVICE_PERIOD: Duration = Duration::from_secs(10);
 /// The certificate authorities (PEM) that aggregated API servers must trust: `clients` for client
 /// certificates, `proxy` for servers that act on behalf of users.
 #[derive(Clone, Copy)]
-pub(super) struct Authorities<'a> {
+pub(super) struct CaCerts<'a> {
     pub clients: &'a str,
     pub proxy: &'a str,
 }
@@ -49,7 +49,7 @@ pub(super) async fn write(
     client: &ApiClient,
     settings: &ClusterSettings,
     addresses: &[SocketAddr],
-    authorities: Authorities<'_>,
+    ca_certs: CaCerts<'_>,
 ) -> Result<(), ApiError> {
     // Create the default classes only in a new cluster, because users may delete them. They come first, so that an
     // interrupted start is recognized by the missing namespace.
@@ -81,7 +81,7 @@ pub(super) async fn write(
     }
     create_if_absent(client, "services", &kubernetes_service(settings)).await?;
     update_endpoints(client, addresses).await?;
-    create_or_update(client, "configmaps", &client_authority(authorities)).await?;
+    create_or_update(client, "configmaps", &client_ca(ca_certs)).await?;
     roles::reconcile(client).await
 }
 
@@ -278,11 +278,11 @@ fn kubernetes_slice(addresses: &[SocketAddr]) -> EndpointSlice {
 }
 
 /// The ConfigMap in which aggregated API servers, and node agents on other hosts, find the CA of client certificates.
-fn client_authority(authorities: Authorities<'_>) -> ConfigMap {
+fn client_ca(ca_certs: CaCerts<'_>) -> ConfigMap {
     let data = [
-        ("client-ca-file", authorities.clients),
+        ("client-ca-file", ca_certs.clients),
         ("requestheader-allowed-names", r#"["front-proxy-client"]"#),
-        ("requestheader-client-ca-file", authorities.proxy),
+        ("requestheader-client-ca-file", ca_certs.proxy),
         ("requestheader-extra-headers-prefix", r#"["X-Remote-Extra-"]"#),
         ("requestheader-group-headers", r#"["X-Remote-Group"]"#),
         ("requestheader-uid-headers", r#"["X-Remote-Uid"]"#),
@@ -308,8 +308,8 @@ mod tests {
         let (client, settings) = (naru_testing::client(), ClusterSettings::default());
         let address = SocketAddr::from(([127, 0, 0, 1], 6443));
         let start = async || {
-            let authorities = Authorities { clients: "", proxy: "" };
-            write(&client, &settings, &[address], authorities).await.expect("the first objects");
+            let ca_certs = CaCerts { clients: "", proxy: "" };
+            write(&client, &settings, &[address], ca_certs).await.expect("the first objects");
             client.store().snapshot().holds("storageclasses.storage.k8s.io")
         };
         assert!(start().await);
@@ -321,8 +321,8 @@ mod tests {
     async fn the_deleted_kubernetes_service_is_restored() {
         let (client, settings) = (naru_testing::client(), ClusterSettings::default());
         let address = SocketAddr::from(([127, 0, 0, 1], 6443));
-        let authorities = Authorities { clients: "", proxy: "" };
-        write(&client, &settings, &[address], authorities).await.expect("the first objects");
+        let ca_certs = CaCerts { clients: "", proxy: "" };
+        write(&client, &settings, &[address], ca_certs).await.expect("the first objects");
         let free = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
         client
             .patch::<ServiceCIDR>("", DEFAULT_SERVICE_CIDR, "", free)

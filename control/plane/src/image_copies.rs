@@ -15,18 +15,18 @@ use naru_apiserver::images::{ImageCopies, ImageLibrary};
 use naru_store::{MemberStatus, Role, Store};
 use tokio::time::{sleep, timeout};
 
-use super::members::{Answer, MemberTransport};
+use super::members::{MemberResponse, MemberTransport};
 
 /// The retry delay after an image could not be copied.
 const RETRY: Duration = Duration::from_secs(2);
 /// The number of failed rounds of copying after which a warning is logged.
 const ROUNDS_BEFORE_WARNING: u64 = 5;
 /// The interval at which a member checks for missing images.
-const LOOK_EVERY: Duration = Duration::from_mins(1);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The timeout for the start of a member's response, and for each chunk of it.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
 /// The interval for polling whether a member has copied content.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The other members, as sources and replicas of image content.
 pub(super) struct OtherMembers {
@@ -57,7 +57,7 @@ impl OtherMembers {
             if is_complete && self.store.members().len() > 1 {
                 images.tidy().await;
             }
-            images.changed(since, if is_complete { LOOK_EVERY } else { RETRY }).await;
+            images.changed(since, if is_complete { CHECK_INTERVAL } else { RETRY }).await;
         }
     }
 
@@ -65,12 +65,12 @@ impl OtherMembers {
     /// Unresponsive addresses are removed from the list, so that the next copy does not wait for them.
     async fn copy(&self, images: &ImageLibrary, digest: &str, sources: &mut Vec<String>) -> bool {
         let path = &format!("/naru/v1/blobs/{digest}?wait=false");
-        let ask = |address: String| async move { (self.get(&address, path).await, address) };
-        let mut answers: FuturesUnordered<_> = sources.iter().cloned().map(ask).collect();
-        while let Some((answer, address)) = answers.next().await {
-            let error = match answer {
-                Ok(Answer { response, connection: _connection }) => {
-                    let body = without_stalls(response.into_body().into_data_stream(), ANSWER_DEADLINE);
+        let fetch = |address: String| async move { (self.get(&address, path).await, address) };
+        let mut responses: FuturesUnordered<_> = sources.iter().cloned().map(fetch).collect();
+        while let Some((result, address)) = responses.next().await {
+            let error = match result {
+                Ok(MemberResponse { response, connection: _connection }) => {
+                    let body = without_stalls(response.into_body().into_data_stream(), RESPONSE_DEADLINE);
                     let Err(error) = images.copy(digest, Box::pin(body)).await else { return true };
                     io::Error::other(error)
                 }
@@ -89,16 +89,16 @@ impl OtherMembers {
         // A member that knows the name responds once it has the content. The body is not read.
         let path = format!("/naru/v1/blobs/{digest}");
         while self.get(address, &path).await.is_err() {
-            sleep(ASK_EVERY).await;
+            sleep(COPY_CHECK_INTERVAL).await;
         }
     }
 
     /// Sends a GET request. Fails unless the response has the status 200.
-    async fn get(&self, address: &str, path: &str) -> io::Result<Answer> {
-        let answer = timeout(ANSWER_DEADLINE, self.transport.get(address, path)).await??;
-        match answer.response.status() {
-            StatusCode::OK => Ok(answer),
-            status => Err(io::Error::other(format!("answered with {status}"))),
+    async fn get(&self, address: &str, path: &str) -> io::Result<MemberResponse> {
+        let response = timeout(RESPONSE_DEADLINE, self.transport.get(address, path)).await??;
+        match response.response.status() {
+            StatusCode::OK => Ok(response),
+            status => Err(io::Error::other(format!("responded with {status}"))),
         }
     }
 }

@@ -9,7 +9,7 @@ use naru_store::Term;
 use naru_tasks::Supervisor;
 use tokio_util::sync::CancellationToken;
 
-use super::bootstrap::{self, Authorities};
+use super::bootstrap::{self, CaCerts};
 
 /// The leader's work. Its writes fail once another member leads, so two members never do it at the same time.
 pub(super) struct Duties {
@@ -17,7 +17,7 @@ pub(super) struct Duties {
     pub cluster: ClusterSettings,
     pub controllers: ControllerSettings,
     /// The certificate authorities of clients and of the proxy.
-    pub authorities: [String; 2],
+    pub ca_certs: [String; 2],
     /// This member's address for clients.
     pub address: SocketAddr,
     /// The term at start-up, for which the bootstrap objects were already written.
@@ -26,14 +26,14 @@ pub(super) struct Duties {
 
 impl Duties {
     /// Does the work whenever this member leads, until the shutdown.
-    pub async fn run(self: Arc<Self>, parts: Supervisor, shutdown: CancellationToken) {
+    pub async fn run(self: Arc<Self>, supervisor: Supervisor, shutdown: CancellationToken) {
         let store = self.registry.store().clone();
         while let Some(term) = shutdown.run_until_cancelled(store.leads()).await {
-            let section = parts.section();
+            let section = supervisor.section();
             self.clone().start(term, &section);
             shutdown.run_until_cancelled(store.lost(term)).await;
             section.shutdown().cancel();
-            section.ended().await;
+            section.stopped().await;
         }
     }
 
@@ -47,10 +47,10 @@ impl Duties {
             async move {
                 if duties.prepared != Some(term) {
                     // An upgraded member may have new bootstrap objects.
-                    let [clients, proxy] = &duties.authorities;
-                    let authorities = Authorities { clients, proxy };
+                    let [clients, proxy] = &duties.ca_certs;
+                    let ca_certs = CaCerts { clients, proxy };
                     let addresses = bootstrap::addresses(client.store(), duties.address);
-                    let written = bootstrap::write(&client, &duties.cluster, &addresses, authorities).await;
+                    let written = bootstrap::write(&client, &duties.cluster, &addresses, ca_certs).await;
                     if let Err(error) = written {
                         tracing::warn!(%error, "cannot write the first objects of the cluster");
                     }

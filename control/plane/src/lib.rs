@@ -144,7 +144,7 @@ pub struct ControlPlane {
     pki: Arc<Pki>,
     client: ApiClient,
     audit: Option<Arc<Audit>>,
-    parts: Supervisor,
+    supervisor: Supervisor,
 }
 
 impl ControlPlane {
@@ -189,15 +189,17 @@ impl ControlPlane {
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
         // Serve other members first: this member may need them to get the latest state.
         let server = Arc::new(serve::Server::new(listener, tls, store.clone()));
-        let parts = Supervisor::default();
+        let supervisor = Supervisor::default();
         // If the start fails, this stops the tasks started so far.
-        let unless_started = parts.shutdown().clone().drop_guard();
+        let unless_started = supervisor.shutdown().clone().drop_guard();
         let serving_all = server.clone();
-        parts.keep("API server", move |shutdown| serving_all.clone().serve(shutdown));
+        supervisor.keep("API server", move |shutdown| serving_all.clone().serve(shutdown));
         let own =
             settings.advertised.map_or_else(|| reachable(address), |ip| SocketAddr::new(ip, address.port()));
-        let (noting, note) = (store.clone(), settings.data_dir.join(HAS_OTHERS));
-        parts.keep_endless("note of other members", move || note_others(noting.clone(), note.clone()));
+        let (marker_store, marker) = (store.clone(), settings.data_dir.join(HAS_OTHERS));
+        supervisor.keep_endless("record of other members", move || {
+            record_others(marker_store.clone(), marker.clone())
+        });
         tokio::try_join!(announce(&store, own), catch_up_unless_dismissed(&store))?;
         let others =
             Arc::new(OtherMembers { store: store.clone(), transport, own_name: settings.name.clone() });
@@ -217,9 +219,8 @@ impl ControlPlane {
         // If another member is the leader, it has written the bootstrap objects.
         let prepared = store.term();
         if prepared.is_some() {
-            let authorities =
-                bootstrap::Authorities { clients: pki.authority(), proxy: &pki.proxy_authority };
-            bootstrap::write(&client, &settings.cluster, &bootstrap::addresses(&store, own), authorities)
+            let ca_certs = bootstrap::CaCerts { clients: pki.ca(), proxy: &pki.proxy_ca };
+            bootstrap::write(&client, &settings.cluster, &bootstrap::addresses(&store, own), ca_certs)
                 .await
                 .map_err(StartError::Bootstrap)?;
         }
@@ -227,26 +228,27 @@ impl ControlPlane {
         authorizer.rbac.refresh(&store.snapshot());
 
         let watched = store.clone();
-        parts.rely_on("store", async move { watched.stopped().await });
+        supervisor.rely_on("store", async move { watched.stopped().await });
         let cache = store.clone();
-        parts.keep_endless("idle objects", move || {
+        supervisor.keep_endless("idle objects", move || {
             let cache = cache.clone();
             async move { cache.drop_idle_objects().await }
         });
         let encrypted = store.clone();
-        parts.keep_endless("encryption at rest", move || {
+        supervisor.keep_endless("encryption at rest", move || {
             let encrypted = encrypted.clone();
             async move { encrypted.reencrypt_on_key_change().await }
         });
         let library = images.clone();
-        parts.keep_endless("images of other members", move || others.clone().copy_images(library.clone()));
+        supervisor
+            .keep_endless("images of other members", move || others.clone().copy_images(library.clone()));
         let rbac = authorizer.rbac.clone();
-        parts.keep("access rules", move |shutdown| {
+        supervisor.keep("access rules", move |shutdown| {
             let (rbac, store) = (rbac.clone(), store.clone());
             async move { rbac.follow(&store, shutdown).await }
         });
         let (providers, deciders) = (authenticator.providers().clone(), authorizer.clone());
-        parts.keep_endless("files about users", move || {
+        supervisor.keep_endless("files about users", move || {
             let (providers, deciders) = (providers.clone(), deciders.clone());
             async move {
                 tokio::join!(providers.follow(), deciders.follow_file());
@@ -265,7 +267,7 @@ impl ControlPlane {
             images.clone(),
             aggregator.clone(),
             &pki.kubelet_client,
-            parts.clone(),
+            supervisor.clone(),
         )
         .map_err(StartError::Tls)?
         .with_backup(settings.backup.clone())
@@ -277,18 +279,18 @@ impl ControlPlane {
         let traffic = state.traffic().clone();
         server.open(Arc::new(state));
         let figures = usages.clone();
-        parts.keep("resource metrics", move |shutdown| figures.clone().run(shutdown));
+        supervisor.keep("resource metrics", move |shutdown| figures.clone().run(shutdown));
         let upkeep = client.clone();
-        parts.keep("priority and fairness", move |shutdown| {
+        supervisor.keep("priority and fairness", move |shutdown| {
             let (fairness, upkeep) = (fairness.clone(), upkeep.clone());
             async move { fairness.follow(&upkeep, shutdown).await }
         });
         let anew = serving.anew();
         let mut serving = Some(serving);
-        parts.keep("custom resources", move |shutdown| {
+        supervisor.keep("custom resources", move |shutdown| {
             serving.take().unwrap_or_else(|| anew.anew()).run(shutdown)
         });
-        let shutdown = parts.shutdown().clone();
+        let shutdown = supervisor.shutdown().clone();
         let contents = RemoteNamespaces::new(aggregator.clone(), client.store().clone(), shutdown.clone());
         let metrics = Metrics {
             usages,
@@ -298,7 +300,7 @@ impl ControlPlane {
             shutdown: shutdown.clone(),
         };
         let follower = client.clone();
-        parts.keep("API services", move |shutdown| {
+        supervisor.keep("API services", move |shutdown| {
             Follower::new(aggregator.clone(), follower.clone(), shutdown).run()
         });
         let defaults = ControllerSettings::default();
@@ -309,7 +311,7 @@ impl ControlPlane {
             node_monitor_grace_period: settings
                 .node_monitor_grace_period
                 .unwrap_or(defaults.node_monitor_grace_period),
-            root_ca: pki.authority().to_owned(),
+            root_ca: pki.ca().to_owned(),
             token_issuer: Some(issuer),
             certificates: Some((pki.signer(), authorizer.clone())),
             other_servers: Some(Arc::new(contents)),
@@ -322,12 +324,14 @@ impl ControlPlane {
             registry,
             cluster: settings.cluster.clone(),
             controllers: controller_settings,
-            authorities: [pki.authority().to_owned(), pki.proxy_authority.clone()],
+            ca_certs: [pki.ca().to_owned(), pki.proxy_ca.clone()],
             address: own,
             prepared,
         });
-        let all_parts = parts.clone();
-        parts.keep("work of the leader", move |shutdown| duties.clone().run(all_parts.clone(), shutdown));
+        let root_supervisor = supervisor.clone();
+        supervisor.keep("work of the leader", move |shutdown| {
+            duties.clone().run(root_supervisor.clone(), shutdown)
+        });
         let admin = certificates::AdminKubeconfig {
             pki: pki.clone(),
             url: url(address),
@@ -335,9 +339,9 @@ impl ControlPlane {
         };
         admin.write()?;
         let admin = Arc::new(admin);
-        parts.keep_endless("certificates", move || certificates::keep_renewed(admin.clone()));
+        supervisor.keep_endless("certificates", move || certificates::keep_renewed(admin.clone()));
         unless_started.disarm();
-        Ok(Self { address, pki, client, audit, parts })
+        Ok(Self { address, pki, client, audit, supervisor })
     }
 
     /// The URL for clients on this host: `https://127.0.0.1:6443`.
@@ -360,7 +364,7 @@ impl ControlPlane {
     /// returns the reason. The caller should then shut down the member and exit.
     pub async fn failed(&self) -> String {
         tokio::select! {
-            failure = self.parts.failed() => failure,
+            failure = self.supervisor.failed() => failure,
             reason = self.client.store().dismissed() => reason,
         }
     }
@@ -369,8 +373,8 @@ impl ControlPlane {
     pub async fn shutdown(self) {
         // Requests that arrive here meanwhile are forwarded to the new leader.
         self.client.store().hand_over().await;
-        self.parts.shutdown().cancel();
-        self.parts.ended().await;
+        self.supervisor.shutdown().cancel();
+        self.supervisor.stopped().await;
         self.client.store().close().await;
         if let Some(audit) = &self.audit {
             audit.flush().await;
@@ -397,10 +401,10 @@ async fn catch_up(store: &Store) {
 }
 
 /// Records on disk that there is another member. Never returns.
-async fn note_others(store: Store, path: PathBuf) {
+async fn record_others(store: Store, path: PathBuf) {
     store.has_others().await;
     if let Err(error) = std::fs::write(&path, "") {
-        tracing::error!(%error, path = %path.display(), "cannot note that there are other members");
+        tracing::error!(%error, path = %path.display(), "cannot record that there are other members");
     }
     std::future::pending::<()>().await;
 }

@@ -29,7 +29,7 @@ pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
 const SERVER_NAME: &str = "kubernetes";
 
 /// Another member's response to an HTTP request.
-pub(super) struct Answer {
+pub(super) struct MemberResponse {
     pub response: Response<Incoming>,
     /// The body ends when this is dropped.
     pub connection: AbortOnDropHandle<hyper::Result<()>>,
@@ -51,7 +51,7 @@ impl MemberTransport {
         ];
         for (place, protocol, certificate) in ways {
             let mut roots = RootCertStore::empty();
-            for certificate in CertificateDer::pem_slice_iter(pki.authority().as_bytes()) {
+            for certificate in CertificateDer::pem_slice_iter(pki.ca().as_bytes()) {
                 let certificate = certificate.map_err(|error| error.to_string())?;
                 roots.add(certificate).map_err(|error| error.to_string())?;
             }
@@ -68,14 +68,14 @@ impl MemberTransport {
     }
 
     /// Sends a GET request on a new connection. The caller sets the deadline.
-    pub async fn get(&self, address: &str, path: &str) -> io::Result<Answer> {
+    pub async fn get(&self, address: &str, path: &str) -> io::Result<MemberResponse> {
         let stream = dial(self.http.get().cloned(), address.to_owned()).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let request = Request::get(path).header(header::HOST, address).body(Empty::<Bytes>::new());
         let response = sender.send_request(request.map_err(io::Error::other)?).await;
-        Ok(Answer { response: response.map_err(io::Error::other)?, connection })
+        Ok(MemberResponse { response: response.map_err(io::Error::other)?, connection })
     }
 }
 
@@ -83,7 +83,7 @@ async fn dial(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<
     let config = config.ok_or_else(|| io::Error::other("this member is starting"))?;
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    naru_connections::end_if_silent(&stream)?;
+    naru_connections::close_if_silent(&stream)?;
     let name = ServerName::try_from(SERVER_NAME).expect("it is a host name");
     TlsConnector::from(config).connect(name, stream).await
 }

@@ -55,7 +55,7 @@ const MAX_HEADER_BYTES: u32 = 1 << 20;
 struct ClientErrorCounts {
     handshakes: LogLimiter,
     full: LogLimiter,
-    refusals: LogLimiter,
+    rejections: LogLimiter,
 }
 
 /// The state that is kept when the task that accepts connections is restarted.
@@ -110,7 +110,7 @@ impl Server {
             }
         };
         if !drained {
-            tracing::debug!("some answers were cut off at shutdown");
+            tracing::debug!("some responses were cut off at shutdown");
         }
         self.refuse();
         self.members.cancel();
@@ -211,8 +211,8 @@ async fn serve_one(
         Some(ended) => ended,
         None => {
             served.as_mut().graceful_shutdown();
-            let patience = if shutdown.is_cancelled() { DRAIN_DEADLINE } else { GOAWAY_DEADLINE };
-            tokio::time::timeout(patience, served).await.unwrap_or(Ok(()))
+            let timeout = if shutdown.is_cancelled() { DRAIN_DEADLINE } else { GOAWAY_DEADLINE };
+            tokio::time::timeout(timeout, served).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
@@ -226,7 +226,7 @@ async fn serve_one(
 
 impl ClientErrorCounts {
     fn refused(&self, reason: &str) {
-        if let Some(count) = self.refusals.count_event() {
+        if let Some(count) = self.rejections.count_event() {
             tracing::warn!(count, reason, "connections were closed, the last one because");
         }
     }
@@ -252,7 +252,7 @@ async fn handshake(
 ) -> Option<TlsStream<TcpStream>> {
     // Send small responses immediately instead of waiting for more data.
     let _ = stream.set_nodelay(true);
-    if let Err(error) = naru_connections::end_if_silent(&stream) {
+    if let Err(error) = naru_connections::close_if_silent(&stream) {
         tracing::debug!(%error, "cannot set the TCP keepalive of a connection");
     }
     let reason = match tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await {

@@ -51,9 +51,9 @@ impl Tls {
     /// # Errors
     /// If the CA certificate is invalid.
     pub fn new(pki: &Pki) -> Result<Self, String> {
-        let roots = |authority: &str| -> Result<Arc<RootCertStore>, String> {
+        let roots = |ca: &str| -> Result<Arc<RootCertStore>, String> {
             let mut roots = RootCertStore::empty();
-            for certificate in CertificateDer::pem_slice_iter(authority.as_bytes()) {
+            for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
                 let certificate = certificate.map_err(|error| error.to_string())?;
                 roots.add(certificate).map_err(|error| error.to_string())?;
             }
@@ -64,10 +64,9 @@ impl Tls {
         // and longer keys cost a fifth more.
         provider.cipher_suites.sort_by_key(|suite| !HAVE_SHORT_KEYS.contains(&suite.suite()));
         let provider = Arc::new(provider);
-        let members =
-            WebPkiClientVerifier::builder_with_provider(roots(&pki.proxy_authority)?, provider.clone());
+        let members = WebPkiClientVerifier::builder_with_provider(roots(&pki.proxy_ca)?, provider.clone());
         let members = members.build().map_err(|error| error.to_string())?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots(pki.authority())?, provider.clone())
+        let clients = WebPkiClientVerifier::builder_with_provider(roots(pki.ca())?, provider.clone())
             .allow_unauthenticated()
             .build()
             .map_err(|error| error.to_string())?;
@@ -168,12 +167,12 @@ mod tests {
 
     #[tokio::test]
     async fn new_connections_get_the_renewed_certificate() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let pki = Pki::open(folder.path(), &["localhost".into()]).expect("certificates");
+        let dir = tempfile::tempdir().expect("a directory");
+        let pki = Pki::open(dir.path(), &["localhost".into()]).expect("certificates");
         let tls = Tls::new(&pki).expect("usable");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let mut config = client_tls(pki.authority().as_bytes()).expect("an authority").with_no_client_auth();
+        let mut config = client_tls(pki.ca().as_bytes()).expect("a CA").with_no_client_auth();
         // A resumed session has no certificate of its own.
         config.resumption = Resumption::disabled();
         let client = TlsConnector::from(Arc::new(config));
@@ -191,7 +190,7 @@ mod tests {
         let before = current();
         assert_eq!(shown().await, before);
         // A missing certificate is issued again, as one that expires soon.
-        std::fs::remove_file(folder.path().join("server.crt")).expect("it was there");
+        std::fs::remove_file(dir.path().join("server.crt")).expect("it was there");
         pki.renew().expect("renewed");
         assert_ne!(current(), before);
         assert_eq!(shown().await, current());

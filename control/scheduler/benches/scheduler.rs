@@ -92,11 +92,11 @@ async fn through_api(nodes: usize, pods: usize) -> f64 {
     for number in 0..pods {
         client.create(&typed::<Pod>(pod(number))).await.expect("a pod");
     }
-    let parts = Supervisor::default();
+    let supervisor = Supervisor::default();
     let store = client.store().clone();
     let mut watch = store.watch(Scope::all("pods"), store.snapshot().revision()).expect("a watch");
     let started = Instant::now();
-    scheduler::spawn(client.acting_as("system:kube-scheduler"), &parts);
+    scheduler::spawn(client.acting_as("system:kube-scheduler"), &supervisor);
     let mut bound = 0;
     while bound < pods {
         let event = watch.next().await.expect("the history is long enough");
@@ -110,8 +110,8 @@ async fn through_api(nodes: usize, pods: usize) -> f64 {
         bound += usize::from(!was_bound && node(&event.entry).is_some());
     }
     let rate = pods as f64 / started.elapsed().as_secs_f64();
-    parts.shutdown().cancel();
-    parts.ended().await;
+    supervisor.shutdown().cancel();
+    supervisor.stopped().await;
     rate
 }
 

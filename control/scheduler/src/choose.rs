@@ -23,7 +23,7 @@ pub struct Misfit {
     pub nodes: usize,
     pub reasons: BTreeMap<Reason, usize>,
     /// A reason that holds for all nodes, which were not checked then.
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
 }
 
 impl Misfit {
@@ -38,8 +38,8 @@ impl Misfit {
         if self.nodes == 0 {
             return "no nodes available to schedule pods".into();
         }
-        if let Some(refusal) = &self.refusal {
-            return format!("0/{} nodes are available: {refusal}.", self.nodes);
+        if let Some(rejection) = &self.rejection {
+            return format!("0/{} nodes are available: {rejection}.", self.nodes);
         }
         let mut reasons: Vec<_> =
             self.reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
@@ -72,9 +72,9 @@ impl Search {
         profile: &Profile,
     ) -> Result<usize, Misfit> {
         let nodes = cluster.cache.nodes();
-        if let Some(refusal) = profile.filters.iter().find_map(|filter| filter.refuse(pod, cluster)) {
+        if let Some(rejection) = profile.filters.iter().find_map(|filter| filter.refuse(pod, cluster)) {
             let nodes = nodes.iter().filter(|node| node.node.is_some()).count();
-            return Err(Misfit { nodes, refusal: Some(refusal), ..Misfit::default() });
+            return Err(Misfit { nodes, rejection: Some(rejection), ..Misfit::default() });
         }
         let filters: Vec<_> =
             profile.filters.iter().filter_map(|filter| filter.prepare(pod, cluster)).collect();

@@ -202,7 +202,7 @@ impl Core {
         for pod in pods {
             self.pod_added_or_changed(pod, now);
         }
-        self.preparations.look_at_all();
+        self.preparations.recheck_all();
         self.have_volumes_changed = true;
         self.domains_changed();
     }
@@ -269,9 +269,9 @@ impl Core {
 
     /// Retries pods that have been unschedulable for minutes. Call it regularly.
     pub fn retry_old(&mut self, now: Moment) {
-        self.have_volumes_changed |= self.preparations.end_pauses(now);
+        self.have_volumes_changed |= self.preparations.expire_backoffs(now);
         self.queue.retry_old(&*self.profile.queue_sort, now);
-        self.preparations.look_at_all();
+        self.preparations.recheck_all();
     }
 
     /// The next pod whose volumes are ready, or will not be.

@@ -88,7 +88,7 @@ pub(super) async fn run<C: Cluster>(cluster: Arc<C>, seed: u64, shutdown: Cancel
         reports.await
     };
     if tokio::time::timeout(DRAIN, drain).await.is_err() {
-        tracing::warn!("the scheduler ended with writes under way");
+        tracing::warn!("the scheduler stopped with writes in flight");
     }
 }
 

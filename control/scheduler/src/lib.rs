@@ -36,9 +36,9 @@ pub use pod_info::{Footprint, PodInfo, PodKey};
 use pod_info::{is_gated, is_ours, key_of};
 
 /// Starts the scheduler. At shutdown, it finishes the in-flight binds and stops.
-pub fn spawn(client: ApiClient, parts: &Supervisor) {
+pub fn spawn(client: ApiClient, supervisor: &Supervisor) {
     let client = Arc::new(client);
-    parts.keep("scheduler", move |shutdown| driver::run(client.clone(), rand::random(), shutdown));
+    supervisor.keep("scheduler", move |shutdown| driver::run(client.clone(), rand::random(), shutdown));
 }
 
 /// Why a bind failed.

@@ -23,8 +23,8 @@ use super::{
 const LONGEST_WAIT: Duration = Duration::from_mins(10);
 /// The initial back-off before a node is tried again for a volume that it could not provide. It doubles with each
 /// failure.
-const FIRST_PAUSE: Duration = Duration::from_secs(30);
-const LONGEST_PAUSE: Duration = Duration::from_mins(10);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_mins(10);
 
 /// All pods that wait for their volumes.
 #[derive(Default)]
@@ -35,14 +35,14 @@ pub struct Preparations {
     /// The nodes that were chosen for claims (`namespace/name`), with the pod.
     nodes: AHashMap<String, (PodKey, Arc<str>)>,
     /// The nodes that could not provide a volume, by the uid of its claim.
-    refusals: AHashMap<String, Vec<Refusal>>,
+    rejections: AHashMap<String, Vec<NodeRejection>>,
     /// Pods to check. Some may no longer be waiting.
     changed: Vec<PodKey>,
 }
 
-struct Refusal {
+struct NodeRejection {
     node: Arc<str>,
-    pause: Duration,
+    backoff: Duration,
     until: Moment,
     is_over: bool,
 }
@@ -105,7 +105,7 @@ impl Preparations {
     }
 
     /// Marks all pods as changed, in case an event was missed or a pod has waited too long.
-    pub fn look_at_all(&mut self) {
+    pub fn recheck_all(&mut self) {
         self.changed = self.pods.keys().cloned().collect();
     }
 
@@ -126,31 +126,33 @@ impl Preparations {
 
     /// Records that the node cannot provide the claim's volume.
     pub fn refuse(&mut self, claim: String, node: Arc<str>, now: Moment) {
-        let refusals = self.refusals.entry(claim).or_default();
-        let before = refusals.iter().position(|refusal| refusal.node == node);
-        let before = before.map(|index| refusals.swap_remove(index));
-        let pause = before.map_or(FIRST_PAUSE, |before| (before.pause * 2).min(LONGEST_PAUSE));
-        refusals.push(Refusal { node, pause, until: now + pause, is_over: false });
+        let rejections = self.rejections.entry(claim).or_default();
+        let before = rejections.iter().position(|rejection| rejection.node == node);
+        let before = before.map(|index| rejections.swap_remove(index));
+        let backoff = before.map_or(INITIAL_BACKOFF, |before| (before.backoff * 2).min(MAX_BACKOFF));
+        rejections.push(NodeRejection { node, backoff, until: now + backoff, is_over: false });
     }
 
     /// Makes nodes eligible again whose back-off has expired. Returns whether there are any.
-    pub fn end_pauses(&mut self, now: Moment) -> bool {
+    pub fn expire_backoffs(&mut self, now: Moment) -> bool {
         let mut has_ended = false;
-        self.refusals.retain(|_, refusals| {
-            for refusal in refusals.iter_mut().filter(|refusal| !refusal.is_over && refusal.until <= now) {
-                refusal.is_over = true;
+        self.rejections.retain(|_, rejections| {
+            for rejection in
+                rejections.iter_mut().filter(|rejection| !rejection.is_over && rejection.until <= now)
+            {
+                rejection.is_over = true;
                 has_ended = true;
             }
-            refusals.retain(|refusal| now < refusal.until + LONGEST_PAUSE);
-            !refusals.is_empty()
+            rejections.retain(|rejection| now < rejection.until + MAX_BACKOFF);
+            !rejections.is_empty()
         });
         has_ended
     }
 
     /// Whether the node is in back-off for the volume of the claim with this uid.
     pub fn has_refused(&self, claim: &str, node: &str) -> bool {
-        let mut refusals = self.refusals.get(claim).into_iter().flatten();
-        refusals.any(|refusal| !refusal.is_over && *refusal.node == *node)
+        let mut rejections = self.rejections.get(claim).into_iter().flatten();
+        rejections.any(|rejection| !rejection.is_over && *rejection.node == *node)
     }
 
     /// The node that was chosen for a claim (`namespace/name`).

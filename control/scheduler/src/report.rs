@@ -46,8 +46,9 @@ impl Reporter {
 
     /// Queues a report without waiting. If the queue is too full, the report is dropped.
     pub fn send(&self, report: Report) {
-        let keeps_room = matches!(report, Report::Scheduled { .. }) && self.sender.capacity() < QUEUE / 4;
-        if keeps_room || self.sender.try_send(report).is_err() {
+        let reserves_capacity =
+            matches!(report, Report::Scheduled { .. }) && self.sender.capacity() < QUEUE / 4;
+        if reserves_capacity || self.sender.try_send(report).is_err() {
             tracing::debug!("too many reports wait; one was dropped");
         }
     }

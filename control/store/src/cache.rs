@@ -18,30 +18,30 @@ use super::{
 };
 
 /// The result of a transaction: an entry for each operation, or the failed precondition.
-pub(super) type Outcome = Result<Vec<Option<Arc<Entry>>>, Refusal>;
+pub(super) type Outcome = Result<Vec<Option<Arc<Entry>>>, Conflict>;
 
 /// The operation whose precondition did not hold, and the entry that it found.
 #[derive(Debug, Clone)]
-pub(super) struct Refusal {
+pub(super) struct Conflict {
     pub index: usize,
     pub current: Option<Arc<Entry>>,
 }
 
-impl From<Refusal> for StoreError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Precondition { index: refusal.index, current: refusal.current }
+impl From<Conflict> for StoreError {
+    fn from(conflict: Conflict) -> Self {
+        Self::Precondition { index: conflict.index, current: conflict.current }
     }
 }
 
 pub(super) struct Cache {
     /// Readers lock it briefly, and the writer while it publishes.
-    state: RwLock<State>,
+    state: RwLock<CacheState>,
     /// Locked while transactions are applied, so that there is one writer at a time.
     writer: Mutex<()>,
     applied: watch::Sender<Revision>,
 }
 
-struct State {
+struct CacheState {
     view: Snapshot,
     /// One history per resource, created when the resource is first written or watched.
     histories: HashMap<Arc<str>, History, ahash::RandomState>,
@@ -53,7 +53,7 @@ struct State {
 }
 
 /// The events that a search of the history found.
-pub(super) struct Found {
+pub(super) struct HistoryScan {
     /// In the order in which they happened.
     pub events: Vec<Arc<Event>>,
     /// The number of the event after the last one that was examined.
@@ -66,7 +66,7 @@ impl Cache {
     /// A cache with the objects of `view` and an empty history.
     pub fn new(view: Snapshot) -> Self {
         let (applied, _) = watch::channel(view.revision);
-        let state = State { start: view.revision, view, histories: HashMap::default(), first_number: 0 };
+        let state = CacheState { start: view.revision, view, histories: HashMap::default(), first_number: 0 };
         Self { state: RwLock::new(state), writer: Mutex::default(), applied }
     }
 
@@ -124,10 +124,10 @@ impl Cache {
         position: u64,
         limit: usize,
         matches: impl Fn(&Event) -> bool,
-    ) -> Option<Found> {
+    ) -> Option<HistoryScan> {
         let state = self.read();
         let history = state.histories.get(resource)?;
-        let mut found = Found { events: Vec::new(), position, seen: state.view.revision };
+        let mut found = HistoryScan { events: Vec::new(), position, seen: state.view.revision };
         for event in history.since(position)? {
             found.position += 1;
             if matches(event) {
@@ -201,12 +201,12 @@ impl Cache {
         self.applied.send_replace(revision);
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, State> {
+    fn read(&self) -> RwLockReadGuard<'_, CacheState> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl CacheState {
     fn history(&mut self, resource: &str) -> &mut History {
         if !self.histories.contains_key(resource) {
             self.histories.insert(resource.into(), History::new(self.start, self.first_number));
@@ -224,19 +224,19 @@ fn transact(view: &mut Snapshot, ops: &[Op], events: &mut Vec<Event>) -> Outcome
     // Operations see the writes of earlier ones, so these are undone if a later one is refused.
     let before = view.clone();
     let events_before = events.len();
-    let mut answers = Vec::with_capacity(ops.len());
+    let mut results = Vec::with_capacity(ops.len());
     for (index, op) in ops.iter().enumerate() {
-        if let Err(refusal) = check(op, index, || view.get(&op.key)) {
+        if let Err(conflict) = check(op, index, || view.get(&op.key)) {
             *view = before;
             events.truncate(events_before);
-            return Err(refusal);
+            return Err(conflict);
         }
-        answers.push(write(view, op, events));
+        results.push(write(view, op, events));
     }
-    Ok(answers)
+    Ok(results)
 }
 
-fn check(op: &Op, index: usize, current: impl FnOnce() -> Option<Arc<Entry>>) -> Result<(), Refusal> {
+fn check(op: &Op, index: usize, current: impl FnOnce() -> Option<Arc<Entry>>) -> Result<(), Conflict> {
     if op.precondition == Precondition::Any {
         return Ok(());
     }
@@ -247,7 +247,7 @@ fn check(op: &Op, index: usize, current: impl FnOnce() -> Option<Arc<Entry>>) ->
         (Precondition::Like(draft), Some(entry)) => entry.fingerprint() == draft,
         _ => false,
     };
-    if holds { Ok(()) } else { Err(Refusal { index, current }) }
+    if holds { Ok(()) } else { Err(Conflict { index, current }) }
 }
 
 fn write(view: &mut Snapshot, op: &Op, events: &mut Vec<Event>) -> Option<Arc<Entry>> {

@@ -93,7 +93,7 @@ pub enum StoreError {
     #[error("{0}")]
     Refused(String),
     /// The write was proposed, and may still complete.
-    #[error("no answer in time; the write may still complete")]
+    #[error("no response in time; the write may still complete")]
     OutcomeUnknown,
     /// The revision is older than the history kept in memory (HTTP 410).
     #[error("revision {0:?} is older than the history that is kept")]
@@ -106,7 +106,7 @@ pub enum StoreError {
     Full(String),
     /// Nothing was written. Other members may have free disk space.
     #[error(
-        "the disk of this server is full, so it lags behind the others; free some space, or ask another server"
+        "the disk of this server is full, so it lags behind the others; free some space, or use another server"
     )]
     LagsBehind,
     #[error("the store failed")]
@@ -211,7 +211,7 @@ impl Store {
 
     /// Records the address (`HOST:PORT`) of an existing member, which the new member in `dir` contacts if no leader
     /// reaches it.
-    pub fn note_introducer(dir: &Path, address: &str) -> io::Result<()> {
+    pub fn record_introducer(dir: &Path, address: &str) -> io::Result<()> {
         raft::set_introducer(dir, address)
     }
 

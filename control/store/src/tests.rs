@@ -35,7 +35,7 @@ pub(super) fn delete(name: &str, precondition: Precondition) -> Op {
 }
 
 async fn write(store: &Store, op: Op) -> Arc<Entry> {
-    store.transact(vec![op]).await.unwrap().remove(0).expect("the operation answers an entry")
+    store.transact(vec![op]).await.unwrap().remove(0).expect("the operation returns an entry")
 }
 
 /// The ConfigMaps in a snapshot, as `name=value@revision`.
@@ -115,7 +115,7 @@ async fn a_transaction_is_all_or_nothing() {
     assert_eq!(drain(&mut watch), [""; 0]);
 
     let check = Op { key: key("a"), precondition: Precondition::Absent, change: Change::Check };
-    let answers = store
+    let results = store
         .transact(vec![
             delete("a", Precondition::Present),
             check,
@@ -125,7 +125,7 @@ async fn a_transaction_is_all_or_nothing() {
         .await
         .unwrap();
     let revisions: Vec<_> =
-        answers.iter().map(|entry| entry.as_ref().map(|entry| entry.revision.0)).collect();
+        results.iter().map(|entry| entry.as_ref().map(|entry| entry.revision.0)).collect();
     assert_eq!(revisions, [Some(2), None, Some(3), Some(4)]);
     assert_eq!(drain(&mut watch), ["Deleted a@2", "Added a@3", "Added b@4"]);
 }
@@ -133,8 +133,8 @@ async fn a_transaction_is_all_or_nothing() {
 #[tokio::test]
 async fn deleting_a_missing_object_makes_no_revision() {
     let store = Store::in_memory();
-    let answers = store.transact(vec![delete("a", Precondition::Any)]).await.unwrap();
-    assert!(matches!(&*answers, [None]));
+    let results = store.transact(vec![delete("a", Precondition::Any)]).await.unwrap();
+    assert!(matches!(&*results, [None]));
     assert_eq!(store.snapshot().revision(), Revision(0));
 }
 

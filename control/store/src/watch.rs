@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     Entry, Revision, Scope, StoreError,
-    cache::{Cache, Found},
+    cache::{Cache, HistoryScan},
     watch_notifier::{Listener, WatchNotifier},
 };
 
@@ -124,7 +124,7 @@ impl Watch {
         Ok(found.events)
     }
 
-    fn scan(&self, limit: usize) -> Option<Found> {
+    fn scan(&self, limit: usize) -> Option<HistoryScan> {
         self.cache.scan(&self.scope.resource, self.position, limit, |event| {
             event.revision > self.delivered && self.scope.contains(&event.entry.key)
         })

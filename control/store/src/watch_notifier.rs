@@ -21,22 +21,22 @@ use tokio::{
 const MIN_BATCHED: usize = 16;
 /// The delay after the batched watchers were woken, per watcher. Waking one and sending it a frame takes about 15 µs of
 /// CPU, so all of them take at most about a sixth of a core.
-const PAUSE_EACH: Duration = Duration::from_micros(90);
+const DELAY_PER_WATCHER: Duration = Duration::from_micros(90);
 /// The longest delay, regardless of the number of watchers.
-const LONGEST_PAUSE: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct WatchNotifier {
-    pause_each: Duration,
-    longest_pause: Duration,
+    delay_per_watcher: Duration,
+    max_delay: Duration,
     /// Wakes the watchers without batched wake-ups.
     unbatched: Notify,
     batched: Notify,
     batched_count: AtomicUsize,
-    pause: Mutex<Pause>,
+    delay: Mutex<Delay>,
 }
 
 #[derive(Default)]
-struct Pause {
+struct Delay {
     ends: Option<Instant>,
     /// Whether a task is waiting to wake the batched watchers at the end of the delay.
     is_awaited: bool,
@@ -45,12 +45,12 @@ struct Pause {
 impl Default for WatchNotifier {
     fn default() -> Self {
         Self {
-            pause_each: PAUSE_EACH,
-            longest_pause: LONGEST_PAUSE,
+            delay_per_watcher: DELAY_PER_WATCHER,
+            max_delay: MAX_DELAY,
             unbatched: Notify::new(),
             batched: Notify::new(),
             batched_count: AtomicUsize::new(0),
-            pause: Mutex::default(),
+            delay: Mutex::default(),
         }
     }
 }
@@ -74,36 +74,36 @@ impl WatchNotifier {
 
     fn notify_batched(self: &Arc<Self>) {
         let now = Instant::now();
-        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
-        if pause.is_awaited {
+        let mut delay = self.delay.lock().unwrap_or_else(PoisonError::into_inner);
+        if delay.is_awaited {
             return;
         }
-        if let Some(ends) = pause.ends.filter(|ends| *ends > now)
+        if let Some(ends) = delay.ends.filter(|ends| *ends > now)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            pause.is_awaited = true;
+            delay.is_awaited = true;
             let notifier = Arc::clone(self);
             runtime.spawn(async move {
                 tokio::time::sleep_until(ends).await;
-                notifier.end_pause();
+                notifier.end_delay();
             });
             return;
         }
-        pause.ends = Some(now + self.pause_length());
-        drop(pause);
+        delay.ends = Some(now + self.delay_length());
+        drop(delay);
         self.batched.notify_waiters();
     }
 
-    fn end_pause(&self) {
-        let mut pause = self.pause.lock().unwrap_or_else(PoisonError::into_inner);
-        *pause = Pause { ends: Some(Instant::now() + self.pause_length()), is_awaited: false };
-        drop(pause);
+    fn end_delay(&self) {
+        let mut delay = self.delay.lock().unwrap_or_else(PoisonError::into_inner);
+        *delay = Delay { ends: Some(Instant::now() + self.delay_length()), is_awaited: false };
+        drop(delay);
         self.batched.notify_waiters();
     }
 
-    fn pause_length(&self) -> Duration {
+    fn delay_length(&self) -> Duration {
         let watchers = u32::try_from(self.batched_count.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
-        self.pause_each.saturating_mul(watchers).min(self.longest_pause)
+        self.delay_per_watcher.saturating_mul(watchers).min(self.max_delay)
     }
 
     /// Returns a future that completes at the next notification.
@@ -154,7 +154,7 @@ mod tests {
     async fn many_watchers_are_woken_in_batches() {
         let hour = Duration::from_hours(1);
         let notifier =
-            Arc::new(WatchNotifier { pause_each: hour, longest_pause: hour, ..WatchNotifier::default() });
+            Arc::new(WatchNotifier { delay_per_watcher: hour, max_delay: hour, ..WatchNotifier::default() });
         let unbatched = WatchNotifier::listen(notifier.clone());
         let batched: Vec<_> = (0..MIN_BATCHED)
             .map(|_| WatchNotifier::listen(notifier.clone()).with_batched_wakeups())
@@ -174,21 +174,21 @@ mod tests {
         assert!(by_itself.now_or_never().is_some(), "one by itself is woken at once");
         assert!(
             second.iter_mut().all(|notified| notified.now_or_never().is_none()),
-            "the others have their pause"
+            "the others have their delay"
         );
-        assert!(notifier.pause.lock().unwrap().is_awaited);
-        notifier.end_pause();
-        assert!(are_woken(&mut second), "the end of the pause");
+        assert!(notifier.delay.lock().unwrap().is_awaited);
+        notifier.end_delay();
+        assert!(are_woken(&mut second), "the end of the delay");
 
         // The delay has passed without events, so the next notification arrives at once.
-        *notifier.pause.lock().unwrap() = Pause { ends: Some(Instant::now()), is_awaited: false };
+        *notifier.delay.lock().unwrap() = Delay { ends: Some(Instant::now()), is_awaited: false };
         let mut third = register();
         notifier.notify();
         assert!(are_woken(&mut third));
     }
 
     #[tokio::test]
-    async fn watchers_are_woken_after_the_pause_without_further_events() {
+    async fn watchers_are_woken_after_the_delay_without_further_events() {
         let notifier = Arc::<WatchNotifier>::default();
         let batched: Vec<_> = (0..MIN_BATCHED)
             .map(|_| WatchNotifier::listen(notifier.clone()).with_batched_wakeups())

@@ -102,8 +102,8 @@ impl<'a> Backends<'a> {
             return Ok(None);
         };
         used.insert(policy.key());
-        let authorities = match self.authorities(policy) {
-            Ok(authorities) => authorities,
+        let ca_certs = match self.ca_certs(policy) {
+            Ok(ca_certs) => ca_certs,
             // Connecting without TLS would be worse than not connecting.
             Err(problem) => return Err(Problem::new("UnsupportedProtocol", problem.message)),
         };
@@ -113,12 +113,12 @@ impl<'a> Backends<'a> {
             hostname: validation.hostname.clone(),
             alternative_names: names.iter().filter_map(|of| of.hostname.clone()).collect(),
             uris: names.iter().filter_map(|of| of.uri.clone()).collect(),
-            authorities,
+            ca_certs,
             is_unchecked: false,
         }))
     }
 
-    fn authorities(&self, policy: &BackendTlsPolicy) -> Result<Option<String>, Problem> {
+    fn ca_certs(&self, policy: &BackendTlsPolicy) -> Result<Option<String>, Problem> {
         let validation = &policy.spec.validation;
         if validation.ca_certificate_refs.is_empty() {
             return match validation.well_known_ca_certificates.as_deref() {
@@ -136,7 +136,7 @@ impl<'a> Backends<'a> {
                 return Err(Problem::new("InvalidKind", message));
             }
             let key = ObjectKey::new(&policy.metadata.namespace, &of.name);
-            let found = self.cluster.authorities(&key).ok_or_else(|| {
+            let found = self.cluster.ca_certs(&key).ok_or_else(|| {
                 Problem::new(
                     "InvalidCACertificateRef",
                     format!("the ConfigMap {key} has no certificates in ca.crt"),
@@ -151,7 +151,7 @@ impl<'a> Backends<'a> {
     /// All policies with their problems.
     pub(super) fn policies(&self) -> impl Iterator<Item = (&'a BackendTlsPolicy, PolicyProblems)> {
         self.objects.backend_tls_policies.iter().map(|policy| {
-            let unresolved = self.authorities(policy).err();
+            let unresolved = self.ca_certs(policy).err();
             let rival = self.rival(policy).map(|other| {
                 Problem::new("Conflicted", format!("the policy {other} is for the same Service, and older"))
             });

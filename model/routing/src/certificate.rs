@@ -37,11 +37,11 @@ fn reason(error: &Error) -> String {
 ///
 /// # Errors
 /// There is no certificate, or one cannot be read.
-pub fn read_authorities(pem: &str) -> Result<RootCertStore, String> {
+pub fn read_ca_certs(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let authority = authority.map_err(|error| format!("ca.crt cannot be read: {error}"))?;
-        roots.add(authority).map_err(|error| format!("ca.crt cannot be read: {error}"))?;
+    for ca in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        let ca = ca.map_err(|error| format!("ca.crt cannot be read: {error}"))?;
+        roots.add(ca).map_err(|error| format!("ca.crt cannot be read: {error}"))?;
     }
     if roots.is_empty() { Err("ca.crt has no certificate in PEM".to_owned()) } else { Ok(roots) }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Cluster, Objects,
-    certificate::read_authorities,
+    certificate::read_ca_certs,
     objects::{FrontendValidation, Gateway, ObjectKey, ObjectReference},
     references::{Referrer, find_certificate, is_permitted},
     status::{Condition, INSECURE_VALIDATION, Problem},
@@ -10,7 +10,7 @@ use super::{
 };
 
 /// The size limit for the CA certificates of one port, in bytes of PEM. Each listener's entry in the table has a copy.
-const MAX_AUTHORITIES: usize = 256 << 10;
+const MAX_CA_BYTES: usize = 256 << 10;
 
 impl Gateway {
     /// The validation of clients on a port. An entry for the port replaces the default, also if it is empty.
@@ -49,16 +49,16 @@ pub(super) fn client_validation(
     objects: &Objects,
     cluster: &dyn Cluster,
 ) -> (Option<ClientValidation>, Option<Problem>) {
-    let (mut authorities, mut problem) = (String::new(), None);
+    let (mut ca_certs, mut problem) = (String::new(), None);
     for reference in &spec.ca_certificate_refs {
-        let room = MAX_AUTHORITIES.saturating_sub(authorities.len());
-        match config_map(gateway, reference, objects).and_then(|key| authorities_in(&key, room, cluster)) {
-            Ok(found) => authorities.extend([&found, "\n"]),
+        let remaining = MAX_CA_BYTES.saturating_sub(ca_certs.len());
+        match config_map(gateway, reference, objects).and_then(|key| ca_certs_in(&key, remaining, cluster)) {
+            Ok(found) => ca_certs.extend([&found, "\n"]),
             Err(found) => problem = problem.or(Some(found)),
         }
     }
     let is_optional = spec.is_optional();
-    ((!authorities.is_empty()).then_some(ClientValidation { authorities, is_optional }), problem)
+    ((!ca_certs.is_empty()).then_some(ClientValidation { ca_certs, is_optional }), problem)
 }
 
 /// The ConfigMap that a CA reference names, if the Gateway may use it.
@@ -80,14 +80,14 @@ pub(super) fn config_map(
     Ok(key)
 }
 
-fn authorities_in(key: &ObjectKey, max_bytes: usize, cluster: &dyn Cluster) -> Result<String, Problem> {
+fn ca_certs_in(key: &ObjectKey, max_bytes: usize, cluster: &dyn Cluster) -> Result<String, Problem> {
     let invalid = |why: &str| Problem::new("InvalidCACertificateRef", format!("the ConfigMap {key}: {why}"));
-    let found = cluster.authorities(key);
+    let found = cluster.ca_certs(key);
     let found = found.ok_or_else(|| invalid("it does not exist, or has no certificates in ca.crt"))?;
     if found.len() > max_bytes {
-        return Err(invalid(&format!("the authorities of a port may have {} KiB", MAX_AUTHORITIES >> 10)));
+        return Err(invalid(&format!("the CA certificates of a port may have {} KiB", MAX_CA_BYTES >> 10)));
     }
-    read_authorities(&found).map_err(|why| invalid(&why))?;
+    read_ca_certs(&found).map_err(|why| invalid(&why))?;
     Ok(found)
 }
 

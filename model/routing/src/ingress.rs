@@ -379,7 +379,7 @@ impl Annotated<'_> {
                 hostname: format!("{}.{}.svc", key.name, key.namespace),
                 alternative_names: Vec::new(),
                 uris: Vec::new(),
-                authorities: None,
+                ca_certs: None,
                 is_unchecked: true,
             });
             let is_http2 = matches!(protocol.as_str(), "GRPC" | "GRPCS");

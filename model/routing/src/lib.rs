@@ -22,13 +22,13 @@ mod table; // The routing table for nodes.
 #[cfg(test)]
 mod tests;
 
-pub use certificate::{read_authorities, read_certificate};
+pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::compile_regex;
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, is_own_class, unknown_annotations};
 pub use listeners::leads_to_gateway;
 pub use objects::*;
-pub use references::{authority_config_maps, is_certificate};
+pub use references::{ca_config_maps, is_certificate};
 pub use status::{Condition, Problem, merge_conditions, supported_features};
 pub use table::*;
 
@@ -70,7 +70,7 @@ pub trait Cluster {
     /// Why the Secret cannot be used as a certificate, if so.
     fn certificate_problem(&self, secret: &ObjectKey) -> Option<String>;
     /// The certificate authorities in a ConfigMap, in PEM.
-    fn authorities(&self, config_map: &ObjectKey) -> Option<String>;
+    fn ca_certs(&self, config_map: &ObjectKey) -> Option<String>;
 }
 
 /// The result of [`route`].

@@ -387,7 +387,7 @@ impl CheckedListener<'_> {
         let Some(spec) = gateway.validation(self.spec.port) else { return };
         let (validation, problem) = gateway_tls::client_validation(gateway, spec, objects, cluster);
         if validation.is_none() {
-            let message = "there is no valid authority for the certificates of clients";
+            let message = "there is no valid CA for the certificates of clients";
             self.unaccepted = Some(Problem::new("NoValidCACertificate", message));
         }
         self.client_validation = validation;
@@ -441,7 +441,7 @@ fn address_problem(gateway: &Gateway, key: &ObjectKey, service: Option<&Service>
         && let Some(missing) = gateway.wanted_addresses().find(|wanted| !is_assigned(wanted))
     {
         let message = format!(
-            "the Service {key} does not get the address {missing}: ask for one free address of the range for load balancers"
+            "the Service {key} does not get the address {missing}: request one free address of the range for load balancers"
         );
         return Some(Problem::new("AddressNotUsable", message));
     }

@@ -85,7 +85,7 @@ pub(super) fn own_gateways(objects: &Objects) -> impl Iterator<Item = &Arc<Gatew
 }
 
 /// The ConfigMaps whose certificate authorities gateways need, for backends and for clients.
-pub fn authority_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
+pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
     let of_backends = objects.backend_tls_policies.iter().flat_map(|policy| policy.config_maps());
     let of_clients = own_gateways(objects).flat_map(|gateway| {
         let references = gateway.validations().flat_map(|validation| &validation.ca_certificate_refs);

@@ -78,7 +78,8 @@ pub struct Listener {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientValidation {
     /// The CA certificates, in PEM.
-    pub authorities: String,
+    #[serde(rename = "authorities")]
+    pub ca_certs: String,
     /// Whether clients without a valid certificate are served too.
     pub is_optional: bool,
 }
@@ -267,7 +268,8 @@ pub struct BackendTls {
     pub alternative_names: Vec<String>,
     pub uris: Vec<String>,
     /// The CA certificates, in PEM. `None` for the host's trusted CAs.
-    pub authorities: Option<String>,
+    #[serde(rename = "authorities")]
+    pub ca_certs: Option<String>,
     /// Whether any certificate will do.
     pub is_unchecked: bool,
 }

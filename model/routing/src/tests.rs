@@ -23,7 +23,7 @@ impl Cluster for FakeCluster {
     fn certificate_problem(&self, secret: &ObjectKey) -> Option<String> {
         (secret.name == "broken").then(|| "its key does not fit".to_owned())
     }
-    fn authorities(&self, _: &ObjectKey) -> Option<String> {
+    fn ca_certs(&self, _: &ObjectKey) -> Option<String> {
         None
     }
 }

@@ -221,21 +221,21 @@ fn merge_items(
     }
     let order = current.iter().map(|item| key_only(item, key)).collect();
     let mut merged = current;
-    let mut places: HashMap<Value, usize> = HashMap::new();
-    for (place, item) in merged.iter().enumerate() {
+    let mut positions: HashMap<Value, usize> = HashMap::new();
+    for (position, item) in merged.iter().enumerate() {
         if let Some(known) = item.get(key) {
-            places.entry(known.clone()).or_insert(place);
+            positions.entry(known.clone()).or_insert(position);
         }
     }
     for item in plain_items(patch) {
         let wanted = key_of(item, key)?;
-        match places.get(wanted).map(|place| &mut merged[*place]) {
+        match positions.get(wanted).map(|position| &mut merged[*position]) {
             Some(Value::Object(old)) => {
                 let Value::Object(item) = item else { return fails("expected a map") };
                 merge_object(old, item, item_type)?;
             }
             _ => {
-                places.insert(wanted.clone(), merged.len());
+                positions.insert(wanted.clone(), merged.len());
                 merged.extend(without_directives(item));
             }
         }
@@ -329,12 +329,12 @@ fn check_order(patch: &[Value], order: &[Value], key: Option<&str>) -> Result<()
     if patch.is_empty() || order.is_empty() {
         return Ok(());
     }
-    let mut places = order.iter();
+    let mut positions = order.iter();
     for item in plain_items(patch) {
         if let Some(key) = key {
             key_of(item, key)?;
         }
-        if !places.any(|place| is_same(place, item, key)) {
+        if !positions.any(|position| is_same(position, item, key)) {
             let list = |items: &[Value]| Value::Array(items.to_vec());
             let (patch, order) = (list(patch), list(order));
             return fails(format!(
@@ -355,33 +355,33 @@ fn identity<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
 }
 
 /// The index of each item's first occurrence.
-fn places<'a>(
+fn positions<'a>(
     items: impl Iterator<Item = &'a Value>,
     key: Option<&str>,
 ) -> HashMap<Option<&'a Value>, usize> {
-    let mut places = HashMap::new();
-    for (place, item) in items.enumerate() {
-        places.entry(identity(item, key)).or_insert(place);
+    let mut positions = HashMap::new();
+    for (position, item) in items.enumerate() {
+        positions.entry(identity(item, key)).or_insert(position);
     }
-    places
+    positions
 }
 
 /// Sorts `merged`: the items in `wanted` have that order, and the others keep the server's. An item that is
 /// only on the server stays before the first wanted item that it preceded there.
 fn in_order(merged: Vec<Value>, wanted: &[&Value], server: &[Value], key: Option<&str>) -> Vec<Value> {
-    let (wanted, server) = (places(wanted.iter().copied(), key), places(server.iter(), key));
-    let wanted_place = |item: &Value| wanted.get(&identity(item, key)).copied();
-    let server_place = |item: &Value| server.get(&identity(item, key)).copied();
+    let (wanted, server) = (positions(wanted.iter().copied(), key), positions(server.iter(), key));
+    let wanted_position = |item: &Value| wanted.get(&identity(item, key)).copied();
+    let server_position = |item: &Value| server.get(&identity(item, key)).copied();
     let (mut ours, mut theirs): (Vec<_>, Vec<_>) =
-        merged.into_iter().partition(|item| wanted_place(item).is_some());
-    ours.sort_by_cached_key(wanted_place);
-    theirs.sort_by_cached_key(|item| server_place(item).unwrap_or(usize::MAX));
+        merged.into_iter().partition(|item| wanted_position(item).is_some());
+    ours.sort_by_cached_key(wanted_position);
+    theirs.sort_by_cached_key(|item| server_position(item).unwrap_or(usize::MAX));
     let mut ordered = Vec::with_capacity(ours.len() + theirs.len());
     let mut theirs = theirs.into_iter().peekable();
     for item in ours {
-        if let Some(place) = server_place(&item) {
+        if let Some(position) = server_position(&item) {
             while let Some(other) =
-                theirs.next_if(|other| server_place(other).is_some_and(|other| other < place))
+                theirs.next_if(|other| server_position(other).is_some_and(|other| other < position))
             {
                 ordered.push(other);
             }

@@ -64,7 +64,7 @@ pub struct FakeCluster {
     pub deleted: Mutex<Vec<PodIdentity>>,
     pub fetches: AtomicUsize,
     pub certificate_requests: Mutex<Vec<PodCertificateRequest>>,
-    certificate_verdict: Mutex<PodCertificateRequestStatus>,
+    certificate_decision: Mutex<PodCertificateRequestStatus>,
 }
 
 impl FakeCluster {
@@ -107,7 +107,7 @@ impl FakeCluster {
 
     /// Sets the status that all certificate requests get from now on.
     pub fn judge_certificates(&self, status: Value) {
-        *self.certificate_verdict.lock().unwrap() = serde_json::from_value(status).unwrap();
+        *self.certificate_decision.lock().unwrap() = serde_json::from_value(status).unwrap();
     }
 
     /// `reason: message` of every event so far.
@@ -301,7 +301,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn requested_certificate(&self, _: &str, _: &str) -> ClusterResult<PodCertificateRequestStatus> {
-        Ok(self.certificate_verdict.lock().unwrap().clone())
+        Ok(self.certificate_decision.lock().unwrap().clone())
     }
 
     async fn create_event(&self, event: &Event) -> ClusterResult<()> {
@@ -407,10 +407,10 @@ impl FakeRuntime {
     /// Makes the running container with this name exit.
     pub fn exit(&self, name: &str, exit_code: i32) {
         let id = self.running(name).expect("it runs");
-        self.end(&id, exit_code);
+        self.terminate(&id, exit_code);
     }
 
-    fn end(&self, id: &str, exit_code: i32) {
+    fn terminate(&self, id: &str, exit_code: i32) {
         let now = self.tick();
         let mut state = self.state.lock().unwrap();
         let (_, status) = state.containers.get_mut(id).unwrap();
@@ -458,7 +458,7 @@ impl Runtime for FakeRuntime {
         Ok(Vec::new())
     }
 
-    async fn part_failures(&self) -> RuntimeResult<BTreeMap<String, u64>> {
+    async fn task_failures(&self) -> RuntimeResult<BTreeMap<String, u64>> {
         Ok(BTreeMap::new())
     }
 
@@ -499,7 +499,7 @@ impl Runtime for FakeRuntime {
             inside.map(|(id, _)| id.clone()).collect()
         };
         for id in ids {
-            self.end(&id, 137);
+            self.terminate(&id, 137);
         }
         Ok(())
     }
@@ -528,10 +528,10 @@ impl Runtime for FakeRuntime {
 
     async fn list_sandboxes(&self, pod_uid: Option<&str>) -> RuntimeResult<Vec<cri::PodSandbox>> {
         let state = self.state.lock().unwrap();
-        let is_asked_for = |status: &&cri::PodSandboxStatus| {
+        let is_requested = |status: &&cri::PodSandboxStatus| {
             pod_uid.is_none_or(|uid| status.metadata.as_ref().is_some_and(|pod| pod.uid == uid))
         };
-        let listed = state.sandboxes.values().filter(is_asked_for).map(|status| cri::PodSandbox {
+        let listed = state.sandboxes.values().filter(is_requested).map(|status| cri::PodSandbox {
             id: status.id.clone(),
             labels: status.labels.clone(),
             state: status.state,
@@ -586,7 +586,7 @@ impl Runtime for FakeRuntime {
 
     async fn stop_container(&self, id: &str, grace_seconds: i64) -> RuntimeResult<()> {
         self.call(format!("stop {} {grace_seconds}", self.name_of(id)));
-        self.end(id, 143);
+        self.terminate(id, 143);
         Ok(())
     }
 

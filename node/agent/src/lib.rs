@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use cluster::ApiServers;
 use cluster::KubeClient;
-use csi::{Announcer, KubeletFolder};
+use csi::{Announcer, KubeletDir};
 use identity::Directories;
 use logs::rotation;
 use node_api::NodeApi;
@@ -43,20 +43,20 @@ use runtime::{GrpcRuntime, Runtime};
 use services::{DataPlaneFeed, GatewayFeed, NodeFeed};
 pub use settings::{AgentError, AgentSettings};
 use shared::{NodeIdentity, Shared};
-use status::{NodeStatus, machine_allocatable};
+use status::{NodeStatus, host_allocatable};
 use volumes::{NodeDisk, disk_pressure, provisioner, storage_limits};
 
-/// Runs a node's agent as tasks of `parts`, until their shutdown. Workloads keep running after it returns.
+/// Runs a node's agent as tasks of `supervisor`, until their shutdown. Workloads keep running after it returns.
 ///
 /// Registers the node, adopts the pods that the runtime already runs, and then watches the API. Lost connections to the
 /// API or the runtime are retried.
 ///
 /// # Errors
 /// Only errors that retrying cannot fix: an unusable kubeconfig, data directory or listen address. Tasks that have
-/// already started stop with the shutdown of `parts`.
-pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), AgentError> {
+/// already started stop with the shutdown of `supervisor`.
+pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), AgentError> {
     make_directories(&settings.data_dir)?;
-    KubeletFolder::new(settings.kubelet_dir.clone())
+    KubeletDir::new(settings.kubelet_dir.clone())
         .create()
         .map_err(|source| AgentError::DataDir { path: settings.kubelet_dir.clone(), source })?;
     let client = KubeClient::new(&settings)?;
@@ -70,69 +70,70 @@ pub async fn run(settings: AgentSettings, parts: Supervisor) -> Result<(), Agent
         cluster_domain: settings.cluster_domain.clone(),
         directories: Directories::new(&settings.data_dir)
             .with_texts_in(in_memory.as_ref().map(|memory| memory.path.clone())),
-        kubelet_folder: KubeletFolder::new(settings.kubelet_dir.clone()),
-        allocatable: machine_allocatable(&settings),
+        kubelet_dir: KubeletDir::new(settings.kubelet_dir.clone()),
+        allocatable: host_allocatable(&settings),
         disk: NodeDisk::new(settings.data_dir.clone(), settings.disk_threshold),
-        is_machine_shared: settings.is_machine_shared,
+        is_host_shared: settings.is_host_shared,
     };
-    let shared = Arc::new(Shared::new(node, runtime, Arc::new(client.clone()), &parts));
+    let shared = Arc::new(Shared::new(node, runtime, Arc::new(client.clone()), &supervisor));
     let workers = shared.workers.clone();
     let api = NodeApi::bind(&settings, shared.clone(), workers.clone()).await?;
-    let (reset, is_machine_shared) = (services::reset_of(&settings), settings.is_machine_shared);
+    let (reset, is_host_shared) = (services::reset_of(&settings), settings.is_host_shared);
 
     // On a single host, agents listen on addresses of the cluster, which no Service can claim.
     let (agent_addresses, agents) =
-        tokio::sync::watch::channel((!settings.has_other_machines).then(Default::default));
-    if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_machines).cloned() {
+        tokio::sync::watch::channel((!settings.has_other_hosts).then(Default::default));
+    if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_hosts).cloned() {
         let (of, api) = (shared.clone(), client.clone());
-        parts.keep("node feed", move |shutdown| {
+        supervisor.keep("node feed", move |shutdown| {
             NodeFeed::new(of.clone(), address.clone(), agent_addresses.clone()).run(api.clone(), shutdown)
         });
     }
     if let Some(servers) = settings.api_servers.clone() {
         let api = client.clone();
-        parts.keep_endless("API servers", move || servers.clone().follow(api.clone()));
+        supervisor.keep_endless("API servers", move || servers.clone().follow(api.clone()));
     }
     let (of, api_client) = (shared.clone(), client.clone());
-    parts.keep("storage drivers", move |shutdown| {
+    supervisor.keep("storage drivers", move |shutdown| {
         let announcer = Announcer::new(api_client.clone(), of.node_name.clone());
         of.drivers.clone().run(announcer, shutdown)
     });
     let of = shared.clone();
-    parts.keep("pod statuses", move |shutdown| of.statuses.clone().run(shutdown));
+    supervisor.keep("pod statuses", move |shutdown| of.statuses.clone().run(shutdown));
     let port = api.port();
-    parts.keep("node API", move |shutdown| api.clone().run(shutdown));
+    supervisor.keep("node API", move |shutdown| api.clone().run(shutdown));
     let (of, api) = (shared.clone(), client.clone());
-    parts.keep("node status", move |shutdown| {
+    supervisor.keep("node status", move |shutdown| {
         NodeStatus::new(&settings, api.clone(), of.clone(), port).run(shutdown)
     });
     let (of, api) = (shared.clone(), client.clone());
-    parts.keep("data plane feed", move |shutdown| {
-        DataPlaneFeed::new(of.clone(), reset.clone(), api.clone(), agents.clone(), is_machine_shared)
+    supervisor.keep("data plane feed", move |shutdown| {
+        DataPlaneFeed::new(of.clone(), reset.clone(), api.clone(), agents.clone(), is_host_shared)
             .run(shutdown)
     });
     let (of, api) = (shared.clone(), client.clone());
-    parts.keep("gateway feed", move |shutdown| {
+    supervisor.keep("gateway feed", move |shutdown| {
         GatewayFeed::new(of.clone(), api.clone(), single_object_client.clone()).run(shutdown)
     });
     let of = shared.clone();
-    parts.keep("log rotation", move |shutdown| rotation::run(of.clone(), of.workers.clone(), shutdown));
+    supervisor.keep("log rotation", move |shutdown| rotation::run(of.clone(), of.workers.clone(), shutdown));
     let of = shared.clone();
-    parts.keep("images", move |shutdown| follow_images(of.clone(), of.workers.clone(), shutdown));
+    supervisor.keep("images", move |shutdown| follow_images(of.clone(), of.workers.clone(), shutdown));
     let of = shared.clone();
-    parts.keep("storage limits", move |shutdown| storage_limits::run(of.clone(), shutdown));
+    supervisor.keep("storage limits", move |shutdown| storage_limits::run(of.clone(), shutdown));
     let of = shared.clone();
-    parts.keep("disk pressure", move |shutdown| {
+    supervisor.keep("disk pressure", move |shutdown| {
         let of = of.clone();
         async move { disk_pressure::run(&of, shutdown).await }
     });
     let (of, api) = (shared.clone(), client.clone());
-    parts.keep("volume provisioner", move |shutdown| provisioner::run(of.clone(), api.clone(), shutdown));
-    parts.keep("pod manager", move |shutdown| {
+    supervisor
+        .keep("volume provisioner", move |shutdown| provisioner::run(of.clone(), api.clone(), shutdown));
+    supervisor.keep("pod manager", move |shutdown| {
         PodManager::new(shared.clone(), workers.clone()).run(client.clone(), shutdown)
     });
-    parts.shutdown().cancelled().await;
-    parts.ended().await;
+    supervisor.shutdown().cancelled().await;
+    supervisor.stopped().await;
     Ok(())
 }
 

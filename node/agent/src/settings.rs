@@ -38,10 +38,10 @@ pub struct AgentSettings {
     pub cpu_millis: Option<u64>,
     pub memory_bytes: Option<u64>,
     /// Whether other nodes run on this host. If so, this node reports the usage of its own pods, not of the whole host.
-    pub is_machine_shared: bool,
+    pub is_host_shared: bool,
     /// Whether other hosts reach the node at its first address, so that its pods and theirs form one network. Requires
     /// a runtime in network mode `host`.
-    pub has_other_machines: bool,
+    pub has_other_hosts: bool,
     /// Pods are evicted when the disk of `data_dir` has less free space than this.
     pub disk_threshold: DiskThreshold,
     /// The time between renewals of the node's Lease, which lasts four times as long.
@@ -73,8 +73,8 @@ impl AgentSettings {
             cluster_domain: "cluster.local".into(),
             cpu_millis: None,
             memory_bytes: None,
-            is_machine_shared: false,
-            has_other_machines: false,
+            is_host_shared: false,
+            has_other_hosts: false,
             disk_threshold: DiskThreshold::default(),
             heartbeat: Duration::from_secs(10),
         }

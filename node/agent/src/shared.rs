@@ -8,7 +8,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::{
     cluster::{Cluster, Objects},
     container_config::resources::Allocatable,
-    csi::{Drivers, KubeletFolder},
+    csi::{Drivers, KubeletDir},
     identity::Directories,
     images::ImagePuller,
     node_api::NodeUsage,
@@ -24,7 +24,7 @@ use crate::{
 const CONCURRENT_STARTS: usize = 64;
 
 pub struct Shared {
-    pub parts: Supervisor,
+    pub supervisor: Supervisor,
     pub node_name: String,
     pub cluster_domain: String,
     pub runtime: Arc<dyn Runtime>,
@@ -60,10 +60,10 @@ pub struct NodeIdentity {
     pub node_addresses: Vec<String>,
     pub cluster_domain: String,
     pub directories: Directories,
-    pub kubelet_folder: KubeletFolder,
+    pub kubelet_dir: KubeletDir,
     pub allocatable: Allocatable,
     pub disk: NodeDisk,
-    pub is_machine_shared: bool,
+    pub is_host_shared: bool,
 }
 
 impl Shared {
@@ -71,17 +71,17 @@ impl Shared {
         node: NodeIdentity,
         runtime: Arc<dyn Runtime>,
         cluster: Arc<dyn Cluster>,
-        parts: &Supervisor,
+        supervisor: &Supervisor,
     ) -> Self {
-        let events = Events::start(cluster.clone(), &node.node_name, parts);
+        let events = Events::start(cluster.clone(), &node.node_name, supervisor);
         let objects = Arc::new(Objects::new(cluster.clone()));
         let records = node.directories.pull_records();
         let puller =
             ImagePuller::new(runtime.clone(), cluster.clone(), objects.clone(), events.clone(), records);
-        let drivers = Arc::new(Drivers::new(&node.node_name, node.kubelet_folder));
+        let drivers = Arc::new(Drivers::new(&node.node_name, node.kubelet_dir));
         let volumes = PersistentVolumes::new(cluster.clone(), node.directories.clone(), drivers.clone());
         Self {
-            parts: parts.clone(),
+            supervisor: supervisor.clone(),
             volumes: Arc::new(volumes),
             node_name: node.node_name,
             cluster_domain: node.cluster_domain,
@@ -103,7 +103,7 @@ impl Shared {
                 runtime_name: "naru".into(),
             },
             allocatable: node.allocatable,
-            usage: NodeUsage::new(node.is_machine_shared),
+            usage: NodeUsage::new(node.is_host_shared),
             disk: node.disk,
             storage_limits: StorageLimits::default(),
             admission: Admission::default(),

@@ -47,12 +47,12 @@ pub struct NetworkConfig {
 }
 
 impl NetworkConfig {
-    /// The first configuration in `folder`, by the names of the files. `None` if there is none.
-    pub(crate) fn find(folder: &Path) -> Result<Option<Self>, CniError> {
-        let entries = match fs::read_dir(folder) {
+    /// The first configuration in `dir`, by the names of the files. `None` if there is none.
+    pub(crate) fn find(dir: &Path) -> Result<Option<Self>, CniError> {
+        let entries = match fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(CniError::Io { path: folder.to_owned(), source }),
+            Err(source) => return Err(CniError::Io { path: dir.to_owned(), source }),
         };
         let is_config = |path: &PathBuf| {
             let ending = path.extension().and_then(|ending| ending.to_str());
@@ -142,11 +142,10 @@ mod tests {
 
     #[test]
     fn the_first_file_by_name_counts() {
-        let folder = tempfile::tempdir().unwrap();
-        let name =
-            || NetworkConfig::find(folder.path()).map(|found| found.map(|network| network.name)).unwrap();
-        let write = |file: &str, text: &str| fs::write(folder.path().join(file), text).unwrap();
-        assert_eq!(NetworkConfig::find(&folder.path().join("missing")).unwrap(), None);
+        let dir = tempfile::tempdir().unwrap();
+        let name = || NetworkConfig::find(dir.path()).map(|found| found.map(|network| network.name)).unwrap();
+        let write = |file: &str, text: &str| fs::write(dir.path().join(file), text).unwrap();
+        assert_eq!(NetworkConfig::find(&dir.path().join("missing")).unwrap(), None);
         write("00-notes.txt", "no configuration");
         assert_eq!(name(), None);
         write("20-single.conf", r#"{"cniVersion": "0.4.0", "name": "single", "type": "ptp"}"#);
@@ -157,7 +156,7 @@ mod tests {
         );
         assert_eq!(name().as_deref(), Some("list"));
         write("05-half.conflist", r#"{"cniVersion": "1.0.0", "#);
-        let error = NetworkConfig::find(folder.path()).unwrap_err().to_string();
+        let error = NetworkConfig::find(dir.path()).unwrap_err().to_string();
         assert!(error.contains("05-half.conflist"), "{error}");
     }
 

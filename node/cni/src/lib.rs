@@ -29,8 +29,8 @@ pub enum CniError {
     Config { path: PathBuf, reason: String },
     #[error("there is no network configuration in {0}")]
     NoConfig(PathBuf),
-    #[error("the network plugin \"{plugin}\" is not installed in {folders}")]
-    NotInstalled { plugin: String, folders: String },
+    #[error("the network plugin \"{plugin}\" is not installed in {dirs}")]
+    NotInstalled { plugin: String, dirs: String },
     /// A plugin failed. The reason is its own message, if it gave one.
     #[error("the network plugin \"{plugin}\" failed: {reason}")]
     Failed { plugin: String, reason: String },

@@ -25,8 +25,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// The network plugins of this host.
 #[derive(Debug, Clone)]
 pub struct Plugins {
-    config_folder: PathBuf,
-    program_folders: Vec<PathBuf>,
+    config_dir: PathBuf,
+    program_dirs: Vec<PathBuf>,
 }
 
 /// The arguments that all plugins of a network get.
@@ -67,18 +67,18 @@ impl<'a> Call<'a> {
 }
 
 impl Plugins {
-    pub fn new(config_folder: PathBuf, program_folders: Vec<PathBuf>) -> Self {
-        Self { config_folder, program_folders }
+    pub fn new(config_dir: PathBuf, program_dirs: Vec<PathBuf>) -> Self {
+        Self { config_dir, program_dirs }
     }
 
     /// The directory with the configuration.
-    pub fn config_folder(&self) -> &Path {
-        &self.config_folder
+    pub fn config_dir(&self) -> &Path {
+        &self.config_dir
     }
 
     /// The directories with the plugins, in search order.
-    pub fn program_folders(&self) -> &[PathBuf] {
-        &self.program_folders
+    pub fn program_dirs(&self) -> &[PathBuf] {
+        &self.program_dirs
     }
 
     /// The network of new pods. `None` without a configuration.
@@ -86,7 +86,7 @@ impl Plugins {
     /// # Errors
     /// A configuration exists but cannot be used.
     pub fn network(&self) -> Result<Option<NetworkConfig>, CniError> {
-        NetworkConfig::find(&self.config_folder)
+        NetworkConfig::find(&self.config_dir)
     }
 
     /// Connects the pod in `namespace`. After an error, [`Self::remove`] undoes the partial work.
@@ -94,9 +94,9 @@ impl Plugins {
         let mut call = Call::about("ADD", attachment, Some(namespace));
         let mut last = None;
         for plugin in &call.network.plugins {
-            let answer = self.call(&call, plugin).await?;
-            let result: Value = serde_json::from_slice(&answer)
-                .map_err(|error| failed(plugin, format!("its answer is no JSON: {error}")))?;
+            let response = self.call(&call, plugin).await?;
+            let result: Value = serde_json::from_slice(&response)
+                .map_err(|error| failed(plugin, format!("its response is no JSON: {error}")))?;
             call.follow(Some(result.clone()));
             last = Some(result);
         }
@@ -163,15 +163,15 @@ impl Plugins {
     /// Runs the plugin and returns its output.
     async fn call(&self, call: &Call<'_>, plugin: &Map<String, Value>) -> Result<Vec<u8>, CniError> {
         let name = plugin_name(plugin);
-        let folders = |between: &str| {
-            let folders = self.program_folders.iter().map(|folder| folder.display().to_string());
-            folders.collect::<Vec<_>>().join(between)
+        let dirs = |between: &str| {
+            let dirs = self.program_dirs.iter().map(|dir| dir.display().to_string());
+            dirs.collect::<Vec<_>>().join(between)
         };
-        let program = self.program_folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
-        let program = program
-            .ok_or_else(|| CniError::NotInstalled { plugin: name.to_owned(), folders: folders(" or ") })?;
+        let program = self.program_dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
+        let program =
+            program.ok_or_else(|| CniError::NotInstalled { plugin: name.to_owned(), dirs: dirs(" or ") })?;
         let mut command = Command::new(program);
-        command.env("CNI_COMMAND", call.operation).env("CNI_PATH", folders(":"));
+        command.env("CNI_COMMAND", call.operation).env("CNI_PATH", dirs(":"));
         for (name, value) in &call.variables {
             command.env(name, value);
         }
@@ -179,7 +179,7 @@ impl Plugins {
         input.extend(call.keys.clone());
         let output = tokio::time::timeout(LIMIT, run(command, &Value::Object(input).to_string())).await;
         let output =
-            output.map_err(|_| failed(plugin, format!("no answer within {} seconds", LIMIT.as_secs())))?;
+            output.map_err(|_| failed(plugin, format!("no response within {} seconds", LIMIT.as_secs())))?;
         let output = output.map_err(|error| failed(plugin, error.to_string()))?;
         if output.status.success() { Ok(output.stdout) } else { Err(failed(plugin, reason(&output))) }
     }
@@ -201,7 +201,7 @@ fn failed(plugin: &Map<String, Value>, reason: String) -> CniError {
 
 /// The output of a plugin that fails.
 #[derive(Deserialize)]
-struct Failure {
+struct PluginErrorOutput {
     code: i64,
     msg: String,
     #[serde(default)]
@@ -210,8 +210,8 @@ struct Failure {
 
 fn reason(output: &Output) -> String {
     match serde_json::from_slice(&output.stdout) {
-        Ok(Failure { code, msg, details }) if details.is_empty() => format!("{msg} (code {code})"),
-        Ok(Failure { code, msg, details }) => format!("{msg}: {details} (code {code})"),
+        Ok(PluginErrorOutput { code, msg, details }) if details.is_empty() => format!("{msg} (code {code})"),
+        Ok(PluginErrorOutput { code, msg, details }) => format!("{msg}: {details} (code {code})"),
         Err(_) => format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim()),
     }
 }
@@ -236,26 +236,25 @@ DEL-second) echo broken >&2; exit 3 ;;
 esac
 "#;
 
-    struct Machine {
-        folder: tempfile::TempDir,
+    struct Host {
+        dir: tempfile::TempDir,
         plugins: Plugins,
     }
 
-    impl Machine {
+    impl Host {
         /// A host whose network has these plugins.
         fn new(version: &str, plugins: &[&str]) -> Self {
-            let folder = tempfile::tempdir().unwrap();
+            let dir = tempfile::tempdir().unwrap();
             for plugin in plugins {
-                let path = folder.path().join(plugin);
+                let path = dir.path().join(plugin);
                 fs::write(&path, PLUGIN).unwrap();
                 fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
             }
             let plugins: Vec<_> = plugins.iter().map(|plugin| json!({ "type": plugin })).collect();
             let config = json!({ "cniVersion": version, "name": "pods", "plugins": plugins });
-            fs::write(folder.path().join("pods.conflist"), config.to_string()).unwrap();
-            let plugins =
-                Plugins::new(folder.path().to_owned(), vec!["/missing".into(), folder.path().to_owned()]);
-            Self { folder, plugins }
+            fs::write(dir.path().join("pods.conflist"), config.to_string()).unwrap();
+            let plugins = Plugins::new(dir.path().to_owned(), vec!["/missing".into(), dir.path().to_owned()]);
+            Self { dir, plugins }
         }
 
         fn network(&self) -> NetworkConfig {
@@ -268,7 +267,7 @@ esac
 
         /// The calls since the last check: operation, plugin and namespace, and the input.
         fn calls(&self) -> Vec<(String, Value)> {
-            let file = self.folder.path().join("calls");
+            let file = self.dir.path().join("calls");
             let text = fs::read_to_string(&file).unwrap_or_default();
             let _ = fs::remove_file(file);
             let call = |line: &str| {
@@ -281,24 +280,24 @@ esac
 
     #[tokio::test]
     async fn plugins_follow_each_other_and_go_in_reverse() {
-        let machine = Machine::new("1.0.0", &["first", "second"]);
-        let mut pod = machine.pod();
-        machine.plugins.add(&mut pod, Path::new("/ns")).await.unwrap();
+        let host = Host::new("1.0.0", &["first", "second"]);
+        let mut pod = host.pod();
+        host.plugins.add(&mut pod, Path::new("/ns")).await.unwrap();
         assert_eq!((pod.ipv4(), pod.ipv6()), ("10.1.0.5".parse().ok(), "fd00::5".parse().ok()));
-        let calls = machine.calls();
+        let calls = host.calls();
         let words: Vec<_> = calls.iter().map(|(words, _)| words.as_str()).collect();
         assert_eq!(words, ["ADD first /ns", "ADD second /ns"]);
         assert_eq!(calls[0].1, json!({ "cniVersion": "1.0.0", "name": "pods", "type": "first" }));
         assert_eq!(calls[1].1["prevResult"]["ips"][0]["address"], "10.1.0.5/16");
 
         // The next process has only the file, and the configuration is another one.
-        let file = machine.folder.path().join("pod.attachment");
+        let file = host.dir.path().join("pod.attachment");
         pod.write(&file).unwrap();
-        fs::remove_file(machine.folder.path().join("pods.conflist")).unwrap();
+        fs::remove_file(host.dir.path().join("pods.conflist")).unwrap();
         let pod = Attachment::read(&file).expect("it was written");
-        let error = machine.plugins.remove(&pod, None).await.unwrap_err().to_string();
+        let error = host.plugins.remove(&pod, None).await.unwrap_err().to_string();
         assert!(error.contains("\"second\"") && error.contains("broken"), "{error}");
-        let calls = machine.calls();
+        let calls = host.calls();
         let words: Vec<_> = calls.iter().map(|(words, _)| words.as_str()).collect();
         assert_eq!(words, ["DEL second", "DEL first"]);
         assert!(calls.iter().all(|(_, input)| input["prevResult"]["interfaces"][1]["name"] == "eth0"));
@@ -306,30 +305,30 @@ esac
 
     #[tokio::test]
     async fn errors_are_told_in_the_plugin_s_words() {
-        let machine = Machine::new("1.0.0", &["full"]);
-        let mut pod = machine.pod();
-        let error = machine.plugins.add(&mut pod, Path::new("/ns")).await.unwrap_err();
+        let host = Host::new("1.0.0", &["full"]);
+        let mut pod = host.pod();
+        let error = host.plugins.add(&mut pod, Path::new("/ns")).await.unwrap_err();
         let expected = "the network plugin \"full\" failed: no address is free: 10.1.0.0/30 (code 100)";
         assert_eq!(error.to_string(), expected);
         assert_eq!(pod.ipv4(), None);
-        fs::remove_file(machine.folder.path().join("full")).unwrap();
-        let error = machine.plugins.add(&mut pod, Path::new("/ns")).await.unwrap_err().to_string();
+        fs::remove_file(host.dir.path().join("full")).unwrap();
+        let error = host.plugins.add(&mut pod, Path::new("/ns")).await.unwrap_err().to_string();
         assert!(error.contains("is not installed in /missing or "), "{error}");
     }
 
     #[tokio::test]
-    async fn plugins_are_asked_only_what_their_version_has() {
+    async fn plugins_are_called_only_for_what_their_version_has() {
         for (version, expected) in [
             ("0.3.1", vec![]),
             ("1.0.0", vec!["CHECK first /ns"]),
             ("1.1.0", vec!["CHECK first /ns", "STATUS first", "GC first"]),
         ] {
-            let machine = Machine::new(version, &["first"]);
-            let network = machine.network();
-            machine.plugins.check(&machine.pod(), Path::new("/ns")).await.unwrap();
-            machine.plugins.status(&network).await.unwrap();
-            machine.plugins.collect_garbage(&network, &["pod".to_owned()]).await.unwrap();
-            let calls = machine.calls();
+            let host = Host::new(version, &["first"]);
+            let network = host.network();
+            host.plugins.check(&host.pod(), Path::new("/ns")).await.unwrap();
+            host.plugins.status(&network).await.unwrap();
+            host.plugins.collect_garbage(&network, &["pod".to_owned()]).await.unwrap();
+            let calls = host.calls();
             let words: Vec<_> = calls.iter().map(|(words, _)| words.as_str()).collect();
             assert_eq!(words, expected, "{version}");
             if let Some((_, input)) = calls.get(2) {

@@ -21,14 +21,14 @@ const CONTROLLER: &str = "/csi.v1.Controller/";
 pub trait Call: Message {
     /// `/csi.v1.Node/NodeStageVolume`.
     const PATH: &'static str;
-    type Answer: Message + Default;
+    type Response: Message + Default;
 }
 
 macro_rules! calls {
-    ($($package:ident $service:literal: $($method:literal $request:ident $answer:ident),*;)*) => {
+    ($($package:ident $service:literal: $($method:literal $request:ident $response:ident),*;)*) => {
         $($(impl Call for $package::$request {
             const PATH: &'static str = concat!("/", $service, "/", $method);
-            type Answer = $package::$answer;
+            type Response = $package::$response;
         })*)*
 
         /// The path of a method of the controller service, such as `CreateVolume`. `None` for any other text.
@@ -113,10 +113,10 @@ impl Client {
     }
 
     /// Sends a request, and waits for the response until `deadline` has passed.
-    pub async fn call<C: Call>(&self, request: &C, deadline: Duration) -> Result<C::Answer, CallError> {
-        let answer = self.forward(C::PATH, request.encode_to_vec().into(), deadline).await?;
-        C::Answer::decode(answer).map_err(|error| {
-            CallError::new(Code::Internal, &format!("the driver's answer cannot be read: {error}"))
+    pub async fn call<C: Call>(&self, request: &C, deadline: Duration) -> Result<C::Response, CallError> {
+        let response = self.forward(C::PATH, request.encode_to_vec().into(), deadline).await?;
+        C::Response::decode(response).map_err(|error| {
+            CallError::new(Code::Internal, &format!("the driver's response cannot be read: {error}"))
         })
     }
 
@@ -136,10 +136,10 @@ impl Client {
             client.unary(request, PathAndQuery::from_static(path), Encoded).await
         };
         match tokio::time::timeout(deadline, call).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(CallError::new(status.code(), status.message())),
             Err(_) => {
-                let message = format!("the driver did not answer within {deadline:?}");
+                let message = format!("the driver did not respond within {deadline:?}");
                 Err(CallError::new(Code::DeadlineExceeded, &message))
             }
         }

@@ -95,7 +95,7 @@ async fn controller(client: &Client) -> Result<Option<BTreeSet<ControllerRpc>>, 
     }
     // Drivers advertise all their services, even where only their node service runs.
     let capabilities = match client.call(&v1::ControllerGetCapabilitiesRequest {}, DEADLINE).await {
-        Ok(answer) => answer.capabilities,
+        Ok(response) => response.capabilities,
         Err(error) if error.code == Code::Unimplemented => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_could_leave_their_folder_are_refused() {
+    fn names_that_could_leave_their_directory_are_refused() {
         for name in ["hostpath.csi.k8s.io", "a", "Disk-1.example"] {
             assert!(is_driver_name(name), "{name}");
         }

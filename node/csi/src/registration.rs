@@ -25,8 +25,8 @@ pub struct SocketId {
 }
 
 /// The sockets in the registration directory. Empty if the directory does not exist.
-pub fn sockets(folder: &Path) -> io::Result<BTreeMap<PathBuf, SocketId>> {
-    let entries = match fs::read_dir(folder) {
+pub fn sockets(dir: &Path) -> io::Result<BTreeMap<PathBuf, SocketId>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         entries => entries?,
     };
@@ -77,18 +77,18 @@ mod tests {
 
     #[test]
     fn a_new_socket_at_the_same_path_is_another_one() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("a-reg.sock");
-        fs::write(folder.path().join("file"), "").expect("a file");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("a-reg.sock");
+        fs::write(dir.path().join("file"), "").expect("a file");
         let listener = UnixListener::bind(&path).expect("a socket");
-        let before = sockets(folder.path()).expect("a folder");
+        let before = sockets(dir.path()).expect("a directory");
         assert_eq!(before.keys().collect::<Vec<_>>(), [&path]);
         drop(listener);
-        assert_eq!(sockets(folder.path()).expect("a folder"), before, "a dead driver stays registered");
+        assert_eq!(sockets(dir.path()).expect("a directory"), before, "a dead driver stays registered");
         fs::remove_file(&path).expect("a socket");
         let _listener = UnixListener::bind(&path).expect("a socket");
-        assert_ne!(sockets(folder.path()).expect("a folder"), before);
-        assert!(sockets(&folder.path().join("none")).expect("nothing").is_empty());
+        assert_ne!(sockets(dir.path()).expect("a directory"), before);
+        assert!(sockets(&dir.path().join("none")).expect("nothing").is_empty());
     }
 
     #[test]

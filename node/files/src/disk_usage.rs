@@ -28,16 +28,16 @@ pub struct DiskUsage {
 }
 
 impl DiskUsage {
-    /// Measures everything below `folder`, which may be missing. Unreadable files and other file systems do not count.
+    /// Measures everything below `dir`, which may be missing. Unreadable files and other file systems do not count.
     /// Blocks, for a long time if there are many files; returns early when `stop` is cancelled.
-    pub fn below(folder: &Path, stop: &CancellationToken) -> Self {
+    pub fn below(dir: &Path, stop: &CancellationToken) -> Self {
         let mut usage = Self::default();
-        let Ok(top) = fs::symlink_metadata(folder) else { return usage };
+        let Ok(top) = fs::symlink_metadata(dir) else { return usage };
         usage.add(&top);
-        let mut folders = vec![(folder.to_owned(), top.ino())];
+        let mut dirs = vec![(dir.to_owned(), top.ino())];
         let mut pace = Pace { since: Instant::now() };
-        while let Some((folder, inode)) = folders.pop() {
-            let opened = match open_found(&folder, (top.dev(), inode)) {
+        while let Some((dir, inode)) = dirs.pop() {
+            let opened = match open_found(&dir, (top.dev(), inode)) {
                 Ok(Some(opened)) => opened,
                 Err(Errno::NAMETOOLONG) => return Self { bytes: TOO_DEEP, ..Self::default() },
                 Ok(None) | Err(_) => continue,
@@ -54,7 +54,7 @@ impl DiskUsage {
                 }
                 usage.add(&metadata);
                 if metadata.is_dir() {
-                    folders.push((folder.join(entry.file_name()), metadata.ino()));
+                    dirs.push((dir.join(entry.file_name()), metadata.ino()));
                 }
             }
         }
@@ -85,8 +85,8 @@ impl DiskUsage {
 
 /// Opens a directory if it still has the device and inode that were found: a writer may have replaced it with a link to
 /// anywhere on the host.
-pub(crate) fn open_found(folder: &Path, found: (u64, u64)) -> Result<Option<File>, Errno> {
-    let opened = rustix::fs::open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+pub(crate) fn open_found(dir: &Path, found: (u64, u64)) -> Result<Option<File>, Errno> {
+    let opened = rustix::fs::open(dir, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let metadata = rustix::fs::fstat(&opened)?;
     Ok(((metadata.st_dev, metadata.st_ino) == found).then(|| File::from(opened)))
 }
@@ -139,10 +139,10 @@ mod tests {
     fn deeply_nested_files_count_as_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let name = "d".repeat(200);
-        let mut folder = rustix::fs::open(dir.path(), OFlags::DIRECTORY, Mode::empty()).unwrap();
+        let mut inner = rustix::fs::open(dir.path(), OFlags::DIRECTORY, Mode::empty()).unwrap();
         for _ in 0..30 {
-            rustix::fs::mkdirat(&folder, &name, Mode::RWXU).unwrap();
-            folder = rustix::fs::openat(&folder, &name, OFlags::DIRECTORY, Mode::empty()).unwrap();
+            rustix::fs::mkdirat(&inner, &name, Mode::RWXU).unwrap();
+            inner = rustix::fs::openat(&inner, &name, OFlags::DIRECTORY, Mode::empty()).unwrap();
         }
         assert_eq!(DiskUsage::below(dir.path(), &CancellationToken::new()).all(), TOO_DEEP);
         crate::guest_files::remove(dir.path()).unwrap();
@@ -151,14 +151,14 @@ mod tests {
     #[test]
     fn disk_usage_does_not_follow_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, outside) = (dir.path().join("folder"), dir.path().join("outside"));
-        fs::create_dir(&folder).unwrap();
+        let (inner, outside) = (dir.path().join("directory"), dir.path().join("outside"));
+        fs::create_dir(&inner).unwrap();
         fs::create_dir(&outside).unwrap();
-        let found = fs::metadata(&folder).unwrap();
-        let opens = || open_found(&folder, (found.dev(), found.ino())).unwrap().is_some();
+        let found = fs::metadata(&inner).unwrap();
+        let opens = || open_found(&inner, (found.dev(), found.ino())).unwrap().is_some();
         assert!(opens());
-        fs::rename(&folder, dir.path().join("away")).unwrap();
-        std::os::unix::fs::symlink(&outside, &folder).unwrap();
+        fs::rename(&inner, dir.path().join("away")).unwrap();
+        std::os::unix::fs::symlink(&outside, &inner).unwrap();
         assert!(!opens());
     }
 }

@@ -22,7 +22,7 @@ use crate::mounts::unmount_below;
 
 /// Flags for a handle that identifies an existing directory or file, without opening its content.
 const HANDLE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIR: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// A handle to the path `inside` below the directory `root`. No component of `inside` may be a link; the path to the
 /// root is the host's responsibility.
@@ -57,7 +57,7 @@ pub fn make_below(root: &Path, inside: &Path) -> io::Result<PathBuf> {
                 let parent = open_below(root, &resolved)?;
                 // Fails on a dangling link.
                 mkdirat(&parent, part, Mode::RWXU)?;
-                let made = File::from(openat(&parent, part, FOLDER, Mode::empty())?);
+                let made = File::from(openat(&parent, part, DIR, Mode::empty())?);
                 made.set_permissions(fs::metadata(root)?.permissions())?;
                 resolved = next;
             }
@@ -84,7 +84,7 @@ pub fn open_to_append(root: &Path, path: &Path, mode: u32) -> io::Result<File> {
     let (Some(parent), Some(name)) = (inside.parent(), inside.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let folder = match open_below(root, parent) {
+    let dir = match open_below(root, parent) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             fs::create_dir_all(root)?;
             make_below(&root.canonicalize()?, parent)?;
@@ -94,35 +94,35 @@ pub fn open_to_append(root: &Path, path: &Path, mode: u32) -> io::Result<File> {
     };
     let how = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::NONBLOCK;
     let flags = how | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = File::from(openat(&folder, name, flags, Mode::from_raw_mode(mode))?);
+    let file = File::from(openat(&dir, name, flags, Mode::from_raw_mode(mode))?);
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
 }
 
 /// Removes a directory with its contents. Mounts below it are unmounted first, as they may be volumes with user data.
-pub fn remove(folder: &Path) -> io::Result<()> {
+pub fn remove(dir: &Path) -> io::Result<()> {
     // A link in place of the directory must not determine what is unmounted.
-    if fs::symlink_metadata(folder)?.is_dir() {
-        unmount_below(folder)?;
+    if fs::symlink_metadata(dir)?.is_dir() {
+        unmount_below(dir)?;
     }
-    remove_tree(folder)
+    remove_tree(dir)
 }
 
 /// Removes a directory however deeply a guest nested it. Non-empty directories are moved up to the top, so unlike
 /// [`fs::remove_dir_all`] this needs neither a handle nor a stack frame per level.
-fn remove_tree(folder: &Path) -> io::Result<()> {
-    let top = openat(CWD, folder, FOLDER, Mode::empty())?;
+fn remove_tree(dir: &Path) -> io::Result<()> {
+    let top = openat(CWD, dir, DIR, Mode::empty())?;
     let mut moved = 0_u64;
     loop {
         let names = remove_files(&top)?;
         if names.is_empty() {
             // A file system may skip entries while others are being removed; then another pass is needed.
-            match fs::remove_dir(folder) {
+            match fs::remove_dir(dir) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => continue,
                 removed => return removed,
             }
         }
         for name in names {
-            let inner = openat(&top, &name, FOLDER, Mode::empty())?;
+            let inner = openat(&top, &name, DIR, Mode::empty())?;
             for inside in remove_files(&inner)? {
                 renameat_fresh(&inner, &inside, &top, &mut moved)?;
             }
@@ -135,17 +135,17 @@ fn remove_tree(folder: &Path) -> io::Result<()> {
 }
 
 /// Removes the files and empty subdirectories of a directory. Returns the names of the remaining entries.
-fn remove_files(folder: &OwnedFd) -> io::Result<Vec<CString>> {
+fn remove_files(dir: &OwnedFd) -> io::Result<Vec<CString>> {
     let mut left = Vec::new();
-    for entry in Dir::read_from(folder)? {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if [c".", c".."].contains(&name) {
             continue;
         }
-        let is_folder = entry.file_type() == FileType::Directory;
-        let flags = if is_folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        match unlinkat(folder, name, flags) {
+        let is_dir = entry.file_type() == FileType::Directory;
+        let flags = if is_dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        match unlinkat(dir, name, flags) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(Errno::NOTEMPTY | Errno::EXIST | Errno::ISDIR) => left.push(name.to_owned()),
             Err(error) => return Err(error.into()),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_created_below_the_root_even_if_links_lead_out() {
+    fn directories_are_created_below_the_root_even_if_links_lead_out() {
         let (_dir, root) = root();
         let outside = root.with_file_name("outside");
         symlink(&outside, root.join("out")).unwrap();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_replaced_by_a_link_is_not_opened() {
+    fn a_directory_replaced_by_a_link_is_not_opened() {
         let (_dir, root) = root();
         fs::create_dir_all(root.join("a/b")).unwrap();
         let opens = |inside: &str| open_below(&root, inside.as_ref()).is_ok();
@@ -248,18 +248,18 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_removed_however_deep_they_are_and_links_are_not_followed() {
+    fn directories_are_removed_however_deep_they_are_and_links_are_not_followed() {
         let (_dir, root) = root();
         let outside = root.with_file_name("outside");
         fs::write(outside.join("kept"), "").unwrap();
         // Too deep for any path, and for a thread's stack.
-        let mut folder = openat(CWD, &root, FOLDER, Mode::empty()).unwrap();
+        let mut dir = openat(CWD, &root, DIR, Mode::empty()).unwrap();
         for _ in 0..20_000 {
-            mkdirat(&folder, "d", Mode::RWXU).unwrap();
-            folder = openat(&folder, "d", FOLDER, Mode::empty()).unwrap();
+            mkdirat(&dir, "d", Mode::RWXU).unwrap();
+            dir = openat(&dir, "d", DIR, Mode::empty()).unwrap();
         }
-        rustix::fs::symlinkat(&outside, &folder, "link").unwrap();
-        drop(folder);
+        rustix::fs::symlinkat(&outside, &dir, "link").unwrap();
+        drop(dir);
         fs::create_dir_all(root.join("moved-1/moved-2")).unwrap();
         fs::write(root.join("moved-3"), "").unwrap();
         fs::write(root.join("moved-1/file"), "").unwrap();

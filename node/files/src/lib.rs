@@ -15,4 +15,4 @@ pub use ownership::{give_to_group, is_given_to_group};
 
 /// The extended attribute of directories that a layer's archive only implies by the paths of its files, and of the root
 /// of such a layer. They have the owner and mode that lower layers give them, which differ from image to image.
-pub const IMPLICIT_FOLDER: &str = "trusted.naru.implicit";
+pub const IMPLICIT_DIR: &str = "trusted.naru.implicit";

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_directory_is_removed_after_agent_and_runtime_have_ended() {
+    fn the_memory_directory_is_removed_after_agent_and_runtime_have_exited() {
         let (root, data, other) = (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
         let agent = open_below(root.path(), data.path()).unwrap();
         let directory = agent.path.clone();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_in_place_of_the_memory_folder_is_not_followed() {
+    fn a_link_in_place_of_the_memory_directory_is_not_followed() {
         let (root, data, elsewhere) =
             (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
         std::os::unix::fs::symlink(elsewhere.path(), path(root.path(), data.path()).unwrap()).unwrap();

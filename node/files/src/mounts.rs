@@ -9,35 +9,35 @@ use std::{
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Mounts a file system in memory on `folder`, of at most `max_bytes`, or of half of the host's memory. A directory
+/// Mounts a file system in memory on `dir`, of at most `max_bytes`, or of half of the host's memory. A directory
 /// that is already a mount point stays as it is.
 ///
 /// # Errors
 /// The process may not mount.
-pub fn mount_memory(folder: &Path, max_bytes: Option<u64>) -> io::Result<()> {
-    if is_mount_point(folder)? {
+pub fn mount_memory(dir: &Path, max_bytes: Option<u64>) -> io::Result<()> {
+    if is_mount_point(dir)? {
         return Ok(());
     }
     let size = max_bytes.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    mount(Some("tmpfs"), folder, Some("tmpfs"), flags, Some(format!("mode=0777{size}").as_str()))?;
+    mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some(format!("mode=0777{size}").as_str()))?;
     Ok(())
 }
 
-/// Whether something is mounted on `folder`. Does not access the mount: its server may not respond.
-pub fn is_mount_point(folder: &Path) -> io::Result<bool> {
-    let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else { return Ok(true) };
-    let folder = parent.canonicalize()?.join(name);
-    Ok(mount_points()?.contains(&folder))
+/// Whether something is mounted on `dir`. Does not access the mount: its server may not respond.
+pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
+    let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return Ok(true) };
+    let dir = parent.canonicalize()?.join(name);
+    Ok(mount_points()?.contains(&dir))
 }
 
-/// Unmounts everything at or below `folder`, the latest first.
+/// Unmounts everything at or below `dir`, the latest first.
 ///
 /// # Errors
 /// The directory does not exist, or the process may not unmount.
-pub fn unmount_below(folder: &Path) -> io::Result<()> {
-    let folder = folder.canonicalize()?;
-    for point in mount_points()?.iter().rev().filter(|point| point.starts_with(&folder)) {
+pub fn unmount_below(dir: &Path) -> io::Result<()> {
+    let dir = dir.canonicalize()?;
+    for point in mount_points()?.iter().rev().filter(|point| point.starts_with(&dir)) {
         umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
     }
     Ok(())
@@ -74,19 +74,19 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_a_mounted_file_system_can_be_removed() {
+    fn a_directory_with_a_mounted_file_system_can_be_removed() {
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: needs root");
             return;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let inner = folder.path().join("pod/volume one");
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("pod/volume one");
         fs::create_dir_all(&inner).unwrap();
         mount_memory(&inner, Some(1 << 20)).unwrap();
         mount_memory(&inner, Some(1 << 20)).unwrap();
         fs::write(inner.join("small"), "x").unwrap();
         assert!(fs::write(inner.join("large"), vec![1; 2 << 20]).is_err(), "it has a limit");
-        crate::guest_files::remove(&folder.path().join("pod")).unwrap();
-        assert!(!mount_points().unwrap().iter().any(|point| point.starts_with(folder.path())));
+        crate::guest_files::remove(&dir.path().join("pod")).unwrap();
+        assert!(!mount_points().unwrap().iter().any(|point| point.starts_with(dir.path())));
     }
 }

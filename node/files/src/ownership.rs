@@ -19,20 +19,20 @@ use crate::disk_usage::open_found;
 
 /// The group may read and write files, and enter directories, where new files inherit the directory's group.
 const FILE_MODE: u32 = 0o660;
-const FOLDER_MODE: u32 = 0o2770;
+const DIR_MODE: u32 = 0o2770;
 
 /// Whether the directory itself already belongs to the group. It is changed last, so its contents were changed too.
-pub fn is_given_to_group(folder: &Path, group: u32) -> io::Result<bool> {
-    let metadata = fs::metadata(folder)?;
-    Ok(metadata.gid() == group && metadata.mode() & FOLDER_MODE == FOLDER_MODE)
+pub fn is_given_to_group(dir: &Path, group: u32) -> io::Result<bool> {
+    let metadata = fs::metadata(dir)?;
+    Ok(metadata.gid() == group && metadata.mode() & DIR_MODE == DIR_MODE)
 }
 
-/// Lets a group read and write everything in `folder`. Requires root. Containers may change files meanwhile: links are
+/// Lets a group read and write everything in `dir`. Requires root. Containers may change files meanwhile: links are
 /// not followed, and deleted files are skipped.
-pub fn give_to_group(folder: &Path, group: u32) -> io::Result<()> {
-    let top = fs::metadata(folder)?;
-    let mut folders = vec![(folder.to_owned(), top.ino())];
-    while let Some((path, inode)) = folders.pop() {
+pub fn give_to_group(dir: &Path, group: u32) -> io::Result<()> {
+    let top = fs::metadata(dir)?;
+    let mut dirs = vec![(dir.to_owned(), top.ino())];
+    while let Some((path, inode)) = dirs.pop() {
         let opened = match open_found(&path, (top.dev(), inode)) {
             Ok(Some(opened)) => opened,
             Ok(None) | Err(Errno::NOENT | Errno::NOTDIR) => continue,
@@ -50,19 +50,19 @@ pub fn give_to_group(folder: &Path, group: u32) -> io::Result<()> {
             give(&file, &metadata, group)?;
             // Another file system in it is another volume.
             if metadata.is_dir() && metadata.dev() == top.dev() {
-                folders.push((path.join(name), metadata.ino()));
+                dirs.push((path.join(name), metadata.ino()));
             }
         }
     }
-    let folder = File::open(folder)?;
-    give(&folder, &folder.metadata()?, group)
+    let dir = File::open(dir)?;
+    give(&dir, &dir.metadata()?, group)
 }
 
 fn give(file: &File, metadata: &fs::Metadata, group: u32) -> io::Result<()> {
     if metadata.gid() != group {
         chownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
     }
-    let wanted = if metadata.is_dir() { FOLDER_MODE } else { FILE_MODE };
+    let wanted = if metadata.is_dir() { DIR_MODE } else { FILE_MODE };
     if metadata.is_symlink() || metadata.mode() & wanted == wanted {
         return Ok(());
     }

@@ -51,14 +51,14 @@ const SPACE_LIMITS: u32 = 1;
 /// This system call number is the same on every architecture.
 const QUOTACTL_FD: libc::c_long = 443;
 
-/// Sets or changes the size limit of the files in `folder` to `bytes`. `first_project` is the project id if the
+/// Sets or changes the size limit of the files in `dir` to `bytes`. `first_project` is the project id if the
 /// directory has none yet; if another directory uses it, the next free id is taken.
 ///
 /// # Errors
 /// [`io::ErrorKind::Unsupported`] if the file system has no project quotas, or this process may not set them.
-pub fn limit(folder: &Path, first_project: u32, bytes: u64) -> io::Result<()> {
-    let folder = File::open(folder)?;
-    let fd = folder.as_raw_fd();
+pub fn limit(dir: &Path, first_project: u32, bytes: u64) -> io::Result<()> {
+    let dir = File::open(dir)?;
+    let fd = dir.as_raw_fd();
     let mut attributes = Attributes::default();
     // SAFETY: the kernel writes a `struct fsxattr` to the pointer, which is valid for the call.
     check(unsafe { libc::ioctl(fd, GET_ATTRIBUTES, &raw mut attributes) }.into())?;
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_gets_the_next_project_that_has_no_files() {
+    fn a_directory_gets_the_next_project_that_has_no_files() {
         let unknown = || Err(io::ErrorKind::NotFound.into());
         assert_eq!(free_project(5, |project| Ok(u64::from(project < 7))).unwrap(), 7);
         assert_eq!(free_project(5, |project| if project < 7 { Ok(1) } else { unknown() }).unwrap(), 7);
@@ -139,10 +139,10 @@ mod tests {
 
     #[test]
     fn a_file_system_without_project_quotas_says_so() {
-        let folder = tempfile::tempdir().unwrap();
-        match limit(folder.path(), 1 << 30, 1 << 20) {
+        let dir = tempfile::tempdir().unwrap();
+        match limit(dir.path(), 1 << 30, 1 << 20) {
             Ok(()) => {
-                let error = std::fs::write(folder.path().join("large"), vec![1; 2 << 20]).unwrap_err();
+                let error = std::fs::write(dir.path().join("large"), vec![1; 2 << 20]).unwrap_err();
                 assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
             }
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::Unsupported),

@@ -31,7 +31,7 @@ const MAX_SIZE: u64 = 64 << 20;
 const WAITING: usize = 4096;
 
 pub struct AccessLog {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The writer is started with the first line.
     writer: OnceLock<SyncSender<Value>>,
     lost: AtomicU64,
@@ -63,8 +63,8 @@ impl Record {
 }
 
 impl AccessLog {
-    pub fn new(folder: PathBuf) -> Self {
-        Self { folder, writer: OnceLock::new(), lost: AtomicU64::new(0) }
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, writer: OnceLock::new(), lost: AtomicU64::new(0) }
     }
 
     /// Writes the line when the client has the whole response, or has disconnected.
@@ -86,9 +86,9 @@ impl AccessLog {
         }
         let writer = self.writer.get_or_init(|| {
             let (sender, lines) = sync_channel(WAITING);
-            let folder = self.folder.clone();
+            let dir = self.dir.clone();
             let thread = std::thread::Builder::new().name("access log".to_owned());
-            if let Err(error) = thread.spawn(move || write_all(&folder, &lines)) {
+            if let Err(error) = thread.spawn(move || write_all(&dir, &lines)) {
                 tracing::warn!(%error, "requests are not logged");
             }
             sender
@@ -99,10 +99,10 @@ impl AccessLog {
     }
 }
 
-fn write_all(folder: &Path, lines: &Receiver<Value>) {
+fn write_all(dir: &Path, lines: &Receiver<Value>) {
     let mut file = None;
     while let Ok(line) = lines.recv() {
-        if let Err(error) = write_line(folder, &mut file, &format!("{line}\n")) {
+        if let Err(error) = write_line(dir, &mut file, &format!("{line}\n")) {
             tracing::debug!(%error, "a request is not logged");
             file = None;
         }
@@ -110,15 +110,15 @@ fn write_all(folder: &Path, lines: &Receiver<Value>) {
 }
 
 /// Writes to the open file, of which the size is known, or opens it.
-fn write_line(folder: &Path, file: &mut Option<(File, u64)>, line: &str) -> io::Result<()> {
-    let path = folder.join(FILE);
+fn write_line(dir: &Path, file: &mut Option<(File, u64)>, line: &str) -> io::Result<()> {
+    let path = dir.join(FILE);
     if file.take_if(|(_, size)| *size > MAX_SIZE).is_some() {
-        fs::rename(&path, folder.join("access.log.1"))?;
+        fs::rename(&path, dir.join("access.log.1"))?;
     }
     let (file, size) = match file {
         Some(open) => open,
         None => {
-            fs::create_dir_all(folder)?;
+            fs::create_dir_all(dir)?;
             let opened = OpenOptions::new().create(true).append(true).open(&path)?;
             let size = opened.metadata()?.len();
             file.insert((opened, size))

@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use super::{
-    Body, BoxError, LocalServices, Unanswered,
+    Body, BoxError, LocalServices, NoResponse,
     backend_stream::CONNECT_TIMEOUT,
     backend_tls::{self, GatewayCertificate},
     pool::{IDLE_TIMEOUT, MAX_IDLE, Pool, Unsent},
@@ -129,8 +129,8 @@ impl Backends {
         if may_be_local && self.local.serves(endpoint) {
             // The local server may stop at this moment, which counts as a refused connection, as for any other
             // endpoint.
-            if let Ok(answer) = self.local.call(endpoint, traffic, request.copy()) {
-                return answer.await.map_err(|why| Unsent::after_copy(why, request));
+            if let Ok(response) = self.local.call(endpoint, traffic, request.copy()) {
+                return response.await.map_err(|why| Unsent::after_copy(why, request));
             }
         }
         let active = self.begin(endpoint, traffic);
@@ -138,19 +138,19 @@ impl Backends {
             let mut request = request.into_request();
             *request.version_mut() = Version::HTTP_11;
             name_encoding(&mut request);
-            let answer = self.pool.send(endpoint, request).await?;
-            active.answered(answer.status().is_server_error());
-            return Ok(answer.map(|body| BodyWith::new(body, active).boxed_unsync()));
+            let response = self.pool.send(endpoint, request).await?;
+            active.record_response(response.status().is_server_error());
+            return Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()));
         }
         let sent = self.send_by_client(endpoint, service, is_http2, request.copy()).await;
-        let answer = sent.map_err(|why| Unsent::after_copy(why, request))?;
-        active.answered(answer.status().is_server_error());
-        let mut answer = answer.map(|body| body.map_err(Into::into).boxed_unsync());
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            answer.extensions_mut().insert(Arc::new(active)); // The request lasts until the connection closes.
-            return Ok(answer);
+        let response = sent.map_err(|why| Unsent::after_copy(why, request))?;
+        active.record_response(response.status().is_server_error());
+        let mut response = response.map(|body| body.map_err(Into::into).boxed_unsync());
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            response.extensions_mut().insert(Arc::new(active)); // The request lasts until the connection closes.
+            return Ok(response);
         }
-        Ok(answer.map(|body| BodyWith::new(body, active).boxed_unsync()))
+        Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
     }
 
     async fn send_by_client(
@@ -159,8 +159,8 @@ impl Backends {
         service: &BackendService,
         is_http2: bool,
         mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, Unanswered> {
-        let answer = if is_http2 || service.tls.is_some() {
+    ) -> Result<Response<Incoming>, NoResponse> {
+        let response = if is_http2 || service.tls.is_some() {
             let certificate = request.extensions_mut().remove().filter(|_| service.tls.is_some());
             let client = self.client(Kind { endpoint, is_http2, tls: service.tls.clone(), certificate });
             let client = client.map_err(failed)?;
@@ -180,7 +180,7 @@ impl Backends {
             name_encoding(&mut request);
             self.plain.request(request).await
         };
-        answer.map_err(|error| Unanswered { is_refused: error.is_connect(), reason: innermost(&error) })
+        response.map_err(|error| NoResponse { is_refused: error.is_connect(), reason: innermost(&error) })
     }
 
     /// Counts a request or connection to an endpoint of another process, for its autoscaler and for its Service.
@@ -243,8 +243,8 @@ impl Service<Uri> for To {
     }
 }
 
-fn failed(reason: String) -> Unanswered {
-    Unanswered { is_refused: false, reason }
+fn failed(reason: String) -> NoResponse {
+    NoResponse { is_refused: false, reason }
 }
 
 /// Makes the headers say where the body ends. The client would leave out the body of a `GET` that is not marked as chunked,

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use naru_routing::{BackendTls, read_authorities};
+use naru_routing::{BackendTls, read_ca_certs};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
@@ -76,7 +76,7 @@ struct Expected {
 
 impl Expected {
     fn new(of: &BackendTls) -> Result<Self, String> {
-        let roots = of.authorities.as_deref().map_or_else(host_roots, read_authorities)?;
+        let roots = of.ca_certs.as_deref().map_or_else(host_roots, read_ca_certs)?;
         let has_others = !of.alternative_names.is_empty() || !of.uris.is_empty();
         let hostnames = if has_others { of.alternative_names.clone() } else { vec![of.hostname.clone()] };
         Ok(Self { roots, hostnames, uris: of.uris.clone() })

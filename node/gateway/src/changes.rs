@@ -56,7 +56,12 @@ impl Changes {
     }
 
     /// A response that needs no backend: to a CORS preflight request, or a redirect.
-    pub fn answer(&self, request: &Parts, matched: &MatchedPath, seen: Seen<'_>) -> Option<Response<Body>> {
+    pub fn direct_response(
+        &self,
+        request: &Parts,
+        matched: &MatchedPath,
+        seen: Seen<'_>,
+    ) -> Option<Response<Body>> {
         if let Some(cors) = self.cors.as_ref().filter(|_| is_preflight(request)) {
             let mut response = empty(StatusCode::NO_CONTENT);
             allow_preflight(cors, &request.headers, response.headers_mut());
@@ -219,21 +224,21 @@ fn allow_origin(cors: &Cors, origin: &HeaderValue, headers: &mut HeaderMap) -> b
     true
 }
 
-fn allow_preflight(cors: &Cors, asked: &HeaderMap, headers: &mut HeaderMap) {
-    if !asked.get(header::ORIGIN).is_some_and(|origin| allow_origin(cors, origin, headers)) {
+fn allow_preflight(cors: &Cors, requested: &HeaderMap, headers: &mut HeaderMap) {
+    if !requested.get(header::ORIGIN).is_some_and(|origin| allow_origin(cors, origin, headers)) {
         return;
     }
     // With credentials, browsers take `*` literally.
-    let mut allow = |name, list: &[String], asked: Option<&HeaderValue>| {
+    let mut allow = |name, list: &[String], requested: Option<&HeaderValue>| {
         if cors.allows_credentials && list.iter().any(|item| item == "*") {
-            headers.extend(asked.map(|asked| (name, asked.clone())));
+            headers.extend(requested.map(|requested| (name, requested.clone())));
         } else {
             insert_list(headers, name, list);
         }
     };
-    let method = asked.get(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let method = requested.get(header::ACCESS_CONTROL_REQUEST_METHOD);
     allow(header::ACCESS_CONTROL_ALLOW_METHODS, &cors.methods, method);
-    let names = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
+    let names = requested.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
     allow(header::ACCESS_CONTROL_ALLOW_HEADERS, &cors.headers, names);
     headers.insert(header::ACCESS_CONTROL_MAX_AGE, cors.max_age_seconds.into());
 }

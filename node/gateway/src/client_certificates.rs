@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use naru_routing::{ClientValidation, read_authorities};
+use naru_routing::{ClientValidation, read_ca_certs};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -31,7 +31,7 @@ pub struct Validator {
 
 impl Validator {
     pub fn new(of: &ClientValidation) -> Result<Self, String> {
-        let roots = read_authorities(&of.authorities)?;
+        let roots = read_ca_certs(&of.ca_certs)?;
         let hints: usize = roots.roots.iter().map(|root| root.subject.len()).sum();
         let provider = Arc::new(ring::default_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Gateways, client_certificates::ClientChain, forward, proxy_protocol, tls};
 
 /// The timeout for a TLS handshake, and for a request's headers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time without requests after which a connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time that a connection has to close after a graceful shutdown begins.
@@ -69,7 +69,7 @@ impl ServesConnections for Entrance {
     fn serve(&self, stream: TcpStream) -> Result<(), TcpStream> {
         let Ok(address) = stream.peer_addr() else { return Ok(()) }; // The client is gone.
         let _ = stream.set_nodelay(true);
-        let _ = naru_connections::end_if_silent(&stream);
+        let _ = naru_connections::close_if_silent(&stream);
         let (Some(connection), _) = self.gateways.shared.connections.open() else {
             tracing::debug!(client = %address, "the gateways have too many connections");
             return Ok(());
@@ -97,7 +97,7 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
     let port = gateways.shared.router.load().port(client.node_port).map(|port| (port.is_tls, port.options));
     let Some((is_tls, options)) = port else { return };
     if options.has_balancer {
-        match tokio::time::timeout(PATIENCE, proxy_protocol::read(&mut stream)).await {
+        match tokio::time::timeout(TIMEOUT, proxy_protocol::read(&mut stream)).await {
             Ok(Ok(Some(address))) => {
                 (client.address, client.address_header) = (address, address_header(address));
             }
@@ -111,7 +111,7 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
     if !is_tls {
         return serve_http(gateways, client, stream).await;
     }
-    let hello = match tokio::time::timeout(PATIENCE, tls::read_hello(stream)).await {
+    let hello = match tokio::time::timeout(TIMEOUT, tls::read_hello(stream)).await {
         Ok(Ok(hello)) => hello,
         Ok(Err(error)) => return tracing::debug!(client = %client.address, %error, "no TLS handshake"),
         Err(_) => return tracing::debug!(client = %client.address, "the TLS handshake takes too long"),
@@ -139,7 +139,7 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
         None => Arc::clone(if is_http { &identity.http } else { &identity.stream }),
     };
     let accepting = TlsAcceptor::from(config).accept(stream);
-    match tokio::time::timeout(PATIENCE, accepting).await {
+    match tokio::time::timeout(TIMEOUT, accepting).await {
         Ok(Ok(stream)) if is_http => {
             let chain = ClientChain::new(stream.get_ref().1.peer_certificates(), validator.as_ref());
             drop(validator);
@@ -167,7 +167,7 @@ async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
     let mut server = auto::Builder::new(TokioExecutor::new());
-    server.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(MAX_HEADERS);
+    server.http1().timer(TokioTimer::new()).header_read_timeout(TIMEOUT).max_buf_size(MAX_HEADERS);
     server
         .http2()
         .timer(TokioTimer::new())
@@ -181,14 +181,14 @@ async fn serve_http(
         let (gateways, client) = (gateways.clone(), Arc::clone(&client));
         async move {
             let active = client.connection.request();
-            let response = forward::answer(&gateways, &client, request).await;
+            let response = forward::handle(&gateways, &client, request).await;
             Ok::<_, Infallible>(response.map(|body| BodyWith::new(body, active)))
         }
     });
     // The idle timer has its own task, so that requests do not poll it.
     let mut ending = AbortOnDropHandle::new(tokio::spawn(async move {
         tokio::select! {
-            () = connection.idle(PATIENCE, IDLE_TIMEOUT) => {}
+            () = connection.idle(TIMEOUT, IDLE_TIMEOUT) => {}
             () = outdated.notified() => {}
         }
     }));

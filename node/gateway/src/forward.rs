@@ -50,12 +50,13 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// An error response from the gateway itself.
 #[derive(Clone, Copy)]
-struct Refusal(StatusCode, &'static str);
+struct RouteError(StatusCode, &'static str);
 
-const LATE: Refusal = Refusal(StatusCode::GATEWAY_TIMEOUT, "the backend does not answer in time");
-const DOTS: Refusal = Refusal(StatusCode::BAD_REQUEST, "the path has elements of dots");
-const INVALID_BODY: Refusal = Refusal(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
-const TOO_LARGE: Refusal = Refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
+const LATE: RouteError = RouteError(StatusCode::GATEWAY_TIMEOUT, "the backend does not respond in time");
+const DOTS: RouteError = RouteError(StatusCode::BAD_REQUEST, "the path has elements of dots");
+const INVALID_BODY: RouteError =
+    RouteError(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
+const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
 
 /// A request whose rule is found.
 struct Exchange<'a> {
@@ -72,12 +73,12 @@ struct Exchange<'a> {
 type Counted = BodyWith<Body, Option<Arc<ActiveRequest>>>;
 
 /// Handles a request: returns the response of its route's backend, or an error response.
-pub async fn answer(gateways: &Gateways, client: &Client, request: Request<Incoming>) -> Response<Counted> {
+pub async fn handle(gateways: &Gateways, client: &Client, request: Request<Incoming>) -> Response<Counted> {
     let shared = &gateways.shared;
     let is_logged =
         shared.router.load().port(client.node_port).is_some_and(|port| port.options.logs_requests);
     let record = is_logged.then(|| Record::new(client, &request));
-    let response = answer_unlogged(gateways, client, request).await;
+    let response = handle_unlogged(gateways, client, request).await;
     match record {
         Some(record) => {
             let response = response.map(|body| body.boxed_unsync());
@@ -88,14 +89,14 @@ pub async fn answer(gateways: &Gateways, client: &Client, request: Request<Incom
     }
 }
 
-async fn answer_unlogged(
+async fn handle_unlogged(
     gateways: &Gateways,
     client: &Client,
     request: Request<Incoming>,
 ) -> Response<Counted> {
     match route(gateways, client, request).await {
         Ok(response) => response,
-        Err(Refusal(status, text)) => {
+        Err(RouteError(status, text)) => {
             let body =
                 Full::new(Bytes::from(format!("{text}\n"))).map_err(|never| match never {}).boxed_unsync();
             let mut response = Response::new(BodyWith::new(body, None));
@@ -111,21 +112,21 @@ async fn route(
     gateways: &Gateways,
     client: &Client,
     request: Request<Incoming>,
-) -> Result<Response<Counted>, Refusal> {
+) -> Result<Response<Counted>, RouteError> {
     let host = host_of(&request)?;
     let (rule, matched, port, is_tls, certificate) = {
         let router = gateways.shared.router.load();
-        let not_found = || Refusal(StatusCode::NOT_FOUND, "no route for this host and path");
+        let not_found = || RouteError(StatusCode::NOT_FOUND, "no route for this host and path");
         let port = router.port(client.node_port).ok_or_else(not_found)?;
         let listener = port.listener(&host).ok_or_else(not_found)?;
         if !port.admits(client, listener) {
-            return Err(Refusal(StatusCode::MISDIRECTED_REQUEST, "this request needs a new connection"));
+            return Err(RouteError(StatusCode::MISDIRECTED_REQUEST, "this request needs a new connection"));
         }
         let find = |path: &str| listener.find(&host, path, &request);
         let (rule, matched) = find(request.uri().path()).ok_or_else(not_found)?;
         let other = plain(request.uri().path()).and_then(|path| find(&path));
         if other.is_some_and(|(other, _)| !Arc::ptr_eq(other, rule)) {
-            return Err(Refusal(StatusCode::BAD_REQUEST, "the path has another route once it is decoded"));
+            return Err(RouteError(StatusCode::BAD_REQUEST, "the path has another route once it is decoded"));
         }
         (Arc::clone(rule), matched, port.number, port.is_tls, port.backend_certificate.clone())
     };
@@ -134,24 +135,24 @@ async fn route(
     let active = Arc::new(ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
     let exchange =
         Exchange { gateways, client, rule: &rule, matched: &matched, seen, active: &active, certificate };
-    let answer = exchange.follow(request).await;
-    let status = answer.as_ref().map_or_else(|refusal| refusal.0, Response::status);
-    active.answered(status.is_server_error());
-    let mut response = answer?.map(|body| BodyWith::new(body, Some(active)));
+    let response = exchange.follow(request).await;
+    let status = response.as_ref().map_or_else(|rejection| rejection.0, Response::status);
+    active.record_response(status.is_server_error());
+    let mut response = response?.map(|body| BodyWith::new(body, Some(active)));
     response.extensions_mut().insert(rule); // For the access log.
     Ok(response)
 }
 
 impl Exchange<'_> {
     /// Handles the request as the rule says.
-    async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+    async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, RouteError> {
         let (rule, address) = (self.rule, self.address());
         if rule.source_ranges.as_ref().is_some_and(|ranges| !ranges.iter().any(|of| of.contains(&address))) {
-            return Err(Refusal(StatusCode::FORBIDDEN, "this address may not use the route"));
+            return Err(RouteError(StatusCode::FORBIDDEN, "this address may not use the route"));
         }
         let (parts, body) = request.into_parts();
         let origin = parts.headers.get(header::ORIGIN).filter(|_| !is_preflight(&parts)).cloned();
-        if let Some(mut response) = rule.changes.answer(&parts, self.matched, self.seen) {
+        if let Some(mut response) = rule.changes.direct_response(&parts, self.matched, self.seen) {
             rule.changes.change_response(origin.as_ref(), response.headers_mut());
             return Ok(response);
         }
@@ -175,10 +176,10 @@ impl Exchange<'_> {
     }
 
     /// Returns the response, and the index of the backend that sent it.
-    async fn forward(&self, mut parts: Parts, body: Incoming) -> Result<(Response<Body>, usize), Refusal> {
+    async fn forward(&self, mut parts: Parts, body: Incoming) -> Result<(Response<Body>, usize), RouteError> {
         let rule = self.rule;
         if rule.backends.is_empty() {
-            return Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, "the route has no backend"));
+            return Err(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "the route has no backend"));
         }
         if rule.max_body_bytes.is_some_and(|max| body.size_hint().lower() > max) {
             return Err(TOO_LARGE);
@@ -192,15 +193,18 @@ impl Exchange<'_> {
         prepare(&mut parts, self.client, self.seen, upgrade);
         let (body, fault) = watched(body, rule.max_body_bytes);
         let body = self.change(&rule.changes, &mut parts, body)?;
-        let answered = match &rule.retry {
+        let outcome = match &rule.retry {
             Some(retry) => self.attempts(retry, parts, body).await,
             None => self.attempt(parts, body).await,
         };
         let fault = fault.and_then(|fault| fault.get().copied());
-        let (mut response, target) = answered.map_err(|refusal| fault.unwrap_or(refusal))?;
+        let (mut response, target) = outcome.map_err(|rejection| fault.unwrap_or(rejection))?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let unasked = Refusal(StatusCode::BAD_GATEWAY, "the backend changes the protocol unasked");
-            self.join_upgraded(of_client.ok_or(unasked)?, &mut response);
+            let unsolicited = RouteError(
+                StatusCode::BAD_GATEWAY,
+                "the backend changes the protocol without an upgrade request",
+            );
+            self.join_upgraded(of_client.ok_or(unsolicited)?, &mut response);
         }
         Ok((response, target))
     }
@@ -211,7 +215,7 @@ impl Exchange<'_> {
         retry: &Retry,
         parts: Parts,
         body: Body,
-    ) -> Result<(Response<Body>, usize), Refusal> {
+    ) -> Result<(Response<Body>, usize), RouteError> {
         let (recording, mut body) = Recording::start(body);
         let mut left = retry.attempts.min(MAX_ATTEMPTS);
         loop {
@@ -220,7 +224,7 @@ impl Exchange<'_> {
                 Ok((response, _)) => retry.codes.contains(&response.status().as_u16()),
                 // Connections that fail or time out are retried regardless of the configured codes. Errors in the route
                 // are not.
-                Err(Refusal(status, _)) => {
+                Err(RouteError(status, _)) => {
                     status.is_server_error() && *status != StatusCode::INTERNAL_SERVER_ERROR
                 }
             };
@@ -234,14 +238,14 @@ impl Exchange<'_> {
     }
 
     /// Sends the request to the backend whose turn it is.
-    async fn attempt(&self, mut parts: Parts, body: Body) -> Result<(Response<Body>, usize), Refusal> {
+    async fn attempt(&self, mut parts: Parts, body: Body) -> Result<(Response<Body>, usize), RouteError> {
         let rule = self.rule;
         let (target, index) =
-            rule.choose().ok_or(Refusal(StatusCode::INTERNAL_SERVER_ERROR, "all weights are zero"))?;
+            rule.choose().ok_or(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "all weights are zero"))?;
         let Some(service) = &target.service else {
-            return Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, "the route's backend is invalid"));
+            return Err(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "the route's backend is invalid"));
         };
-        if let Some(response) = target.changes.answer(&parts, self.matched, self.seen) {
+        if let Some(response) = target.changes.direct_response(&parts, self.matched, self.seen) {
             return Ok((response, index));
         }
         let mut body = self.change(&target.changes, &mut parts, body)?;
@@ -252,23 +256,25 @@ impl Exchange<'_> {
         let sending =
             self.gateways.shared.backends.send(service, self.address(), Resendable::new(parts, body));
         let sent = match limits {
-            Some(limits) => limits.wait(sending).await.ok_or(LATE)?.map(|answer| limits.limit_body(answer)),
+            Some(limits) => {
+                limits.wait(sending).await.ok_or(LATE)?.map(|response| limits.limit_body(response))
+            }
             None => sending.await,
         };
         match sent {
             Ok(response) => Ok((response, index)),
             Err(BackendError::NoEndpoint) => {
-                Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, "no backend is ready"))
+                Err(RouteError(StatusCode::SERVICE_UNAVAILABLE, "no backend is ready"))
             }
             Err(BackendError::Failed(error)) => {
                 tracing::debug!(route = rule.route, error, "a backend failed");
-                Err(Refusal(StatusCode::BAD_GATEWAY, "the backend failed"))
+                Err(RouteError(StatusCode::BAD_GATEWAY, "the backend failed"))
             }
         }
     }
 
     /// Applies the filters of the rule or of a backend. Returns the body, from which their mirrors get copies.
-    fn change(&self, changes: &Changes, parts: &mut Parts, body: Body) -> Result<Body, Refusal> {
+    fn change(&self, changes: &Changes, parts: &mut Parts, body: Body) -> Result<Body, RouteError> {
         changes.change_request(parts, self.matched, self.seen);
         // `/public/$1` rewrites `/static../secret` to `/public/../secret`.
         if changes.has_rewrite() && has_dot_elements(parts.uri.path()) {
@@ -300,18 +306,18 @@ impl Exchange<'_> {
 
 /// Returns the body, which fails after `max` bytes, and a cell that receives the client error if it fails. A body of a
 /// known length has no chunks that could be invalid, and its length was checked before.
-fn watched(body: Incoming, max: Option<u64>) -> (Body, Option<Arc<OnceLock<Refusal>>>) {
+fn watched(body: Incoming, max: Option<u64>) -> (Body, Option<Arc<OnceLock<RouteError>>>) {
     if body.size_hint().exact().is_some() {
         return (body.map_err(Into::into).boxed_unsync(), None);
     }
     let max = max.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
     let fault = Arc::new(OnceLock::new());
-    let noted = Arc::clone(&fault);
-    let note = move |error: BoxError| {
-        let _ = noted.set(if error.is::<LengthLimitError>() { TOO_LARGE } else { INVALID_BODY });
+    let recorded = Arc::clone(&fault);
+    let record_fault = move |error: BoxError| {
+        let _ = recorded.set(if error.is::<LengthLimitError>() { TOO_LARGE } else { INVALID_BODY });
         error
     };
-    (Limited::new(body, max).map_err(note).boxed_unsync(), Some(fault))
+    (Limited::new(body, max).map_err(record_fault).boxed_unsync(), Some(fault))
 }
 
 /// Joins a connection that is not HTTP with one of the route's backends.
@@ -335,7 +341,7 @@ pub async fn stream(
                 return join(stream, backend).await;
             }
             Ok(Err(error)) => tracing::debug!(%endpoint, %error, "an endpoint refuses"),
-            Err(_) => tracing::debug!(%endpoint, "an endpoint does not answer"),
+            Err(_) => tracing::debug!(%endpoint, "an endpoint does not respond"),
         }
         failed.push(endpoint);
     }
@@ -351,15 +357,15 @@ async fn join(
 }
 
 /// The requested host, in lower case and without its port. Ambiguous requests are rejected.
-fn host_of(request: &Request<Incoming>) -> Result<String, Refusal> {
-    let bad = |text| Refusal(StatusCode::BAD_REQUEST, text);
+fn host_of(request: &Request<Incoming>) -> Result<String, RouteError> {
+    let bad = |text| RouteError(StatusCode::BAD_REQUEST, text);
     let headers = request.headers();
     if !headers
         .get_all(header::TRANSFER_ENCODING)
         .iter()
         .all(|of| of.as_bytes().eq_ignore_ascii_case(b"chunked"))
     {
-        return Err(Refusal(StatusCode::NOT_IMPLEMENTED, "the only transfer encoding is chunked"));
+        return Err(RouteError(StatusCode::NOT_IMPLEMENTED, "the only transfer encoding is chunked"));
     }
     let mut named = headers.get_all(header::HOST).iter();
     let header = named.next();
@@ -397,12 +403,12 @@ fn is_plain_name(host: &str) -> bool {
 /// The protocol to which an HTTP/1.1 client wants to upgrade its connection.
 fn upgrade_of(request: &Parts) -> Option<HeaderValue> {
     let names = request.headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
-    let is_asked =
+    let is_requested =
         names.flat_map(|names| names.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"));
     let protocol = request.headers.get(header::UPGRADE)?;
     // A client that offers HTTP/2 this way can go on with HTTP/1.1.
     let is_http2 = protocol.to_str().ok()?.split(',').any(|name| name.trim().eq_ignore_ascii_case("h2c"));
-    (is_asked && !is_http2 && request.version == Version::HTTP_11).then(|| protocol.clone())
+    (is_requested && !is_http2 && request.version == Version::HTTP_11).then(|| protocol.clone())
 }
 
 /// Prepares the client's request for forwarding.

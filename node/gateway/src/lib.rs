@@ -54,11 +54,11 @@ use router::Router;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-pub type Answer = BoxFuture<'static, Result<Response<Body>, Unanswered>>;
+pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, NoResponse>>;
 
 /// Why an endpoint did not respond.
 #[derive(Debug)]
-pub struct Unanswered {
+pub struct NoResponse {
     /// Whether the endpoint did not accept the request at all, so that another endpoint may get it.
     pub is_refused: bool,
     pub reason: String,
@@ -80,16 +80,16 @@ pub trait LocalServices: Send + Sync + 'static {
         endpoint: SocketAddr,
         service: &Arc<Traffic>,
         request: Request<Body>,
-    ) -> Result<Answer, Request<Body>>;
+    ) -> Result<ResponseFuture, Request<Body>>;
 }
 
 /// The gateways of one node. Clones share them.
 #[derive(Clone)]
 pub struct Gateways {
-    shared: Arc<Shared>,
+    shared: Arc<GatewayInner>,
 }
 
-struct Shared {
+struct GatewayInner {
     network: Network,
     backends: Backends,
     router: ArcSwap<Router>,
@@ -103,14 +103,14 @@ struct Shared {
 }
 
 impl Gateways {
-    /// Gateways without routes. Access logs go to `folder`.
-    pub fn new(network: Network, local: Arc<dyn LocalServices>, folder: PathBuf) -> Self {
-        let shared = Shared {
+    /// Gateways without routes. Access logs go to `dir`.
+    pub fn new(network: Network, local: Arc<dyn LocalServices>, dir: PathBuf) -> Self {
+        let shared = GatewayInner {
             backends: Backends::new(network.clone(), local),
             network,
             router: ArcSwap::default(),
             routes: RouteCounters::default(),
-            access_log: Arc::new(AccessLog::new(folder)),
+            access_log: Arc::new(AccessLog::new(dir)),
             connections: Connections::with_limit(connection::MAX_CONNECTIONS),
             copies: Arc::new(Semaphore::new(mirror::MAX_COPIES)),
             known: Mutex::default(),

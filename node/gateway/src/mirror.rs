@@ -87,7 +87,7 @@ impl Mirror {
         }
         let permit = |of: &Arc<Semaphore>| Arc::clone(of).try_acquire_owned().ok();
         let Some(permits) = permit(&self.copies).zip(permit(&gateways.shared.copies)).map(Arc::new) else {
-            tracing::debug!(service = %self.service.key, "too many mirrored requests are under way");
+            tracing::debug!(service = %self.service.key, "too many mirrored requests are in flight");
             return body;
         };
         let (real, copy, unread) = split(body);
@@ -99,7 +99,7 @@ impl Mirror {
             let _permits = permits;
             tokio::select! {
                 () = send(&gateways, &service, client, request) => {}
-                () = finish(unread) => tracing::debug!(service = %service.key, "a mirror does not answer in time"),
+                () = finish(unread) => tracing::debug!(service = %service.key, "a mirror does not respond in time"),
             }
         });
         real
@@ -163,13 +163,13 @@ impl Tee {
     fn pass_on(&self, frame: &Frame<Bytes>) -> Option<()> {
         let copy = self.copy.as_ref()?;
         let size = u32::try_from(frame.data_ref().map_or(0, Bytes::len) + PART_OVERHEAD).ok()?;
-        let room = Arc::clone(&self.backlog).try_acquire_many_owned(size).ok()?;
+        let permit = Arc::clone(&self.backlog).try_acquire_many_owned(size).ok()?;
         let frame = match frame.data_ref() {
             // A clone would hold the connection's whole buffer.
             Some(data) => Frame::data(Bytes::copy_from_slice(data)),
             None => Frame::trailers(frame.trailers_ref()?.clone()),
         };
-        copy.send(CopiedPart::Frame(frame, room)).ok()
+        copy.send(CopiedPart::Frame(frame, permit)).ok()
     }
 
     /// Reads at the client's pace, as its next request may wait behind this body.
@@ -220,7 +220,7 @@ impl http_body::Body for CopiedBody {
             return Poll::Ready(None);
         }
         Poll::Ready(match ready!(self.parts.poll_recv(context)) {
-            Some(CopiedPart::Frame(frame, _room)) => {
+            Some(CopiedPart::Frame(frame, _permit)) => {
                 let size = frame.data_ref().map_or(0, Bytes::len) as u64;
                 self.left = self.left.map(|left| left.saturating_sub(size));
                 Some(Ok(frame))

@@ -28,7 +28,7 @@ use naru_connections::BodyWith;
 use tokio::sync::oneshot;
 
 use super::{
-    Body, BoxError, Unanswered,
+    Body, BoxError, NoResponse,
     backend::innermost,
     backend_stream::{BackendStream, Observer},
     resend::{BODY_TIMEOUT, Resendable},
@@ -118,19 +118,19 @@ async fn sweep(pool: Weak<Pool>) {
 
 /// Why a request got no response, and the request if it was not sent.
 pub struct Unsent {
-    pub why: Unanswered,
+    pub why: NoResponse,
     pub request: Option<Request<Body>>,
 }
 
 impl Unsent {
     /// The failure of a request that was sent as a copy. If the endpoint refused it, `copy` can go to another one.
-    pub fn after_copy(why: Unanswered, copy: Resendable) -> Box<Self> {
+    pub fn after_copy(why: NoResponse, copy: Resendable) -> Box<Self> {
         let request = (why.is_refused && copy.is_whole()).then(|| copy.into_request());
         Box::new(Self { why, request })
     }
 
     fn refused(reason: String, request: Request<Body>) -> Box<Self> {
-        Box::new(Self { why: Unanswered { is_refused: true, reason }, request: Some(request) })
+        Box::new(Self { why: NoResponse { is_refused: true, reason }, request: Some(request) })
     }
 }
 
@@ -143,7 +143,7 @@ impl Pool {
         self: &Arc<Self>,
         endpoint: SocketAddr,
         request: Request<Body>,
-    ) -> Result<Response<Answer>, Box<Unsent>> {
+    ) -> Result<Response<PooledBody>, Box<Unsent>> {
         // A response can arrive before the end of the request. From then on, nothing drives the connection while the
         // client does not read. So `whole` tells whether all of the request has been read: its body is dropped then.
         let (mut request, whole) = if request.body().is_end_stream() {
@@ -168,18 +168,18 @@ impl Pool {
                     Err(reason) => return Err(Unsent::refused(reason, request)),
                 },
             };
-            let mut answer = pin!(connection.sender.try_send_request(request));
-            let answered = poll_fn(|context| {
+            let mut pending = pin!(connection.sender.try_send_request(request));
+            let outcome = poll_fn(|context| {
                 connection.drive(context);
-                answer.as_mut().poll(context)
+                pending.as_mut().poll(context)
             });
-            let mut error = match answered.await {
+            let mut error = match outcome.await {
                 Ok(response) => {
                     if whole.is_some_and(|whole| whole.strong_count() > 0) {
                         connection.detach();
                     }
                     let (connection, pool) = (Some(connection), Arc::clone(self));
-                    return Ok(response.map(|body| Answer { body: Some(body), connection, pool }));
+                    return Ok(response.map(|body| PooledBody { body: Some(body), connection, pool }));
                 }
                 Err(error) => error,
             };
@@ -188,7 +188,7 @@ impl Pool {
                 (Some(unsent), _) => return Err(Unsent::refused(innermost(&error.into_error()), unsent)),
                 (None, Some(copy)) if !error.error().is_parse() => (request, may_be_kept) = (copy, false),
                 (None, _) => {
-                    let why = Unanswered { is_refused: false, reason: innermost(&error.into_error()) };
+                    let why = NoResponse { is_refused: false, reason: innermost(&error.into_error()) };
                     return Err(Box::new(Unsent { why, request: None }));
                 }
             }
@@ -224,12 +224,12 @@ impl Connection {
     /// Gives the connection a task of its own, which stops with this request, or some time after the response.
     fn detach(&mut self) {
         let Some(mut driver) = self.driver.take() else { return };
-        let (guard, answered) = oneshot::channel();
+        let (guard, outcome) = oneshot::channel();
         self.detached = Some(guard);
         tokio::spawn(async move {
             tokio::select! {
                 _ = &mut driver => return,
-                _ = answered => {}
+                _ = outcome => {}
             }
             let _ = tokio::time::timeout(BODY_TIMEOUT, driver).await;
         });
@@ -237,14 +237,14 @@ impl Connection {
 }
 
 /// A response body. When it is read or dropped, the connection can be reused.
-pub struct Answer {
+pub struct PooledBody {
     /// `None` when it is dropped.
     body: Option<Incoming>,
     connection: Option<Box<Connection>>,
     pool: Arc<Pool>,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for PooledBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -272,7 +272,7 @@ impl http_body::Body for Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for PooledBody {
     fn drop(&mut self) {
         self.body = None; // Lets the connection detect whether part of the body is unread.
         let Some(mut connection) = self.connection.take() else { return };
@@ -321,9 +321,9 @@ mod tests {
         Ok(())
     }
 
-    async fn text(answer: Result<Response<Answer>, Box<Unsent>>) -> String {
-        let answer = answer.unwrap_or_else(|unsent| panic!("{}", unsent.why.reason));
-        String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    async fn text(response: Result<Response<PooledBody>, Box<Unsent>>) -> String {
+        let response = response.unwrap_or_else(|unsent| panic!("{}", unsent.why.reason));
+        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
     }
 
     #[tokio::test]
@@ -334,8 +334,8 @@ mod tests {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 for _ in 0..2 {
                     read_head(&mut stream).await.unwrap();
-                    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{connection}");
-                    stream.write_all(answer.as_bytes()).await.unwrap();
+                    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{connection}");
+                    stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         });
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_endpoint_sends_unasked_answers_nobody() {
+    async fn what_an_endpoint_sends_unsolicited_reaches_no_client() {
         let (listener, address) = listen().await;
         let (tell, told) = oneshot::channel();
         tokio::spawn(async move {
@@ -394,13 +394,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_early_answer_arrives_although_the_request_is_not_read() {
+    async fn an_early_response_arrives_although_the_request_is_not_read() {
         let (listener, address) = listen().await;
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 read_head(&mut stream).await.unwrap();
-                let answer = b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
-                stream.write_all(answer).await.unwrap();
+                let response =
+                    b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
+                stream.write_all(response).await.unwrap();
             }
         });
         let pool = Arc::new(Pool::default());
@@ -412,7 +413,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_not_read_ends_its_connection() {
+    async fn a_response_that_is_not_read_ends_its_connection() {
         let (listener, address) = listen().await;
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
@@ -437,7 +438,7 @@ mod tests {
 
     /// The server reads the rest of the request while the client does not read the response.
     #[tokio::test]
-    async fn an_upload_goes_on_after_an_early_answer() {
+    async fn an_upload_goes_on_after_an_early_response() {
         let (listener, address) = listen().await;
         let served = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -455,17 +456,17 @@ mod tests {
         });
         let mut request = get().map(|_| StreamBody::new(frames).boxed_unsync());
         *request.method_mut() = Method::POST;
-        let answer = Arc::new(Pool::default()).send(address, request).await;
+        let response = Arc::new(Pool::default()).send(address, request).await;
         for _ in 0..100 {
             parts.send(Bytes::from_static(&[b'x'; 10_000])).await.unwrap();
         }
         drop(parts);
         assert!(served.await.unwrap() > 1_000_000);
-        assert_eq!(text(answer).await, "ok");
+        assert_eq!(text(response).await, "ok");
     }
 
     #[tokio::test]
-    async fn the_end_of_an_upload_is_written_after_an_early_answer() {
+    async fn the_end_of_an_upload_is_written_after_an_early_response() {
         const SIZE: usize = 16 << 20;
         let (listener, address) = listen().await;
         let served = tokio::spawn(async move {

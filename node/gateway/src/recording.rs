@@ -19,9 +19,9 @@ const MAX_RECORDED: usize = 64 << 10;
 
 /// A body that can be read from its beginning again. Locked for one poll of the client's body.
 #[derive(Clone)]
-pub struct Recording(Arc<Mutex<State>>);
+pub struct Recording(Arc<Mutex<RecordingState>>);
 
-struct State {
+struct RecordingState {
     source: Body,
     is_ended: bool,
     /// All data until now. `None` if it is too long, or the body has trailers or has failed.
@@ -43,7 +43,8 @@ struct Playback {
 impl Recording {
     /// The recording, and the body for the first attempt.
     pub fn start(source: Body) -> (Self, Body) {
-        let state = State { source, is_ended: false, recorded: Some(Vec::new()), newest: 0, waker: None };
+        let state =
+            RecordingState { source, is_ended: false, recorded: Some(Vec::new()), newest: 0, waker: None };
         let recording = Self(Arc::new(Mutex::new(state)));
         let first = Playback { recording: recording.clone(), number: 0, earlier: Bytes::new() };
         (recording, first.boxed_unsync())
@@ -60,12 +61,12 @@ impl Recording {
         Some(Playback { recording: self.clone(), number: state.newest, earlier }.boxed_unsync())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RecordingState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl RecordingState {
     fn record(&mut self, frame: &Result<Frame<Bytes>, BoxError>) {
         match (&mut self.recorded, frame.as_ref().ok().and_then(Frame::data_ref)) {
             (Some(recorded), Some(data)) if recorded.len() + data.len() <= MAX_RECORDED => {

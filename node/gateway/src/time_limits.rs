@@ -24,7 +24,7 @@ pub struct TimeLimits {
     deadline: Option<Instant>,
     /// The idle timeout: the longest time in which the backend neither reads a chunk of the request nor sends one of
     /// the response.
-    pause: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// Notified of each chunk of the request.
     upload: Option<Arc<Notify>>,
 }
@@ -45,26 +45,30 @@ struct TimedBody {
 
 impl TimeLimits {
     /// `None` without any limit.
-    pub fn from_now(total: Option<Duration>, pause: Option<Duration>) -> Option<Self> {
+    pub fn from_now(total: Option<Duration>, idle_timeout: Option<Duration>) -> Option<Self> {
         let deadline = total.map(|total| Instant::now() + total);
-        (deadline.is_some() || pause.is_some()).then_some(Self { deadline, pause, upload: None })
+        (deadline.is_some() || idle_timeout.is_some()).then_some(Self {
+            deadline,
+            idle_timeout,
+            upload: None,
+        })
     }
 
     /// Makes each chunk of the request body reset the idle timer, so that a long upload does not time out.
     pub fn watch_upload(&mut self, body: Body) -> Body {
-        if self.pause.is_none() || body.is_end_stream() {
+        if self.idle_timeout.is_none() || body.is_end_stream() {
             return body;
         }
         Upload { body, progress: Arc::clone(self.upload.insert(Arc::default())) }.boxed_unsync()
     }
 
     /// Waits for the response head. `None` on timeout.
-    pub fn wait<T>(&self, answer: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+    pub fn wait<T>(&self, response: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
         // Boxed, so that requests without limits need no memory for this future.
         Box::pin(async move {
             tokio::select! {
                 biased;
-                answer = answer => Some(answer),
+                response = response => Some(response),
                 () = self.expired() => None,
             }
         })
@@ -84,7 +88,11 @@ impl TimeLimits {
 
     /// The deadline of a wait that begins now.
     fn end_of_wait(&self) -> Instant {
-        let ends = self.pause.map(|pause| Instant::now() + pause).into_iter().chain(self.deadline);
+        let ends = self
+            .idle_timeout
+            .map(|idle_timeout| Instant::now() + idle_timeout)
+            .into_iter()
+            .chain(self.deadline);
         ends.min().expect("there is a limit")
     }
 }
@@ -128,7 +136,7 @@ impl http_body::Body for TimedBody {
             let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(limits.end_of_wait())));
             ready!(timer.as_mut().poll(context));
         }
-        Poll::Ready(Some(Err("the backend does not end its answer in time".into())))
+        Poll::Ready(Some(Err("the backend does not end its response in time".into())))
     }
 
     fn is_end_stream(&self) -> bool {

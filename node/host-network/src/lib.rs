@@ -10,8 +10,8 @@
 //! allocating pod addresses.
 
 mod forwarding; // Rules in the FORWARD chain of iptables.
+mod hosts; // Routes to pods on other hosts.
 mod ipv6; // IPv6 addresses of pods, services and nodes.
-mod machines; // Routes to pods on other hosts.
 mod masquerade; // Source NAT for connections from pods to other hosts.
 mod namespace; // Network namespaces as files.
 mod netlink; // Requests to the kernel.
@@ -27,8 +27,8 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use naru_model::loopback::{self, Block};
 
+pub use hosts::NodeRange;
 pub use ipv6::ipv6;
-pub use machines::NodeRange;
 pub use masquerade::{policy_table_name, table_name};
 pub use namespace::Namespace;
 use netlink::Netlink;
@@ -48,7 +48,7 @@ pub enum NetworkError {
     Io { action: String, source: io::Error },
     /// Naru does not change what it has not made.
     #[error(
-        "there is a network interface {0} that is not Naru's, which needs this name for its tunnel to other machines; \
+        "there is a network interface {0} that is not Naru's, which needs this name for its tunnel to other hosts; \
          rename or remove it"
     )]
     Foreign(String),
@@ -102,7 +102,7 @@ impl HostNetwork {
     }
 
     /// The IPv4 addresses at which other hosts may reach this one.
-    pub async fn machine_addresses(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+    pub async fn host_addresses(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
         let cluster = Block::of(self.node_address);
         let is_outside = |address: &Ipv4Addr| !address.is_loopback() && Block::of(*address) != cluster;
         let addresses = self.netlink.addresses().await?.into_iter();
@@ -118,7 +118,7 @@ impl HostNetwork {
         }
         forwarding::allow(range.into()).await;
         if let Err(error) = masquerade::start(range).await {
-            tracing::warn!(%error, "Linux containers cannot reach other machines");
+            tracing::warn!(%error, "Linux containers cannot reach other hosts");
         } else if let Err(error) = spoofing::prevent(range).await {
             tracing::warn!(%error, "Linux containers can send packets with the addresses of other pods");
         }
@@ -138,7 +138,7 @@ impl HostNetwork {
         }
         remove_table("ip", &table_name(all.network())).await;
         // Routes to hosts on the same segment need no tunnel, and may exist without one.
-        self.set_machine_routes(cluster, &[]).await?;
+        self.set_host_routes(cluster, &[]).await?;
         self.disconnect_nodes(cluster).await
     }
 
@@ -195,7 +195,7 @@ impl HostNetwork {
         // Packets must fit into the tunnel to other hosts, if there is one.
         let cluster = Block::of(address);
         let tunnel = match cluster {
-            Some(cluster) => self.netlink.find(&machines::tunnel_name(cluster)).await?,
+            Some(cluster) => self.netlink.find(&hosts::tunnel_name(cluster)).await?,
             None => None,
         };
         let mtu = tunnel.map(|tunnel| tunnel.mtu);

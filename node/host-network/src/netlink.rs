@@ -22,7 +22,7 @@ use crate::{Namespace, NetworkError};
 /// The routing table `local`, which the kernel reads first.
 const LOCAL: u32 = 255;
 /// Marks the routes to other hosts, so that the next process recognises them. No routing daemon uses this number.
-const TO_MACHINES: RouteProtocol = RouteProtocol::Other(110);
+const TO_HOSTS: RouteProtocol = RouteProtocol::Other(110);
 /// The metric of fallback routes. Other routes have 0, or 1024 for IPv6.
 const LAST: u32 = 65_536;
 /// The port of VXLAN (RFC 7348). The kernel's default is an older one.
@@ -57,7 +57,7 @@ pub struct Tunnel {
 
 /// A route to a range of pods on another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MachineRoute {
+pub struct HostRoute {
     pub range: IpNet,
     /// `None` for the fallback route, which applies when the kernel has removed the main route with its interface.
     pub hop: Option<Hop>,
@@ -72,7 +72,7 @@ pub struct Hop {
     pub interface: u32,
 }
 
-impl MachineRoute {
+impl HostRoute {
     /// `RANGE via GATEWAY dev INTERFACE onlink table local`, or `unreachable RANGE metric LAST table local`
     fn message(&self) -> RouteMessage {
         let route = RouteMessageBuilder::<IpAddr>::new()
@@ -85,13 +85,13 @@ impl MachineRoute {
             }
             None => route.kind(RouteType::Unreachable).priority(LAST),
         };
-        route.protocol(TO_MACHINES).table_id(LOCAL).build()
+        route.protocol(TO_HOSTS).table_id(LOCAL).build()
     }
 
     /// `None` for all other routes.
     fn read(message: &RouteMessage) -> Option<Self> {
         let header = &message.header;
-        if header.protocol != TO_MACHINES || u32::from(header.table) != LOCAL {
+        if header.protocol != TO_HOSTS || u32::from(header.table) != LOCAL {
             return None;
         }
         let (mut destination, mut gateway, mut interface) = (None, None, None);
@@ -141,7 +141,7 @@ impl Netlink {
             None => None,
         };
         interface.ok_or_else(|| NetworkError::Io {
-            action: format!("no interface of this machine has the address {address}"),
+            action: format!("no interface of this host has the address {address}"),
             source: std::io::ErrorKind::AddrNotAvailable.into(),
         })
     }
@@ -149,8 +149,7 @@ impl Netlink {
     /// The addresses of all interfaces.
     pub async fn addresses(&self) -> Result<Vec<IpAddr>, NetworkError> {
         let found = self.handle.address().get().execute();
-        let found: Vec<_> =
-            found.try_collect().await.map_err(failed("cannot list this machine's addresses"))?;
+        let found: Vec<_> = found.try_collect().await.map_err(failed("cannot list this host's addresses"))?;
         let attributes = found.into_iter().flat_map(|message| message.attributes);
         // On a point-to-point link, `Address` is the peer's address.
         let own = attributes.filter_map(|attribute| match attribute {
@@ -227,11 +226,11 @@ impl Netlink {
         &self,
         index: u32,
         hardware: &[u8],
-        machine: Ipv4Addr,
+        host: Ipv4Addr,
     ) -> Result<(), NetworkError> {
-        let request = self.handle.neighbours().add_bridge(index, hardware).destination(machine.into());
+        let request = self.handle.neighbours().add_bridge(index, hardware).destination(host.into());
         let done = request.flags(NeighbourFlags::Own).replace().execute().await;
-        done.map_err(failed(format!("cannot lead the tunnel to {machine}")))
+        done.map_err(failed(format!("cannot lead the tunnel to {host}")))
     }
 
     pub async fn set_mtu(&self, index: u32, mtu: u32) -> Result<(), NetworkError> {
@@ -351,25 +350,25 @@ impl Netlink {
     }
 
     /// The routes to other hosts, whichever process has created them.
-    pub async fn machine_routes(&self) -> Result<Vec<MachineRoute>, NetworkError> {
+    pub async fn host_routes(&self) -> Result<Vec<HostRoute>, NetworkError> {
         let mut routes = Vec::new();
         let families =
             [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()];
         for all in families {
             let found = self.handle.route().get(all).execute();
             let found: Vec<_> = found.try_collect().await.map_err(failed("cannot list the routes"))?;
-            routes.extend(found.iter().filter_map(MachineRoute::read));
+            routes.extend(found.iter().filter_map(HostRoute::read));
         }
         Ok(routes)
     }
 
     /// Adds a route, or replaces the existing route to the same destination.
-    pub async fn set_machine_route(&self, route: &MachineRoute) -> Result<(), NetworkError> {
+    pub async fn set_host_route(&self, route: &HostRoute) -> Result<(), NetworkError> {
         let done = self.handle.route().add(route.message()).replace().execute().await;
         done.map_err(failed(format!("cannot set the route to {}", route.range)))
     }
 
-    pub async fn remove_machine_route(&self, route: &MachineRoute) -> Result<(), NetworkError> {
+    pub async fn remove_host_route(&self, route: &HostRoute) -> Result<(), NetworkError> {
         self.remove_route(route.message(), route.range).await
     }
 
@@ -489,17 +488,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_process_knows_the_routes_to_other_machines() {
+    fn the_next_process_knows_the_routes_to_other_hosts() {
         for (range, gateway) in [("10.5.64.0/18", "10.0.0.3"), ("fd6e::a05:4000/114", "fe80::a00:3")] {
             let (range, gateway) = (range.parse().unwrap(), gateway.parse().unwrap());
             for hop in [Some(Hop { gateway, interface: 7 }), None] {
-                let route = MachineRoute { range, hop };
-                assert_eq!(MachineRoute::read(&route.message()), Some(route));
+                let route = HostRoute { range, hop };
+                assert_eq!(HostRoute::read(&route.message()), Some(route));
             }
         }
         // The route to a pod.
         let other = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix([10, 5, 0, 7].into(), 32);
-        assert_eq!(MachineRoute::read(&other.output_interface(7).table_id(LOCAL).build()), None);
+        assert_eq!(HostRoute::read(&other.output_interface(7).table_id(LOCAL).build()), None);
     }
 
     #[test]

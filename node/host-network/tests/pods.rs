@@ -53,19 +53,19 @@ fn greet(from: impl FnOnce(SocketAddr) -> TcpStream, listener: TcpListener) -> (
     drop(server);
     let mut text = String::new();
     client.set_read_timeout(Some(TIME)).expect("a time-out");
-    client.read_to_string(&mut text).expect("an answer");
+    client.read_to_string(&mut text).expect("a response");
     (peer, text)
 }
 
 #[test]
 fn wasm_pods_linux_pods_and_the_host_reach_each_other() {
     alone(async || {
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let network = HostNetwork::open(NODE).await.expect("open");
         network.claim("10.244.0.0/16".parse().expect("a range")).await.expect("claimed");
         let (one, two, wasm) =
             (Ipv4Addr::new(10, 244, 0, 5), Ipv4Addr::new(10, 244, 0, 6), Ipv4Addr::new(10, 244, 0, 7));
-        let paths = ["one", "two"].map(|name| folder.path().join(name));
+        let paths = ["one", "two"].map(|name| dir.path().join(name));
         let [first, second] = [("0123456789abcdef", &paths[0], one), ("fedcba9876543210", &paths[1], two)];
         for (id, path, address) in [first, second] {
             make_namespace(path);
@@ -139,11 +139,11 @@ fn network_plugins_get_the_addresses_of_pods() {
     });
 }
 
-/// Runs `action` with the network of the node on `machine`, on a thread of its own.
-fn on_node(machine: &Namespace, action: impl AsyncFnOnce(HostNetwork) + Send + 'static) {
-    let machine = machine.clone();
+/// Runs `action` with the network of the node on `host`, on a thread of its own.
+fn on_node(host: &Namespace, action: impl AsyncFnOnce(HostNetwork) + Send + 'static) {
+    let host = host.clone();
     let thread = std::thread::spawn(move || {
-        setns(&machine, CloneFlags::CLONE_NEWNET).expect("entered");
+        setns(&host, CloneFlags::CLONE_NEWNET).expect("entered");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async { action(HostNetwork::open(NODE).await.expect("open")).await });
     });
@@ -151,10 +151,10 @@ fn on_node(machine: &Namespace, action: impl AsyncFnOnce(HostNetwork) + Send + '
 }
 
 #[test]
-fn pods_of_machines_behind_a_router_reach_each_other() {
+fn pods_of_hosts_behind_a_router_reach_each_other() {
     alone(async || {
         // This namespace is the router. It connects each host like a pod.
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let router = HostNetwork::open(NODE).await.expect("open");
         router.claim("10.244.0.0/16".parse().expect("a range")).await.expect("claimed");
         let node = |address: [u8; 4], pods: &str| NodeRange {
@@ -162,13 +162,13 @@ fn pods_of_machines_behind_a_router_reach_each_other() {
             pods: pods.parse().expect("a range"),
         };
         let all = [node([192, 168, 7, 1], "10.245.0.0/18"), node([192, 168, 7, 2], "10.245.64.0/18")];
-        let paths = ["one", "two"].map(|name| folder.path().join(name));
+        let paths = ["one", "two"].map(|name| dir.path().join(name));
         for (path, own) in paths.iter().zip(all) {
             make_namespace(path);
-            let machine = Namespace::open(path).expect("open");
+            let host = Namespace::open(path).expect("open");
             let id = own.address.to_string().replace('.', "");
-            router.add_pod(&id, &machine, own.address).await.expect("connected");
-            on_node(&machine, async move |network| {
+            router.add_pod(&id, &host, own.address).await.expect("connected");
+            on_node(&host, async move |network| {
                 network.claim("10.244.0.0/14".parse().expect("a range")).await.expect("claimed");
                 network.connect_nodes(own, &all).await.expect("connected");
                 network.connect_nodes(own, &all).await.expect("they are already");
@@ -177,9 +177,9 @@ fn pods_of_machines_behind_a_router_reach_each_other() {
         let [first, second] = [&paths[0], &paths[1]].map(|path| Namespace::open(path).expect("open"));
 
         let (source, pod) = (Ipv4Addr::new(10, 245, 0, 0), Ipv4Addr::new(10, 245, 64, 7));
-        let mut ways = vec![(IpAddr::V4(source), IpAddr::V4(pod))];
-        ways.extend(ipv6(source).map(IpAddr::V6).zip(ipv6(pod).map(IpAddr::V6)));
-        for (source, pod) in ways {
+        let mut routes = vec![(IpAddr::V4(source), IpAddr::V4(pod))];
+        routes.extend(ipv6(source).map(IpAddr::V6).zip(ipv6(pod).map(IpAddr::V6)));
+        for (source, pod) in routes {
             let listener = second.within(|| TcpListener::bind((pod, 0))).expect("entered").expect("a port");
             let connect = |to: SocketAddr| TcpStream::connect_timeout(&to, TIME).expect("it listens");
             let (peer, text) = greet(|to| first.within(|| connect(to)).expect("entered"), listener);

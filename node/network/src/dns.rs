@@ -38,7 +38,7 @@ const MAX_CONNECTIONS: usize = 256;
 /// How long a TCP connection may be idle.
 const IDLE: Duration = Duration::from_secs(10);
 /// How long one of the host's servers has to respond before the next one is queried.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DATAGRAM: usize = 4096;
 /// The largest UDP response that every client accepts, in bytes.
 const SMALL_DATAGRAM: usize = 512;
@@ -68,8 +68,8 @@ async fn serve_udp(
         let (network, socket, upstreams) = (network.clone(), Arc::clone(socket), Arc::clone(upstreams));
         let query = buffer[..length].to_vec();
         tokio::spawn(async move {
-            if let Some(answer) = answer(&network, &upstreams, &query, false).await {
-                let _ = socket.send_to(&answer, client).await;
+            if let Some(response) = handle(&network, &upstreams, &query, false).await {
+                let _ = socket.send_to(&response, client).await;
             }
             drop(permit);
         });
@@ -100,8 +100,8 @@ async fn serve_tcp(
 async fn converse(network: &Network, upstreams: &[SocketAddr], mut stream: TcpStream) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(IDLE, read_framed(&mut stream)).await??;
-        let Some(answer) = answer(network, upstreams, &query, true).await else { return Ok(()) };
-        write_framed(&mut stream, &answer).await?;
+        let Some(response) = handle(network, upstreams, &query, true).await else { return Ok(()) };
+        write_framed(&mut stream, &response).await?;
     }
 }
 
@@ -117,7 +117,7 @@ async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> 
 }
 
 /// The response to a query; `None` if the message is not a query.
-async fn answer(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+async fn handle(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let query = Message::from_vec(bytes).ok()?;
     if query.metadata.message_type != MessageType::Query {
         return None;
@@ -126,28 +126,28 @@ async fn answer(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tc
     if query.metadata.op_code != OpCode::Query {
         return refuse(ResponseCode::NotImp);
     }
-    let [asked] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
-    let name = asked.name().to_ascii().to_ascii_lowercase();
+    let [pending] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
+    let name = pending.name().to_ascii().to_ascii_lowercase();
     let known = resolver::records(&network.table(), name.trim_end_matches('.'));
     let Some(known) = known else {
         return match forward(upstreams, bytes, is_tcp).await {
-            Some(answer) => Some(answer),
+            Some(encoded) => Some(encoded),
             None => refuse(ResponseCode::ServFail),
         };
     };
     let mut known = known;
     if let [Known::Alias(outside)] = known.as_slice() {
         // Clients do not follow aliases themselves.
-        let addresses = super::ask_host(outside).await;
+        let addresses = super::query_host(outside).await;
         known.extend(addresses.into_iter().map(Known::Address));
     }
     let code = if known.is_empty() { ResponseCode::NXDomain } else { ResponseCode::NoError };
-    let records = known.into_iter().filter_map(|known| record(asked, known)).collect();
+    let records = known.into_iter().filter_map(|known| record(pending, known)).collect();
     let mut response = respond(&query, code, records);
     response.metadata.authoritative = true;
-    let answer = response.to_vec().ok()?;
-    let room = usize::from(query.max_payload()).clamp(SMALL_DATAGRAM, MAX_DATAGRAM);
-    if is_tcp || answer.len() <= room { Some(answer) } else { response.truncate().to_vec().ok() }
+    let encoded = response.to_vec().ok()?;
+    let max_size = usize::from(query.max_payload()).clamp(SMALL_DATAGRAM, MAX_DATAGRAM);
+    if is_tcp || encoded.len() <= max_size { Some(encoded) } else { response.truncate().to_vec().ok() }
 }
 
 fn respond(query: &Message, code: ResponseCode, answers: Vec<Record>) -> Message {
@@ -161,8 +161,8 @@ fn respond(query: &Message, code: ResponseCode, answers: Vec<Record>) -> Message
 }
 
 /// The record for a name, if it has the queried type.
-fn record(asked: &Query, known: Known) -> Option<Record> {
-    let data = match (asked.query_type(), known) {
+fn record(query: &Query, known: Known) -> Option<Record> {
+    let data = match (query.query_type(), known) {
         (RecordType::A | RecordType::ANY, Known::Address(IpAddr::V4(address))) => RData::A(A(address)),
         (RecordType::AAAA | RecordType::ANY, Known::Address(IpAddr::V6(address))) => {
             RData::AAAA(AAAA(address))
@@ -175,13 +175,13 @@ fn record(asked: &Query, known: Known) -> Option<Record> {
         }
         _ => return None,
     };
-    Some(Record::from_rdata(asked.name().clone(), TTL, data))
+    Some(Record::from_rdata(query.name().clone(), TTL, data))
 }
 
 /// Queries the host's servers in turn, as its resolver library would.
 async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     for upstream in upstreams {
-        let asked = async {
+        let pending = async {
             if is_tcp {
                 return exchange_framed(&mut TcpStream::connect(upstream).await?, query).await;
             }
@@ -190,10 +190,12 @@ async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option
             socket.connect(upstream).await?;
             exchange_datagrams(&socket, query).await
         };
-        match tokio::time::timeout(PATIENCE, asked).await {
-            Ok(Ok(answer)) => return Some(answer),
-            Ok(Err(error)) => tracing::debug!(%upstream, %error, "a name server of the host does not answer"),
-            Err(_) => tracing::debug!(%upstream, "a name server of the host does not answer in time"),
+        match tokio::time::timeout(TIMEOUT, pending).await {
+            Ok(Ok(response)) => return Some(response),
+            Ok(Err(error)) => {
+                tracing::debug!(%upstream, %error, "a name server of the host does not respond");
+            }
+            Err(_) => tracing::debug!(%upstream, "a name server of the host does not respond in time"),
         }
     }
     None
@@ -231,18 +233,21 @@ mod tests {
     use super::*;
     use crate::table::tests::{endpoint, service, slice};
 
-    async fn ask(network: &Network, name: &str, of: RecordType) -> (ResponseCode, Vec<String>) {
+    async fn lookup(network: &Network, name: &str, of: RecordType) -> (ResponseCode, Vec<String>) {
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_ascii(name).expect("a name"), of));
         let bytes = query.to_vec().expect("a query");
-        let answer = answer(network, &[], &bytes, false).await.expect("an answer");
-        let answer = Message::from_vec(&answer).expect("a message");
-        assert_eq!(answer.metadata.id, query.metadata.id);
-        (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
+        let response = handle(network, &[], &bytes, false).await.expect("a response");
+        let response = Message::from_vec(&response).expect("a message");
+        assert_eq!(response.metadata.id, query.metadata.id);
+        (
+            response.metadata.response_code,
+            response.answers.iter().map(|record| record.data.to_string()).collect(),
+        )
     }
 
     #[tokio::test]
-    async fn cluster_names_are_answered_by_type() {
+    async fn cluster_names_are_resolved_by_type() {
         let network = Network::new();
         let mut db0 = endpoint("127.65.0.1", "ready");
         db0.hostname = "db-0".to_owned();
@@ -259,23 +264,23 @@ mod tests {
             (ResponseCode::NoError, answers.iter().map(|text| (*text).to_owned()).collect())
         };
         let back = "back.shop.svc.cluster.local.";
-        assert_eq!(ask(&network, back, RecordType::A).await, found(&["127.64.0.9"]));
+        assert_eq!(lookup(&network, back, RecordType::A).await, found(&["127.64.0.9"]));
         assert_eq!(
-            ask(&network, "Back.Shop.svc.cluster.local.", RecordType::A).await,
+            lookup(&network, "Back.Shop.svc.cluster.local.", RecordType::A).await,
             found(&["127.64.0.9"])
         );
         // A name that exists without such a record: clients must not take it for unknown.
-        assert_eq!(ask(&network, back, RecordType::AAAA).await, found(&[]));
+        assert_eq!(lookup(&network, back, RecordType::AAAA).await, found(&[]));
         assert_eq!(
-            ask(&network, "db-0.db.shop.svc.cluster.local.", RecordType::A).await,
+            lookup(&network, "db-0.db.shop.svc.cluster.local.", RecordType::A).await,
             found(&["127.65.0.1"])
         );
-        assert_eq!(ask(&network, "9.0.64.127.in-addr.arpa.", RecordType::PTR).await, found(&[back]));
-        let srv = ask(&network, &format!("_http._tcp.{back}"), RecordType::SRV).await;
+        assert_eq!(lookup(&network, "9.0.64.127.in-addr.arpa.", RecordType::PTR).await, found(&[back]));
+        let srv = lookup(&network, &format!("_http._tcp.{back}"), RecordType::SRV).await;
         assert_eq!(srv, found(&[&format!("0 100 80 {back}")]));
-        let unknown = ask(&network, "none.shop.svc.cluster.local.", RecordType::A).await;
+        let unknown = lookup(&network, "none.shop.svc.cluster.local.", RecordType::A).await;
         assert_eq!(unknown, (ResponseCode::NXDomain, vec![]));
         // There is no upstream server.
-        assert_eq!(ask(&network, "example.com.", RecordType::A).await.0, ResponseCode::ServFail);
+        assert_eq!(lookup(&network, "example.com.", RecordType::A).await.0, ResponseCode::ServFail);
     }
 }

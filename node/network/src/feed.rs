@@ -22,14 +22,14 @@ const MAX_DELAY: Duration = Duration::from_millis(50);
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_secs(5);
 
-type Answers = mpsc::Sender<Result<UpdateResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<UpdateResponse, Status>>;
 
 impl Network {
     /// Applies a stream of updates until it ends. Only the newest stream counts: updates from older ones are ignored.
     pub async fn follow(
         &self,
         stream: impl Stream<Item = Result<UpdateRequest, Status>> + Unpin,
-        answers: Answers,
+        responses: ResponseSender,
     ) {
         let number = self.shared.feed.fetch_add(1, Ordering::SeqCst) + 1;
         let mut feed = Feed {
@@ -42,7 +42,7 @@ impl Network {
             is_synced: false,
             waiting_since: None,
         };
-        if let Err(status) = feed.run(stream, &answers).await {
+        if let Err(status) = feed.run(stream, &responses).await {
             let reason = status.message();
             match status.code() {
                 Code::InvalidArgument | Code::Aborted => {
@@ -51,7 +51,7 @@ impl Network {
                 // The agent has disconnected, on purpose or not. Its last state holds until another agent connects.
                 _ => tracing::info!(reason, "the stream of updates ended"),
             }
-            let _ = answers.send(Err(status)).await;
+            let _ = responses.send(Err(status)).await;
         }
     }
 }
@@ -73,7 +73,7 @@ impl Feed<'_> {
     async fn run(
         &mut self,
         stream: impl Stream<Item = Result<UpdateRequest, Status>> + Unpin,
-        answers: &Answers,
+        responses: &ResponseSender,
     ) -> Result<(), Status> {
         let mut stream = stream.fuse();
         let mut is_first = true;
@@ -94,20 +94,20 @@ impl Feed<'_> {
                 }
                 synced = None;
                 retry = (!errors.is_empty()).then_some(FIRST_RETRY);
-                let answer = UpdateResponse { synced: id, errors, follows_policies: true };
-                if answers.send(Ok(answer)).await.is_err() {
+                let response = UpdateResponse { synced: id, errors, follows_policies: true };
+                if responses.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }
             }
-            let patience = match self.is_synced {
+            let timeout = match self.is_synced {
                 true if self.network.table().has_pending_changes() => Some(Duration::ZERO),
                 true if !self.changes.is_empty() => Some(QUIET),
                 _ => retry,
             };
-            let next = match patience {
+            let next = match timeout {
                 _ if arrived.is_some() => Some(arrived),
                 _ if self.is_overdue() => None,
-                Some(patience) => tokio::time::timeout(patience, stream.next()).await.ok(),
+                Some(timeout) => tokio::time::timeout(timeout, stream.next()).await.ok(),
                 None => Some(stream.next().await),
             };
             let Some(next) = next else {
@@ -158,7 +158,7 @@ impl Feed<'_> {
         let refused = self.network.apply_policies(std::mem::take(&mut self.synced_policies)).await;
         let mut errors = self.network.commit(self.settings.take(), std::mem::take(&mut self.changes));
         errors.extend(refused);
-        errors.extend(self.network.update_kernel().await);
+        errors.extend(self.network.update_nftables().await);
         Ok(errors)
     }
 }

@@ -75,7 +75,7 @@ impl Targets {
     pub(super) fn refuse_strangers(self) -> Self {
         let is_loopback = self.by_side()[1].iter().any(|endpoint| endpoint.ip().is_loopback());
         let must_refuse =
-            self.endpoints.is_empty() && self.sleeper.is_none() && !self.are_for_kernel() && !is_loopback;
+            self.endpoints.is_empty() && self.sleeper.is_none() && !self.are_for_nftables() && !is_loopback;
         if must_refuse { Self { inside: None, ..self } } else { self }
     }
 
@@ -107,7 +107,7 @@ impl Targets {
 
     /// Whether the kernel can forward connections: it does not check their source, count or serve requests, or forward
     /// to loopback addresses.
-    pub(super) fn are_for_kernel(&self) -> bool {
+    pub(super) fn are_for_nftables(&self) -> bool {
         self.sources.is_empty()
             && !self.is_counted
             && self.health.is_none()

@@ -25,7 +25,7 @@ impl LocalEndpoints {
     /// Serves one request, and closes the connection: the next response may differ.
     pub(super) async fn serve(&self, stream: TcpStream, is_proxy_healthy: bool) {
         let service =
-            service_fn(|_: Request<Incoming>| ready(Ok::<_, Infallible>(self.answer(is_proxy_healthy))));
+            service_fn(|_: Request<Incoming>| ready(Ok::<_, Infallible>(self.response(is_proxy_healthy))));
         // With a timer, clients have a limited time to send their request.
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).keep_alive(false);
@@ -34,7 +34,7 @@ impl LocalEndpoints {
         }
     }
 
-    fn answer(&self, is_proxy_healthy: bool) -> Response<String> {
+    fn response(&self, is_proxy_healthy: bool) -> Response<String> {
         let Self { service: ServiceKey { namespace, name }, count } = self;
         let is_healthy = *count > 0 && is_proxy_healthy;
         let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

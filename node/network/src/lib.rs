@@ -3,7 +3,7 @@
 //! A [`Network`] receives services and endpoints from the agent ([`Network::follow`]) and keeps the last state that it
 //! was given. It listens on service addresses and node ports and hands each connection to an endpoint: by a function
 //! call when the endpoint is a container of this process ([`Network::serve_locally`]), else over TCP or UDP. In network
-//! mode `host`, the kernel does that instead ([`Network::forward_by_kernel`]).
+//! mode `host`, the kernel does that instead ([`Network::forward_by_nftables`]).
 //!
 //! It also allocates pod addresses, resolves names as cluster DNS would, and decides what a pod may reach. Invariant: a
 //! batch of updates is applied atomically, and open connections survive all updates. Only sockets and nftables rules
@@ -15,8 +15,8 @@ pub mod dns; // DNS on a socket, for Linux containers.
 mod feed; // Updates from the agent.
 mod frontend; // One service port and its endpoints.
 mod health; // Health checks of load balancers.
-mod kernel; // Services that nftables forwards.
 mod listeners; // Listening sockets.
+mod nftables; // Services that nftables forwards.
 mod policies; // Enforces NetworkPolicies.
 mod policy_rules; // nftables rules for NetworkPolicies.
 mod resolver; // Cluster names.
@@ -50,10 +50,10 @@ pub use table::{HostPort, Listen, Protocol};
 pub use traffic::{ActiveRequest, Traffic};
 
 use addresses::AddressPool;
-use kernel::Kernel;
 use listeners::Listeners;
+use nftables::Nftables;
 use policies::Policies;
-use resolver::Answer;
+use resolver::Resolution;
 use sleepers::Sleepers;
 use table::{Change, Settings, Table};
 
@@ -90,11 +90,11 @@ pub enum Route {
 /// The data plane of one node. Clones share it.
 #[derive(Clone, Default)]
 pub struct Network {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkInner>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct NetworkInner {
     table: RwLock<Table>,
     /// Containers of this process by the address they serve on.
     local: RwLock<AHashMap<SocketAddr, Arc<dyn ServesConnections>>>,
@@ -105,11 +105,11 @@ struct Shared {
     /// In network mode `host`: the node's address, and those of the cluster.
     host: OnceLock<(Ipv4Addr, Vec<Family>)>,
     /// Not set while nftables cannot be used.
-    kernel: OnceLock<Kernel>,
+    nftables: OnceLock<Nftables>,
     /// Whether the last update of the nftables rules failed.
-    is_kernel_outdated: AtomicBool,
+    is_nftables_outdated: AtomicBool,
     pods: Mutex<AddressPool>,
-    parts: Supervisor,
+    supervisor: Supervisor,
     /// Whether too few file descriptors are left for more connections. `None` if nobody counts them.
     is_short: Option<fn() -> bool>,
     /// The number of the newest stream of updates; older ones are ignored.
@@ -128,12 +128,19 @@ impl Network {
         Self::default()
     }
 
-    /// A network whose listeners are run by `parts`. They refuse connections while `is_short` says that the process has too
+    /// A network whose listeners are run by `supervisor`. They refuse connections while `is_short` says that the process has too
     /// few file descriptors left.
-    pub fn with(parts: Supervisor, is_short: fn() -> bool) -> Self {
+    pub fn with(supervisor: Supervisor, is_short: fn() -> bool) -> Self {
         LazyLock::force(&traffic::START); // A pod that gets no request is idle from now on.
         let pods = Mutex::new(AddressPool::anywhere());
-        Self { shared: Arc::new(Shared { parts, is_short: Some(is_short), pods, ..Shared::default() }) }
+        Self {
+            shared: Arc::new(NetworkInner {
+                supervisor,
+                is_short: Some(is_short),
+                pods,
+                ..NetworkInner::default()
+            }),
+        }
     }
 
     /// Makes the kernel of `node` forward connections to services and enforce NetworkPolicies from now on. To be called
@@ -141,17 +148,17 @@ impl Network {
     ///
     /// # Errors
     /// `nft` is missing, or this process may not use it.
-    pub async fn forward_by_kernel(&self, node: Ipv4Addr, families: Vec<Family>) -> io::Result<()> {
+    pub async fn forward_by_nftables(&self, node: Ipv4Addr, families: Vec<Family>) -> io::Result<()> {
         let _ = self.shared.host.set((node, families.clone()));
-        if self.shared.kernel.set(Kernel::open(node, families).await?).is_err() {
+        if self.shared.nftables.set(Nftables::open(node, families).await?).is_err() {
             return Ok(());
         }
         let network = self.clone();
-        self.parts().keep_endless("UDP flows", move || {
+        self.supervisor().keep_endless("UDP flows", move || {
             let network = network.clone();
             async move {
-                if let Some(kernel) = network.shared.kernel.get() {
-                    kernel.end_flows().await;
+                if let Some(nftables) = network.shared.nftables.get() {
+                    nftables.end_flows().await;
                 }
             }
         });
@@ -159,14 +166,14 @@ impl Network {
     }
 
     /// Writes changed Services to nftables; returns the error, if any.
-    async fn update_kernel(&self) -> Option<String> {
+    async fn update_nftables(&self) -> Option<String> {
         let take = || self.shared.table.write().unwrap_or_else(PoisonError::into_inner).take_changes();
-        let Some(kernel) = self.shared.kernel.get() else {
+        let Some(nftables) = self.shared.nftables.get() else {
             take();
             return None;
         };
-        let result = kernel.update(take).await;
-        self.shared.is_kernel_outdated.store(result.is_err(), Relaxed);
+        let result = nftables.update(take).await;
+        self.shared.is_nftables_outdated.store(result.is_err(), Relaxed);
         let error = result.err()?;
         let message = format!("services are out of date, because nftables refuses: {error}");
         tracing::warn!("{message}");
@@ -175,18 +182,18 @@ impl Network {
 
     /// Whether connections to services go where they should.
     fn is_proxy_healthy(&self) -> bool {
-        !self.shared.is_kernel_outdated.load(Relaxed)
+        !self.shared.is_nftables_outdated.load(Relaxed)
     }
 
     /// Removes the nftables rules for services.
-    pub async fn close_kernel(&self) {
-        if let Some(kernel) = self.shared.kernel.get() {
-            kernel.close().await;
+    pub async fn close_nftables(&self) {
+        if let Some(nftables) = self.shared.nftables.get() {
+            nftables.close().await;
         }
     }
 
-    pub fn parts(&self) -> &Supervisor {
-        &self.shared.parts
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.shared.supervisor
     }
 
     /// Takes pod addresses from this range from now on.
@@ -225,11 +232,11 @@ impl Network {
 
     /// The CAs for the API server's certificate, in DER, if the API is served at `address`. `None` for all other
     /// addresses, and if the host's trusted CAs apply.
-    pub fn api_authorities(&self, address: IpAddr) -> Option<Arc<Vec<Vec<u8>>>> {
+    pub fn api_ca_certs(&self, address: IpAddr) -> Option<Arc<Vec<Vec<u8>>>> {
         let table = self.table();
         let api = table.service("default", "kubernetes")?.service.as_ref()?;
         let is_api = api.cluster_ips.iter().any(|own| own.parse() == Ok(address));
-        Some(table.settings.api_authorities.clone()).filter(|known| is_api && !known.is_empty())
+        Some(table.settings.api_ca_certs.clone()).filter(|known| is_api && !known.is_empty())
     }
 
     /// From now on connections to `address` are a function call.
@@ -271,14 +278,14 @@ impl Network {
 
     /// The addresses of a name for a pod: the cluster's names first, then the host's.
     pub async fn resolve(&self, view: &DnsView, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
-        let answer = resolver::resolve(&self.table(), view, name);
-        let outside = match answer {
-            Answer::Addresses(addresses) => return Ok(addresses),
-            Answer::NoSuchName => Vec::new(),
-            Answer::Ask(outside) => outside,
+        let response = resolver::resolve(&self.table(), view, name);
+        let outside = match response {
+            Resolution::Addresses(addresses) => return Ok(addresses),
+            Resolution::NoSuchName => Vec::new(),
+            Resolution::Forward(outside) => outside,
         };
         for candidate in outside {
-            let addresses = ask_host(&candidate).await;
+            let addresses = query_host(&candidate).await;
             if !addresses.is_empty() {
                 return Ok(addresses);
             }
@@ -316,7 +323,7 @@ impl Network {
     /// # Errors
     /// The port is taken, by another pod or another program, or nothing here forwards its protocol.
     pub fn open_host_port(&self, host: HostPort, target: SocketAddr) -> Result<(), String> {
-        if host.protocol == Protocol::Sctp && self.shared.kernel.get().is_none() {
+        if host.protocol == Protocol::Sctp && self.shared.nftables.get().is_none() {
             let port = host.port;
             return Err(format!(
                 "host port {port} is for SCTP, which needs nftables and the network mode `host`"
@@ -342,7 +349,7 @@ impl Network {
 
     /// Updates nftables for opened or closed host ports that the kernel forwards itself: those of SCTP.
     pub async fn forward_host_ports(&self) {
-        self.update_kernel().await;
+        self.update_nftables().await;
     }
 
     /// Closes all listeners; established connections stay open.
@@ -383,7 +390,7 @@ impl Network {
         // Under the listeners' lock, so that of two reconciliations the later one sees the later table.
         let mut listeners = self.listeners();
         let changed = self.shared.table.write().unwrap_or_else(PoisonError::into_inner).take_listens();
-        listeners.reconcile(self, changed, self.shared.kernel.get().is_some())
+        listeners.reconcile(self, changed, self.shared.nftables.get().is_some())
     }
 
     fn is_short_of_descriptors(&self) -> bool {
@@ -404,7 +411,7 @@ impl Network {
 }
 
 /// The addresses that the host's resolver library finds for a name.
-async fn ask_host(name: &str) -> Vec<IpAddr> {
+async fn query_host(name: &str) -> Vec<IpAddr> {
     let found = tokio::net::lookup_host((name, 0)).await;
     // The resolver has no error kind for "no such name"; other errors are rare and self-explanatory.
     let found = found.inspect_err(|error| tracing::debug!(name, %error, "the host does not resolve a name"));

@@ -24,7 +24,7 @@ const BACKLOG: i32 = 4096;
 pub(super) struct Listeners {
     running: HashMap<Listen, Running>,
     /// The sockets that the last attempt could not open.
-    failed: HashMap<Listen, Failure>,
+    failed: HashMap<Listen, BindFailure>,
 }
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ struct Running {
 
 /// A socket that could not be opened.
 #[derive(Debug)]
-struct Failure {
+struct BindFailure {
     kind: io::ErrorKind,
     /// The error to report; `None` if the failure is harmless.
     message: Option<String>,
@@ -49,7 +49,7 @@ impl Listeners {
         &mut self,
         network: &Network,
         changed: Listens,
-        has_kernel: bool,
+        has_nftables: bool,
     ) -> Vec<(Listen, String)> {
         if changed.is_whole {
             let gone = |listen: &Listen| !changed.listens.contains(listen);
@@ -61,7 +61,7 @@ impl Listeners {
         let mut listens = changed.listens;
         listens.extend(self.failed.keys());
         for listen in listens {
-            let wanted = network.table().wanted(listen, has_kernel);
+            let wanted = network.table().wanted(listen, has_nftables);
             match (wanted, self.running.contains_key(&listen)) {
                 (Some(wanted), false) => self.open(network, listen, wanted),
                 (None, true) => {
@@ -100,7 +100,7 @@ impl Listeners {
             tracing::warn!("{message}");
         }
         let message = (!wanted.is_best_effort).then_some(message);
-        self.failed.insert(listen, Failure { kind: error.kind(), message });
+        self.failed.insert(listen, BindFailure { kind: error.kind(), message });
     }
 
     pub(super) fn has(&self, listen: Listen) -> bool {
@@ -177,7 +177,7 @@ fn keep<F>(network: Network, serve: impl Fn(Network) -> F + Send + Sync + 'stati
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    tokio::spawn(async move { network.parts().finish("service proxy", || serve(network.clone())).await })
+    tokio::spawn(async move { network.supervisor().finish("service proxy", || serve(network.clone())).await })
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ impl Network {
     /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process are
     /// still running.
     fn are_policies_known(&self) -> bool {
-        self.policies().is_told || !self.shared.kernel.get().is_some_and(|kernel| kernel.had_policies)
+        self.policies().is_told || !self.shared.nftables.get().is_some_and(|nftables| nftables.had_policies)
     }
 
     /// Whether there are policies in the cluster, for pods of any node.
@@ -133,8 +133,8 @@ impl Network {
 
     pub(super) fn end_policies(&self, address: Ipv4Addr) {
         self.namespaces().remove(&address);
-        if let Some(kernel) = self.shared.kernel.get().filter(|_| self.has_policies()) {
-            kernel.forget_pod(address);
+        if let Some(nftables) = self.shared.nftables.get().filter(|_| self.has_policies()) {
+            nftables.forget_pod(address);
         }
         self.change_policies(|table| table.end_pod(address));
     }
@@ -186,17 +186,17 @@ impl Network {
 
     /// Writes changed policies to nftables; returns the error, if any.
     async fn enforce_policies(&self) -> Option<String> {
-        if self.shared.kernel.get().is_none()
+        if self.shared.nftables.get().is_none()
             && self.has_policies()
             && let Some((node, families)) = self.shared.host.get()
         {
-            if let Err(error) = self.forward_by_kernel(*node, families.clone()).await {
+            if let Err(error) = self.forward_by_nftables(*node, families.clone()).await {
                 return Some(format!("NetworkPolicies need nftables, which cannot be used: {error}"));
             }
             // Until now, listeners did the kernel's work.
             self.shared.table.write().unwrap_or_else(PoisonError::into_inner).tell_all();
         }
-        let kernel = self.shared.kernel.get()?;
+        let nftables = self.shared.nftables.get()?;
         let take = |families: &[Family], is_written: bool| {
             let (table, has_namespaces) = {
                 let mut policies = self.policies_mut();
@@ -207,7 +207,7 @@ impl Network {
             // Connections need the lock, and generating the rules for many pods takes a while.
             Some(families.iter().map(|family| Ruleset::new(*family, &table, has_namespaces)).collect())
         };
-        let error = kernel.enforce(take).await.err()?;
+        let error = nftables.enforce(take).await.err()?;
         let message = format!("NetworkPolicies are out of date, because nftables refuses: {error}");
         tracing::warn!("{message}");
         Some(message)

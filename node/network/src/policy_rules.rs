@@ -1,4 +1,4 @@
-//! The nftables rules for NetworkPolicies: commands for `nft`, which [`super::kernel`] runs.
+//! The nftables rules for NetworkPolicies: commands for `nft`, which [`super::nftables`] runs.
 //!
 //! They are a table of their own for each address family. The first packet of a connection takes this path:
 //!
@@ -226,7 +226,7 @@ fn frame(family: Family, has_namespaces: bool) -> String {
         }
     });
     let pods = format!("{{ {} }}", pods.collect::<Vec<_>>().join(", "));
-    let of_machine = if has_namespaces { "accept" } else { "jump pods" };
+    let of_host = if has_namespaces { "accept" } else { "jump pods" };
     format!(
         "set itself {{ type {address} . {address}; }}
 map sends {{ type {address} : verdict; }}
@@ -244,10 +244,10 @@ jump pods
 chain input {{
 type filter hook input priority 0;
 ct state established,related accept
-# What the machine sends to itself was checked on its way out.
+# What the host sends to itself was checked on its way out.
 iifname \"lo\" accept
 {ip} daddr != {pods} accept
-{of_machine}
+{of_host}
 }}
 chain output {{
 type filter hook output priority 0;
@@ -255,7 +255,7 @@ ct state established,related accept
 # The node itself. WebAssembly pods have their own addresses.
 {ip} saddr != {pods} accept
 oifname \"lo\" {ip} daddr != {pods} accept
-{of_machine}
+{of_host}
 }}
 "
     )
@@ -327,7 +327,7 @@ add element ip naru-10-4-255-1-policies peers-0 { 10.5.0.8-10.5.0.9 }
     }
 
     #[test]
-    fn packets_of_the_machine_are_checked_only_where_pods_have_no_namespaces() {
+    fn packets_of_the_host_are_checked_only_where_pods_have_no_namespaces() {
         let checks = |has_namespaces| {
             let rules = Ruleset::new(family(), &table("10.5.0.9", &PODS), has_namespaces);
             rules.frame.matches("jump pods\n").count()

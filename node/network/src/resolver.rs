@@ -74,10 +74,10 @@ impl DnsView {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Resolution {
     Addresses(Vec<IpAddr>),
     /// Not a cluster name: query the host's resolver for these names, in turn.
-    Ask(Vec<String>),
+    Forward(Vec<String>),
     NoSuchName,
 }
 
@@ -97,33 +97,33 @@ pub(super) enum Record {
 }
 
 /// The result of a look-up of one name.
-enum Found {
+enum LookupResult {
     Addresses(Vec<IpAddr>),
     Alias(String),
     Nothing,
-    Elsewhere,
+    External,
 }
 
-pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Answer {
+pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Resolution {
     if let Some(addresses) = view.own_addresses(name) {
-        return Answer::Addresses(addresses);
+        return Resolution::Addresses(addresses);
     }
     let mut outside = Vec::new();
     for candidate in view.candidates(name) {
         let is_searched = candidate.len() > name.len();
         match follow(table, candidate.clone()) {
-            Answer::Addresses(addresses) => return Answer::Addresses(addresses),
+            Resolution::Addresses(addresses) => return Resolution::Addresses(addresses),
             // An ExternalName has the name, so the search ends here.
-            Answer::Ask(names) if !names.contains(&candidate) => {
-                return Answer::Ask([outside, names].concat());
+            Resolution::Forward(names) if !names.contains(&candidate) => {
+                return Resolution::Forward([outside, names].concat());
             }
             // The dot keeps the host from adding its own search domains to the pod's.
-            Answer::Ask(_) if is_searched => outside.push(candidate + "."),
-            Answer::Ask(names) => outside.extend(names),
-            Answer::NoSuchName => {}
+            Resolution::Forward(_) if is_searched => outside.push(candidate + "."),
+            Resolution::Forward(names) => outside.extend(names),
+            Resolution::NoSuchName => {}
         }
     }
-    if outside.is_empty() { Answer::NoSuchName } else { Answer::Ask(outside) }
+    if outside.is_empty() { Resolution::NoSuchName } else { Resolution::Forward(outside) }
 }
 
 /// All records of an absolute name in lower case, without the trailing dot. Empty if the cluster has no such name,
@@ -145,27 +145,28 @@ pub(super) fn records(table: &Table, name: &str) -> Option<Vec<Record>> {
         return Some(entry.map(|entry| ports(entry, port, protocol, &base)).unwrap_or_default());
     }
     Some(match follow(table, name.to_owned()) {
-        Answer::Addresses(addresses) => addresses.into_iter().map(Record::Address).collect(),
-        Answer::Ask(outside) => outside.into_iter().map(Record::Alias).collect(),
-        Answer::NoSuchName => Vec::new(),
+        Resolution::Addresses(addresses) => addresses.into_iter().map(Record::Address).collect(),
+        Resolution::Forward(outside) => outside.into_iter().map(Record::Alias).collect(),
+        Resolution::NoSuchName => Vec::new(),
     })
 }
 
 /// The ports called `name` of a service: at its own address, or at those of its pods where it has none.
 fn ports(entry: &Entry, name: &str, protocol: &str, base: &str) -> Vec<Record> {
     let Some(service) = &entry.service else { return Vec::new() };
-    let is_asked = |port_name: &str, port_protocol: &str| {
+    let is_requested = |port_name: &str, port_protocol: &str| {
         let port_protocol = if port_protocol.is_empty() { "TCP" } else { port_protocol };
         port_name == name && port_protocol.eq_ignore_ascii_case(protocol)
     };
     if !service.cluster_ips.is_empty() {
-        let ports = service.ports.iter().filter(|port| is_asked(&port.name, &port.protocol));
+        let ports = service.ports.iter().filter(|port| is_requested(&port.name, &port.protocol));
         return ports
             .map(|port| Record::Service { port: port.port as u16, target: base.to_owned() })
             .collect();
     }
     let all = service.publish_not_ready_addresses;
-    let ready = entry.ports().filter(|(port, of)| (all || of.ready) && is_asked(&port.name, &port.protocol));
+    let ready =
+        entry.ports().filter(|(port, of)| (all || of.ready) && is_requested(&port.name, &port.protocol));
     let records = ready.flat_map(|(port, endpoint)| {
         endpoint.addresses.iter().map(move |address| {
             let dashed = address.replace(['.', ':'], "-");
@@ -195,53 +196,55 @@ fn name_of(table: &Table, address: IpAddr) -> Option<String> {
     Some(format!("{}.{}.svc.{}.", key.name, key.namespace, table.settings.cluster_domain))
 }
 
-fn follow(table: &Table, mut name: String) -> Answer {
+fn follow(table: &Table, mut name: String) -> Resolution {
     for _ in 0..MAX_ALIASES {
         match look_up(table, &name) {
-            Found::Addresses(addresses) => return Answer::Addresses(addresses),
-            Found::Alias(target) => name = target.trim_end_matches('.').to_ascii_lowercase(),
-            Found::Nothing => return Answer::NoSuchName,
-            Found::Elsewhere => {
+            LookupResult::Addresses(addresses) => return Resolution::Addresses(addresses),
+            LookupResult::Alias(target) => name = target.trim_end_matches('.').to_ascii_lowercase(),
+            LookupResult::Nothing => return Resolution::NoSuchName,
+            LookupResult::External => {
                 return name
                     .parse()
-                    .map_or(Answer::Ask(vec![name]), |address| Answer::Addresses(vec![address]));
+                    .map_or(Resolution::Forward(vec![name]), |address| Resolution::Addresses(vec![address]));
             }
         }
     }
-    Answer::NoSuchName
+    Resolution::NoSuchName
 }
 
-fn look_up(table: &Table, name: &str) -> Found {
+fn look_up(table: &Table, name: &str) -> LookupResult {
     let domain = &table.settings.cluster_domain;
     let Some(inside) = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.')) else {
-        return if name == domain { Found::Nothing } else { Found::Elsewhere };
+        return if name == domain { LookupResult::Nothing } else { LookupResult::External };
     };
     match inside.split('.').collect::<Vec<_>>().as_slice() {
-        [service, namespace, "svc"] => table.service(namespace, service).map_or(Found::Nothing, of_service),
+        [service, namespace, "svc"] => {
+            table.service(namespace, service).map_or(LookupResult::Nothing, of_service)
+        }
         [host, service, namespace, "svc"] => {
-            table.service(namespace, service).map_or(Found::Nothing, |entry| of_host(entry, host))
+            table.service(namespace, service).map_or(LookupResult::Nothing, |entry| of_host(entry, host))
         }
         // A pod's address written as a name, which cluster DNS resolves by default.
         [dashed, _, "pod"] => dashed
             .replace('-', ".")
             .parse::<Ipv4Addr>()
-            .map_or(Found::Nothing, |address| addresses([address.into()])),
-        _ => Found::Nothing,
+            .map_or(LookupResult::Nothing, |address| addresses([address.into()])),
+        _ => LookupResult::Nothing,
     }
 }
 
-fn of_service(entry: &Entry) -> Found {
-    let Some(service) = &entry.service else { return Found::Nothing };
+fn of_service(entry: &Entry) -> LookupResult {
+    let Some(service) = &entry.service else { return LookupResult::Nothing };
     if service.r#type == "ExternalName" {
-        return Found::Alias(service.external_name.clone());
+        return LookupResult::Alias(service.external_name.clone());
     }
     let own: Vec<_> =
         service.cluster_ips.iter().filter_map(|address| address.parse::<IpAddr>().ok()).collect();
-    if own.is_empty() { addresses(ready(entry, |_, _| true)) } else { Found::Addresses(own) }
+    if own.is_empty() { addresses(ready(entry, |_, _| true)) } else { LookupResult::Addresses(own) }
 }
 
 /// A pod of a service by its hostname, or by its address with dashes when it has none.
-fn of_host(entry: &Entry, host: &str) -> Found {
+fn of_host(entry: &Entry, host: &str) -> LookupResult {
     addresses(ready(entry, |hostname, address| {
         if hostname.is_empty() {
             address.replace(['.', ':'], "-") == host
@@ -262,9 +265,9 @@ fn ready(entry: &Entry, is_wanted: impl Fn(&str, &str) -> bool) -> BTreeSet<IpAd
         .collect()
 }
 
-fn addresses(found: impl IntoIterator<Item = IpAddr>) -> Found {
+fn addresses(found: impl IntoIterator<Item = IpAddr>) -> LookupResult {
     let found: Vec<_> = found.into_iter().collect();
-    if found.is_empty() { Found::Nothing } else { Found::Addresses(found) }
+    if found.is_empty() { LookupResult::Nothing } else { LookupResult::Addresses(found) }
 }
 
 #[cfg(test)]
@@ -321,15 +324,15 @@ mod tests {
 
     #[track_caller]
     fn check(namespace: &str, name: &str, expected: &[&str]) {
-        let answer = resolve(&table(), &view(namespace), name);
+        let response = resolve(&table(), &view(namespace), name);
         let expected = match expected {
-            [] => Answer::NoSuchName,
-            [ask] if ask.starts_with('?') => Answer::Ask(vec![ask[1..].to_owned()]),
+            [] => Resolution::NoSuchName,
+            [forward] if forward.starts_with('?') => Resolution::Forward(vec![forward[1..].to_owned()]),
             addresses => {
-                Answer::Addresses(addresses.iter().map(|address| address.parse().unwrap()).collect())
+                Resolution::Addresses(addresses.iter().map(|address| address.parse().unwrap()).collect())
             }
         };
-        assert_eq!(answer, expected, "{name} in {namespace}");
+        assert_eq!(response, expected, "{name} in {namespace}");
     }
 
     #[test]
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_of_the_cluster_is_asked_as_written() {
+    fn what_is_not_of_the_cluster_is_queried_as_written() {
         check("shop", "example.com", &["?example.com"]);
         check("shop", "example.com.", &["?example.com"]);
         check("shop", "nothing.shop.svc.cluster.local", &[]);
@@ -374,13 +377,13 @@ mod tests {
     }
 
     #[test]
-    fn search_domains_outside_of_the_cluster_are_asked_for_in_their_order() {
+    fn search_domains_outside_of_the_cluster_are_queried_in_their_order() {
         let mut view = view("shop");
         view.searches.push("corp.example".to_owned());
-        let ask = |names: [&str; 2]| Answer::Ask(names.map(str::to_owned).into());
-        assert_eq!(resolve(&table(), &view, "wiki"), ask(["wiki.corp.example.", "wiki"]));
+        let forward = |names: [&str; 2]| Resolution::Forward(names.map(str::to_owned).into());
+        assert_eq!(resolve(&table(), &view, "wiki"), forward(["wiki.corp.example.", "wiki"]));
         view.ndots = 1;
-        assert_eq!(resolve(&table(), &view, "a.b"), ask(["a.b", "a.b.corp.example."]));
+        assert_eq!(resolve(&table(), &view, "a.b"), forward(["a.b", "a.b.corp.example."]));
     }
 
     #[test]

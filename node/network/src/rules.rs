@@ -1,4 +1,4 @@
-//! The nftables rules for services: commands for `nft`, which [`super::kernel`] runs.
+//! The nftables rules for services: commands for `nft`, which [`super::nftables`] runs.
 //!
 //! Rules do not grow with the number of services: these are elements of maps, and a change of one service changes its
 //! own elements only. A connection takes this path:
@@ -288,7 +288,7 @@ chain output {{
 {ip} daddr . meta l4proto . th dport vmap @services
 }}
 chain postrouting {{
-# To another machine: the names of pods' interfaces begin with naru. Others, such as Docker, lead connections elsewhere, too:
+# To another host: the names of pods' interfaces begin with naru. Others, such as Docker, lead connections elsewhere, too:
 # only those to the ports of services are meant.
 {leaving}
 ct status dnat {ip} saddr . {ip} daddr @itself snat to {node}
@@ -301,7 +301,7 @@ chain output-seen {{
 {seen}
 }}
 chain input {{
-# Nobody serves here. A program of the machine that listens on all addresses is not meant.
+# Nobody serves here. A program of the host that listens on all addresses is not meant.
 ct state new {ip} daddr {all_served} socket wildcard 1 meta l4proto tcp reject with tcp reset
 ct state new {ip} daddr {all_served} socket wildcard 1 reject
 }}
@@ -406,7 +406,7 @@ add element ip naru-10-4-255-1 services { 10.4.0.9 . tcp . 80 : goto random-2, }
     }
 
     #[test]
-    fn only_pods_keep_their_address_on_the_way_to_another_machine() {
+    fn only_pods_keep_their_address_on_the_way_to_another_host() {
         let text = rules().write();
         let rule = "oifname != \"lo\" oifname != \"naru*\" ip saddr != { 10.5.0.0/16, 10.6.0.0/16, 10.7.0.0/16 } \
                     ct original ip daddr . meta l4proto . ct original proto-dst @ports masquerade";

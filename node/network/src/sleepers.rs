@@ -23,20 +23,20 @@ const MAX_WAITING_FOR_SERVICE: usize = 1024;
 /// ready before its server listens.
 const STARTING: Duration = Duration::from_secs(10);
 /// The back-off after the first, second, … refused connection, in milliseconds.
-const PAUSES: [u64; 4] = [20, 100, 500, 2500];
+const BACKOFFS: [u64; 4] = [20, 100, 500, 2500];
 /// The time after which a connection is refused. A new image may have to be pulled first.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) struct Sleepers {
     /// The number of waiting connections for each Service that has any.
     wanted: watch::Sender<HashMap<ServiceKey, usize>>,
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
 }
 
 impl Default for Sleepers {
     fn default() -> Self {
-        let places = Arc::new(Semaphore::new(MAX_WAITING_CONNECTIONS));
-        Self { wanted: watch::Sender::new(HashMap::new()), places }
+        let slots = Arc::new(Semaphore::new(MAX_WAITING_CONNECTIONS));
+        Self { wanted: watch::Sender::new(HashMap::new()), slots }
     }
 }
 
@@ -44,7 +44,7 @@ impl Default for Sleepers {
 struct WakeRequest {
     network: Network,
     service: Arc<ServiceKey>,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl Drop for WakeRequest {
@@ -74,16 +74,16 @@ impl Network {
         }
         if let Some(service) = frontend.asleep() {
             let _request = self.request_wake(service)?;
-            tokio::time::timeout(PATIENCE, frontend.awake()).await.ok()?;
+            tokio::time::timeout(TIMEOUT, frontend.awake()).await.ok()?;
         }
         // If the Service is awake, its first endpoint may have come just now.
         if let Some(endpoint) = frontend.choose(client, failed) {
             return Some(endpoint);
         }
-        let pause =
-            PAUSES.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
+        let backoff =
+            BACKOFFS.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
         // No event signals that a server has begun to listen.
-        tokio::time::sleep(Duration::from_millis(*pause)).await;
+        tokio::time::sleep(Duration::from_millis(*backoff)).await;
         frontend.choose(client, &[])
     }
 
@@ -98,7 +98,7 @@ impl Network {
             let frontend = Arc::clone(frontend);
             tokio::spawn(async move {
                 let _request = request;
-                let _ = tokio::time::timeout(PATIENCE, frontend.awake()).await;
+                let _ = tokio::time::timeout(TIMEOUT, frontend.awake()).await;
             });
         }
     }
@@ -106,7 +106,7 @@ impl Network {
     /// `None` if too many connections wait already.
     fn request_wake(&self, service: Arc<ServiceKey>) -> Option<WakeRequest> {
         let sleepers = &self.shared.sleepers;
-        let place = Arc::clone(&sleepers.places).try_acquire_owned().ok()?;
+        let slot = Arc::clone(&sleepers.slots).try_acquire_owned().ok()?;
         let mut is_full = false;
         sleepers.wanted.send_if_modified(|wanted| match wanted.get_mut(&*service) {
             Some(count) => {
@@ -116,7 +116,7 @@ impl Network {
             }
             None => wanted.insert((*service).clone(), 1).is_none(),
         });
-        (!is_full).then(|| WakeRequest { network: self.clone(), service, _place: place })
+        (!is_full).then(|| WakeRequest { network: self.clone(), service, _slot: slot })
     }
 
     /// The Services for which connections wait.
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_service_cannot_use_up_all_waiting_places() {
+    fn one_service_cannot_use_up_all_waiting_slots() {
         let network = Network::new();
         let waiting: Vec<_> = (0..2000).filter_map(|_| network.request_wake(service("back"))).collect();
         assert_eq!(waiting.len(), MAX_WAITING_FOR_SERVICE);

@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of endpoints that are tried for a connection.
 const MAX_TRIES: usize = 5;
 /// The delay before the next connection is accepted when file descriptors or memory have run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Accepts for as long as the service has endpoints; its connections outlive it.
 pub(super) async fn accept(network: Network, listener: Arc<TcpListener>, listen: Listen) {
@@ -37,7 +37,7 @@ pub(super) async fn accept(network: Network, listener: Arc<TcpListener>, listen:
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(address = %listen.address, %error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -84,7 +84,7 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
                 return splice(stream, upstream, counters).await;
             }
             Ok(Err(error)) => tracing::debug!(%endpoint, %error, "an endpoint refuses"),
-            Err(_) => tracing::debug!(%endpoint, "an endpoint does not answer"),
+            Err(_) => tracing::debug!(%endpoint, "an endpoint does not respond"),
         }
         failed.push(endpoint);
     }

@@ -37,7 +37,7 @@ struct Plane {
     network: Network,
     node: IpAddr,
     updates: mpsc::Sender<Result<UpdateRequest, Status>>,
-    answers: mpsc::Receiver<Result<UpdateResponse, Status>>,
+    responses: mpsc::Receiver<Result<UpdateResponse, Status>>,
 }
 
 impl Plane {
@@ -47,10 +47,10 @@ impl Plane {
 
     async fn feed(network: Network, node: IpAddr) -> Self {
         let (updates, receiver) = mpsc::channel(16);
-        let (sender, answers) = mpsc::channel(16);
+        let (sender, responses) = mpsc::channel(16);
         let follower = network.clone();
         tokio::spawn(async move { follower.follow(ReceiverStream::new(receiver), sender).await });
-        let plane = Self { network, node, updates, answers };
+        let plane = Self { network, node, updates, responses };
         let reset = Reset {
             cluster_domain: "cluster.local".to_owned(),
             node_name: "amber".to_owned(),
@@ -77,9 +77,9 @@ impl Plane {
             self.send(update).await;
         }
         self.send(Update::Synced(Synced { id: 7 })).await;
-        let answer = tokio::time::timeout(DEADLINE, self.answers.recv()).await.unwrap().unwrap().unwrap();
-        assert_eq!(answer.synced, 7);
-        answer.errors
+        let response = tokio::time::timeout(DEADLINE, self.responses.recv()).await.unwrap().unwrap().unwrap();
+        assert_eq!(response.synced, 7);
+        response.errors
     }
 }
 
@@ -210,7 +210,7 @@ async fn tcp_and_udp_on_one_port_lead_to_their_own_targets() {
 }
 
 #[tokio::test]
-async fn nodes_of_one_machine_share_service_addresses() {
+async fn nodes_of_one_host_share_service_addresses() {
     let (mut amber, mut birch) = (Plane::start().await, Plane::start().await);
     let (service, one) = (SocketAddr::new(address(), 80), backend("one").await);
     for plane in [&mut amber, &mut birch] {
@@ -267,15 +267,18 @@ async fn load_balancers_learn_whether_a_node_has_endpoints_of_a_service() {
         plane.apply([here(node, state)]).await;
         let mut stream = TcpStream::connect(port).await.unwrap();
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
         let (status, count) = expected.split_once(' ').unwrap();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
-        assert!(answer.contains(&format!("\r\nx-load-balancing-endpoint-weight: {count}\r\n")), "{answer}");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+        assert!(
+            response.contains(&format!("\r\nx-load-balancing-endpoint-weight: {count}\r\n")),
+            "{response}"
+        );
         let body = format!(
             r#"{{"service":{{"namespace":"shop","name":"back"}},"localEndpoints":{count},"serviceProxyHealthy":true}}"#
         );
-        assert!(answer.ends_with(&body), "{answer}");
+        assert!(response.ends_with(&body), "{response}");
     }
 }
 
@@ -328,8 +331,8 @@ async fn services_keep_working_while_the_agent_is_away_and_when_it_returns() {
     let changes =
         [back(service.ip()), to("a", one), leftover, slice("gone", "z", u32::from(one.port()), endpoints)];
     plane.apply(changes).await;
-    let Plane { network, node, updates, answers } = plane;
-    drop((updates, answers));
+    let Plane { network, node, updates, responses } = plane;
+    drop((updates, responses));
     assert_eq!(greeted(service).await.unwrap(), "one");
 
     let mut plane = Plane::feed(network, node).await;
@@ -355,19 +358,19 @@ async fn updates_of_an_older_agent_connection_are_ignored() {
     let mut newer = Plane::feed(older.network.clone(), older.node).await;
     newer.apply([back(service.ip()), to("b", backend("two").await)]).await;
     older.send(Update::Synced(Synced { id: 8 })).await;
-    let answer = older.answers.recv().await.unwrap().unwrap_err();
-    assert_eq!(answer.code(), tonic::Code::Aborted);
+    let response = older.responses.recv().await.unwrap().unwrap_err();
+    assert_eq!(response.code(), tonic::Code::Aborted);
     assert_eq!(greeted(service).await.unwrap(), "two");
 }
 
 #[tokio::test]
 async fn a_stream_of_updates_must_start_with_a_reset() {
     let (updates, receiver) = mpsc::channel(1);
-    let (sender, mut answers) = mpsc::channel(1);
+    let (sender, mut responses) = mpsc::channel(1);
     let update = Some(Update::Synced(Synced { id: 1 }));
     updates.send(Ok(UpdateRequest { update })).await.unwrap();
     Network::new().follow(ReceiverStream::new(receiver), sender).await;
-    assert_eq!(answers.recv().await.unwrap().unwrap_err().code(), tonic::Code::InvalidArgument);
+    assert_eq!(responses.recv().await.unwrap().unwrap_err().code(), tonic::Code::InvalidArgument);
 }
 
 #[tokio::test]
@@ -378,11 +381,11 @@ async fn updates_are_applied_even_if_there_is_always_another_one() {
     let updates = updates.map(|update| Ok(UpdateRequest { update: Some(update) }));
     // The stream must end, or a failing test would hang.
     let updates = futures::stream::iter(updates.take_while(|_| started.elapsed() < DEADLINE));
-    let (sender, mut answers) = mpsc::channel(1);
+    let (sender, mut responses) = mpsc::channel(1);
     let network = Network::new();
     tokio::select! {
         () = network.follow(updates, sender) => panic!("no update was applied before the last one"),
-        answer = answers.recv() => assert!(answer.unwrap().is_ok()),
+        response = responses.recv() => assert!(response.unwrap().is_ok()),
     }
 }
 
@@ -438,24 +441,24 @@ async fn a_client_that_has_said_everything_waits_for_a_sleeping_service_until_it
         let waiting = wanted.wait_for(|all| all.values().sum::<usize>() == count);
         tokio::time::timeout(DEADLINE, waiting).await.unwrap().unwrap();
     };
-    let ask = async || {
+    let send_request = async || {
         let mut client = TcpStream::connect(listen).await.unwrap();
         client.write_all(b"PING").await.unwrap();
         client.shutdown().await.unwrap();
         client
     };
-    let impatient = ask().await;
+    let aborted = send_request().await;
     until_waiting(1).await;
-    socket2::SockRef::from(&impatient).set_linger(Some(Duration::ZERO)).unwrap();
-    drop(impatient);
+    socket2::SockRef::from(&aborted).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(aborted);
     until_waiting(0).await;
 
-    let mut client = ask().await;
+    let mut client = send_request().await;
     until_waiting(1).await;
     plane.apply([that_wakes_up(to("a", backend("one").await))]).await;
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert_eq!(answer, "onePING");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert_eq!(response, "onePING");
 }
 
 struct Counts(Mutex<u32>);
@@ -506,15 +509,15 @@ async fn udp_datagrams_are_forwarded_both_ways() {
     for number in 0..3u8 {
         let client = UdpSocket::bind((address(), 0)).await.unwrap();
         client.connect(listen).await.unwrap();
-        let mut answer = [0; 10];
+        let mut response = [0; 10];
         // Datagrams may be lost, even here.
-        eventually("an answer", async || {
+        eventually("a response", async || {
             client.send(&[number; 5]).await.unwrap();
-            let received = tokio::time::timeout(Duration::from_millis(500), client.recv(&mut answer)).await;
+            let received = tokio::time::timeout(Duration::from_millis(500), client.recv(&mut response)).await;
             matches!(received, Ok(Ok(5)))
         })
         .await;
-        assert_eq!(answer[..5], [number; 5]);
+        assert_eq!(response[..5], [number; 5]);
     }
     // Datagrams keep the pod awake.
     let known: Vec<_> =

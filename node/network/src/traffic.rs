@@ -39,7 +39,7 @@ pub(super) static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 impl Traffic {
     /// Records whether the pod's running containers count their own requests. To be called when one starts.
-    pub fn note_containers(&self, some_count: bool, some_do_not: bool) {
+    pub fn record_containers(&self, some_count: bool, some_do_not: bool) {
         if some_count {
             self.has_counting_container.store(true, Relaxed);
             // Never reset: a count that is only sometimes complete would jump.
@@ -57,7 +57,7 @@ impl Traffic {
     }
 
     /// Records that the response began, this long after the request.
-    pub fn answered(&self, after: Duration, is_error: bool) {
+    pub fn record_response(&self, after: Duration, is_error: bool) {
         self.response_micros.fetch_add(after.as_micros() as u64, Relaxed);
         if is_error {
             self.errors.fetch_add(1, Relaxed);
@@ -133,9 +133,9 @@ impl ActiveRequest {
     }
 
     /// Records that the response began. To be called once.
-    pub fn answered(&self, is_error: bool) {
+    pub fn record_response(&self, is_error: bool) {
         let after = self.began.elapsed();
-        self.counters.iter().for_each(|traffic| traffic.answered(after, is_error));
+        self.counters.iter().for_each(|traffic| traffic.record_response(after, is_error));
     }
 }
 
@@ -150,25 +150,27 @@ impl Drop for ActiveRequest {
 pub(super) struct RequestDetector {
     counters: Arc<[Arc<Traffic>]>,
     /// The request that waits for its response. Locked for single statements.
-    unanswered: Mutex<Option<ActiveRequest>>,
+    pending: Mutex<Option<ActiveRequest>>,
 }
 
 impl RequestDetector {
     pub(super) fn new(counters: Arc<[Arc<Traffic>]>) -> Self {
-        Self { counters, unanswered: Mutex::default() }
+        Self { counters, pending: Mutex::default() }
     }
 
     pub(super) fn client_says(&self, bytes: &[u8]) {
-        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        if unanswered.is_none() && !bytes.is_empty() {
-            *unanswered = Some(ActiveRequest::begin(Arc::clone(&self.counters)));
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        if pending.is_none() && !bytes.is_empty() {
+            *pending = Some(ActiveRequest::begin(Arc::clone(&self.counters)));
         }
     }
 
     pub(super) fn server_says(&self, bytes: &[u8]) {
-        let unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).take();
-        match unanswered {
-            Some(request) => request.answered(bytes.starts_with(b"HTTP/1.") && bytes.get(9) == Some(&b'5')),
+        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match pending {
+            Some(request) => {
+                request.record_response(bytes.starts_with(b"HTTP/1.") && bytes.get(9) == Some(&b'5'))
+            }
             None => self.counters.iter().for_each(|traffic| traffic.touch()), // The response continues.
         }
     }
@@ -255,7 +257,7 @@ mod tests {
         let is_complete = |starts: &[(bool, bool)]| {
             let traffic = Traffic::default();
             for (some_count, some_do_not) in starts {
-                traffic.note_containers(*some_count, *some_do_not);
+                traffic.record_containers(*some_count, *some_do_not);
             }
             traffic.is_complete()
         };

@@ -27,12 +27,12 @@ struct Session {
     was_used: Arc<AtomicBool>,
     /// Each datagram is a sign that the pod is in use.
     traffic: Arc<Traffic>,
-    answers: JoinHandle<()>,
+    responses: JoinHandle<()>,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.answers.abort();
+        self.responses.abort();
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: List
         };
         let Some(frontend) = network.frontend(listen) else { continue };
         let is_alive =
-            |session: &Session| !session.answers.is_finished() && frontend.has_endpoint(session.endpoint);
+            |session: &Session| !session.responses.is_finished() && frontend.has_endpoint(session.endpoint);
         if !sessions.get(&client).is_some_and(is_alive) {
             sessions.remove(&client);
             if sessions.len() >= MAX_SESSIONS {
@@ -96,17 +96,17 @@ async fn open(
     upstream.connect(endpoint).await?;
     let traffic = network.traffic(endpoint.ip());
     let was_used = Arc::new(AtomicBool::new(true));
-    let answering = answer(
+    let responding = relay_responses(
         Arc::clone(socket),
         client,
         Arc::clone(&upstream),
         Arc::clone(&was_used),
         Arc::clone(&traffic),
     );
-    Ok(Session { upstream, endpoint, was_used, traffic, answers: tokio::spawn(answering) })
+    Ok(Session { upstream, endpoint, was_used, traffic, responses: tokio::spawn(responding) })
 }
 
-async fn answer(
+async fn relay_responses(
     socket: Arc<UdpSocket>,
     client: SocketAddr,
     upstream: Arc<UdpSocket>,

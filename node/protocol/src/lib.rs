@@ -6,7 +6,7 @@
 pub const DESCRIPTORS_AVAILABLE: &str = "DescriptorsAvailable";
 
 /// The key of CRI's verbose runtime status that has the number of failures of each task of the runtime, as JSON.
-pub const PART_FAILURES: &str = "partFailures";
+pub const TASK_FAILURES: &str = "partFailures";
 
 /// A key of CRI's `ImageStatusResponse.info`: containers are waiting for the image to be compiled.
 pub const COMPILING: &str = "compiling";

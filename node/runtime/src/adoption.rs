@@ -13,7 +13,7 @@ use naru_linux_containers::Namespace;
 use super::{
     backend::Backend,
     container::{Container, Exited, Phase, now},
-    linux::{Leftovers, Linux, SandboxNote},
+    linux::{Leftovers, Linux, SandboxRecord},
     pods::Pods,
     sandbox::Sandbox,
 };
@@ -24,8 +24,8 @@ const LOST: i32 = 255;
 impl Pods {
     pub(super) async fn adopt(self: &Arc<Self>, mut left: Leftovers) {
         let Ok(linux) = &self.linux else { return };
-        for (id, note, containers) in linux.notes() {
-            self.adopt_pod(linux, id, note, containers, &mut left).await;
+        for (id, record, containers) in linux.records() {
+            self.adopt_pod(linux, id, record, containers, &mut left).await;
         }
         linux.remove_left(left, |id| self.sandbox(id).is_ok()).await;
         if let Some(plugins) = self.plugins() {
@@ -57,22 +57,22 @@ impl Pods {
         self: &Arc<Self>,
         linux: &Arc<Linux>,
         id: String,
-        note: SandboxNote,
+        record: SandboxRecord,
         containers: Vec<ContainerStatus>,
         left: &mut Leftovers,
     ) {
-        let (Some(config), Ok(address)) = (note.config, note.address.parse()) else { return };
-        let Some(shared) = linux.adopt_sandbox(&id, &note.cgroup, left) else { return };
-        let mut sandbox = Sandbox::new(id, config, note.runtime_handler, address, &self.network);
-        sandbox.created_at = note.created_at;
+        let (Some(config), Ok(address)) = (record.config, record.address.parse()) else { return };
+        let Some(shared) = linux.adopt_sandbox(&id, &record.cgroup, left) else { return };
+        let mut sandbox = Sandbox::new(id, config, record.runtime_handler, address, &self.network);
+        sandbox.created_at = record.created_at;
         sandbox.set_linux(shared);
         // Plugins may have given the address of a stopped pod to another one.
-        if let Some(address) = sandbox.own_address.filter(|_| !(note.is_stopped && sandbox.has_plugins())) {
+        if let Some(address) = sandbox.own_address.filter(|_| !(record.is_stopped && sandbox.has_plugins())) {
             self.network.keep(address);
             // Changes nothing in the kernel, which has the rules of the earlier process until the agent sends new ones.
             let _ = self.start_policies(&sandbox).await;
         }
-        if note.is_stopped {
+        if record.is_stopped {
             sandbox.stop();
         } else if let Err(message) = sandbox.open_host_ports() {
             tracing::warn!(sandbox = sandbox.id, message, "a pod lost a port of the host");
@@ -113,17 +113,17 @@ impl Pods {
                 finished_at: now(),
                 code: LOST,
                 reason: "Unknown".to_owned(),
-                message: "the container runtime ended, and the container with it".to_owned(),
+                message: "the container runtime exited, and the container with it".to_owned(),
             }),
             _ => {
                 if let Some(linux) = sandbox.linux.get() {
-                    linux.notes.forget_container(&status.id);
+                    linux.records.forget_container(&status.id);
                 }
                 return None;
             }
         };
         let container = Container::adopted(status, Arc::clone(sandbox), backend, stdin, phase);
-        container.note();
+        container.save_record();
         Some(container)
     }
 }

@@ -135,9 +135,9 @@ impl Container {
     }
 
     /// Records the container's state for the next runtime process, if the pod is to outlive this one.
-    pub(super) fn note(&self) {
+    pub(super) fn save_record(&self) {
         if let Some(linux) = self.sandbox.linux.get() {
-            linux.notes.container(&self.id, || messages::container_status(self));
+            linux.records.container(&self.id, || messages::container_status(self));
         }
     }
 
@@ -163,7 +163,7 @@ impl Container {
 
     pub(super) fn runs(&self, running: Arc<dyn RunningContainer>) {
         *self.phase() = Phase::Running { since: now(), running };
-        self.note();
+        self.save_record();
         self.changed.notify_waiters();
     }
 
@@ -172,7 +172,7 @@ impl Container {
         self.exited(Exited { started_at: 0, finished_at: now(), code: 128, reason, message });
     }
 
-    pub(super) fn ended(&self, status: ExitStatus) {
+    pub(super) fn set_exited(&self, status: ExitStatus) {
         let started_at = match &*self.phase() {
             Phase::Running { since, .. } => *since,
             _ => self.created_at,
@@ -213,7 +213,7 @@ impl Container {
     }
 
     /// Returns when the container's exit is recorded.
-    pub(super) async fn wait_ended(&self) {
+    pub(super) async fn wait_exited(&self) {
         self.wait_until(|phase| matches!(phase, Phase::Exited(_))).await;
     }
 
@@ -261,13 +261,13 @@ impl Container {
             running.set_resources(&updated).await?;
         }
         *self.resources.lock().unwrap_or_else(PoisonError::into_inner) = Some(updated);
-        self.note();
+        self.save_record();
         Ok(())
     }
 
     fn exited(&self, exited: Exited) {
         *self.phase() = Phase::Exited(exited);
-        self.note();
+        self.save_record();
         self.changed.notify_waiters();
     }
 

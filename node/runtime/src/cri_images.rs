@@ -10,22 +10,25 @@ use tonic::{Request, Response, Status};
 
 use super::{container::now, error::PodError, messages, pods::Pods};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) struct CriImages {
     pub pods: Arc<Pods>,
-    pub folder: std::path::PathBuf,
+    pub dir: std::path::PathBuf,
 }
 
 #[tonic::async_trait]
 impl ImageService for CriImages {
-    async fn list_images(&self, request: Request<cri::ListImagesRequest>) -> Answer<cri::ListImagesResponse> {
+    async fn list_images(
+        &self,
+        request: Request<cri::ListImagesRequest>,
+    ) -> RpcResult<cri::ListImagesResponse> {
         let wanted = request.into_inner().filter.and_then(|filter| filter.image).map(|image| image.image);
         let images = match wanted.filter(|name| !name.is_empty()) {
             Some(name) => self.pods.images.get(&name).into_iter().collect(),
             None => self.pods.images.list(),
         };
-        answer(cri::ListImagesResponse { images: images.iter().map(messages::image).collect() })
+        respond(cri::ListImagesResponse { images: images.iter().map(messages::image).collect() })
     }
 
     /// A missing image gives an empty response, not an error. A verbose response tells whether the image is
@@ -33,7 +36,7 @@ impl ImageService for CriImages {
     async fn image_status(
         &self,
         request: Request<cri::ImageStatusRequest>,
-    ) -> Answer<cri::ImageStatusResponse> {
+    ) -> RpcResult<cri::ImageStatusResponse> {
         let request = request.into_inner();
         let image = self.pods.images.get(&name(request.image)?);
         let facts = |image: &Image| {
@@ -42,13 +45,13 @@ impl ImageService for CriImages {
             let holding = facts.into_iter().filter(|(_, holds)| *holds);
             holding.map(|(key, _)| (key.to_owned(), "true".to_owned())).collect()
         };
-        answer(cri::ImageStatusResponse {
+        respond(cri::ImageStatusResponse {
             image: image.as_ref().map(messages::image),
             info: image.as_ref().filter(|_| request.verbose).map(facts).unwrap_or_default(),
         })
     }
 
-    async fn pull_image(&self, request: Request<cri::PullImageRequest>) -> Answer<cri::PullImageResponse> {
+    async fn pull_image(&self, request: Request<cri::PullImageRequest>) -> RpcResult<cri::PullImageResponse> {
         let request = request.into_inner();
         let name = name(request.image)?;
         let auth = auth(request.auth.unwrap_or_default())?;
@@ -56,32 +59,35 @@ impl ImageService for CriImages {
         let images = self.pods.images.clone();
         let pulled = tokio::spawn(async move { images.pull(&name, auth).await }).await;
         let image = pulled.map_err(|error| Status::internal(error.to_string()))?.map_err(PodError::Image)?;
-        answer(cri::PullImageResponse { image_ref: image.digest })
+        respond(cri::PullImageResponse { image_ref: image.digest })
     }
 
     async fn remove_image(
         &self,
         request: Request<cri::RemoveImageRequest>,
-    ) -> Answer<cri::RemoveImageResponse> {
+    ) -> RpcResult<cri::RemoveImageResponse> {
         let (images, name) = (self.pods.images.clone(), name(request.into_inner().image)?);
         // Deleting layers takes long.
         let removed = tokio::task::spawn_blocking(move || images.remove(&name)).await;
         match removed.map_err(|error| Status::internal(error.to_string()))? {
-            Ok(()) | Err(PullError::NotFound(_)) => answer(cri::RemoveImageResponse {}),
+            Ok(()) | Err(PullError::NotFound(_)) => respond(cri::RemoveImageResponse {}),
             Err(error) => Err(PodError::Image(error).into()),
         }
     }
 
-    async fn image_fs_info(&self, _: Request<cri::ImageFsInfoRequest>) -> Answer<cri::ImageFsInfoResponse> {
+    async fn image_fs_info(
+        &self,
+        _: Request<cri::ImageFsInfoRequest>,
+    ) -> RpcResult<cri::ImageFsInfoResponse> {
         let images = self.pods.images.list();
         let usage = cri::FilesystemUsage {
             timestamp: now(),
-            fs_id: Some(cri::FilesystemIdentifier { mountpoint: self.folder.display().to_string() }),
+            fs_id: Some(cri::FilesystemIdentifier { mountpoint: self.dir.display().to_string() }),
             used_bytes: Some(cri::UInt64Value { value: images.iter().map(|image| image.size).sum() }),
             // The content and its entry.
             inodes_used: Some(cri::UInt64Value { value: 2 * images.len() as u64 }),
         };
-        answer(cri::ImageFsInfoResponse {
+        respond(cri::ImageFsInfoResponse {
             image_filesystems: vec![usage.clone()],
             container_filesystems: vec![usage],
         })
@@ -120,6 +126,6 @@ fn auth(auth: cri::AuthConfig) -> Result<PullAuth, Status> {
     })
 }
 
-fn answer<T>(message: T) -> Answer<T> {
+fn respond<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }

@@ -4,7 +4,7 @@ use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all};
 use k8s_cri::v1::{self as cri, runtime_service_server::RuntimeService};
-use naru_protocol::{DESCRIPTORS_AVAILABLE, PART_FAILURES, POD_RESOURCES};
+use naru_protocol::{DESCRIPTORS_AVAILABLE, POD_RESOURCES, TASK_FAILURES};
 use naru_wasi_shim::Descriptors;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,21 +22,21 @@ use super::{
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_CHECKPOINT_TIMEOUT: Duration = Duration::from_hours(24);
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) struct CriPods {
     pub pods: Arc<Pods>,
     pub streaming: Arc<StreamingServer>,
     /// A directory on the disk that has the containers' files.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Closes the streams that would otherwise keep the server from shutting down.
     pub closing: CancellationToken,
 }
 
 #[tonic::async_trait]
 impl RuntimeService for CriPods {
-    async fn version(&self, _: Request<cri::VersionRequest>) -> Answer<cri::VersionResponse> {
-        answer(cri::VersionResponse {
+    async fn version(&self, _: Request<cri::VersionRequest>) -> RpcResult<cri::VersionResponse> {
+        respond(cri::VersionResponse {
             version: "0.1.0".to_owned(),
             runtime_name: "naru".to_owned(),
             runtime_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -44,7 +44,7 @@ impl RuntimeService for CriPods {
         })
     }
 
-    async fn status(&self, request: Request<cri::StatusRequest>) -> Answer<cri::StatusResponse> {
+    async fn status(&self, request: Request<cri::StatusRequest>) -> RpcResult<cri::StatusResponse> {
         let condition = |r#type: &str, status, reason: &str, message: &str| cri::RuntimeCondition {
             r#type: r#type.to_owned(),
             status,
@@ -66,9 +66,10 @@ impl RuntimeService for CriPods {
         } else {
             condition(DESCRIPTORS_AVAILABLE, true, "", "")
         };
-        let failures = || serde_json::to_string(&self.pods.network.parts().failures()).unwrap_or_default();
-        let info = request.into_inner().verbose.then(|| (PART_FAILURES.to_owned(), failures()));
-        answer(cri::StatusResponse {
+        let failures =
+            || serde_json::to_string(&self.pods.network.supervisor().failures()).unwrap_or_default();
+        let info = request.into_inner().verbose.then(|| (TASK_FAILURES.to_owned(), failures()));
+        respond(cri::StatusResponse {
             info: info.into_iter().collect(),
             status: Some(cri::RuntimeStatus {
                 conditions: vec![condition("RuntimeReady", true, "", ""), network, available],
@@ -81,7 +82,7 @@ impl RuntimeService for CriPods {
     async fn update_runtime_config(
         &self,
         request: Request<cri::UpdateRuntimeConfigRequest>,
-    ) -> Answer<cri::UpdateRuntimeConfigResponse> {
+    ) -> RpcResult<cri::UpdateRuntimeConfigResponse> {
         let config = request.into_inner().runtime_config.and_then(|config| config.network_config);
         // Without a range kubelet says that there is none yet.
         let cidr = config.map(|config| config.pod_cidr).filter(|cidr| !cidr.is_empty());
@@ -89,45 +90,45 @@ impl RuntimeService for CriPods {
         if let Some(cidr) = cidr.filter(|_| self.pods.plugins().is_none()) {
             self.pods.network.set_pod_cidr(&cidr).map_err(PodError::from)?;
         }
-        answer(cri::UpdateRuntimeConfigResponse {})
+        respond(cri::UpdateRuntimeConfigResponse {})
     }
 
     async fn run_pod_sandbox(
         &self,
         request: Request<cri::RunPodSandboxRequest>,
-    ) -> Answer<cri::RunPodSandboxResponse> {
+    ) -> RpcResult<cri::RunPodSandboxResponse> {
         let request = request.into_inner();
         let config = request.config.ok_or(PodError::Missing("the request has no sandbox config"))?;
         let pods = Arc::clone(&self.pods);
         let run = async move { pods.run_sandbox(config, request.runtime_handler).await };
         let pod_sandbox_id = to_the_end(run).await?;
-        answer(cri::RunPodSandboxResponse { pod_sandbox_id })
+        respond(cri::RunPodSandboxResponse { pod_sandbox_id })
     }
 
     async fn stop_pod_sandbox(
         &self,
         request: Request<cri::StopPodSandboxRequest>,
-    ) -> Answer<cri::StopPodSandboxResponse> {
+    ) -> RpcResult<cri::StopPodSandboxResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().pod_sandbox_id);
         to_the_end(async move { pods.stop_sandbox(&id).await }).await?;
-        answer(cri::StopPodSandboxResponse {})
+        respond(cri::StopPodSandboxResponse {})
     }
 
     async fn remove_pod_sandbox(
         &self,
         request: Request<cri::RemovePodSandboxRequest>,
-    ) -> Answer<cri::RemovePodSandboxResponse> {
+    ) -> RpcResult<cri::RemovePodSandboxResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().pod_sandbox_id);
         to_the_end(async move { pods.remove_sandbox(&id).await }).await?;
-        answer(cri::RemovePodSandboxResponse {})
+        respond(cri::RemovePodSandboxResponse {})
     }
 
     async fn pod_sandbox_status(
         &self,
         request: Request<cri::PodSandboxStatusRequest>,
-    ) -> Answer<cri::PodSandboxStatusResponse> {
+    ) -> RpcResult<cri::PodSandboxStatusResponse> {
         let sandbox = self.pods.sandbox(&request.into_inner().pod_sandbox_id)?;
-        answer(cri::PodSandboxStatusResponse {
+        respond(cri::PodSandboxStatusResponse {
             status: Some(messages::sandbox_status(&sandbox)),
             containers_statuses: pods::statuses(&self.pods, &sandbox),
             timestamp: super::container::now(),
@@ -138,11 +139,11 @@ impl RuntimeService for CriPods {
     async fn list_pod_sandbox(
         &self,
         request: Request<cri::ListPodSandboxRequest>,
-    ) -> Answer<cri::ListPodSandboxResponse> {
+    ) -> RpcResult<cri::ListPodSandboxResponse> {
         let filter = request.into_inner().filter;
         let sandboxes = self.pods.sandboxes();
         let items = sandboxes.iter().filter(|sandbox| messages::matches_sandbox(sandbox, filter.as_ref()));
-        answer(cri::ListPodSandboxResponse {
+        respond(cri::ListPodSandboxResponse {
             items: items.map(|sandbox| messages::sandbox(sandbox)).collect(),
         })
     }
@@ -150,52 +151,52 @@ impl RuntimeService for CriPods {
     async fn create_container(
         &self,
         request: Request<cri::CreateContainerRequest>,
-    ) -> Answer<cri::CreateContainerResponse> {
+    ) -> RpcResult<cri::CreateContainerResponse> {
         let request = request.into_inner();
         let config = request.config.ok_or(PodError::Missing("the request has no container config"))?;
         let pods = Arc::clone(&self.pods);
         let of_pod = request.sandbox_config.and_then(|sandbox| sandbox.linux?.resources);
         let create = async move { pods.create_container(&request.pod_sandbox_id, config, of_pod).await };
         let container_id = to_the_end(create).await?;
-        answer(cri::CreateContainerResponse { container_id })
+        respond(cri::CreateContainerResponse { container_id })
     }
 
     async fn start_container(
         &self,
         request: Request<cri::StartContainerRequest>,
-    ) -> Answer<cri::StartContainerResponse> {
+    ) -> RpcResult<cri::StartContainerResponse> {
         self.pods.start_container(&request.into_inner().container_id).await?;
-        answer(cri::StartContainerResponse {})
+        respond(cri::StartContainerResponse {})
     }
 
     async fn stop_container(
         &self,
         request: Request<cri::StopContainerRequest>,
-    ) -> Answer<cri::StopContainerResponse> {
+    ) -> RpcResult<cri::StopContainerResponse> {
         let request = request.into_inner();
         let grace = Duration::from_secs(u64::try_from(request.timeout).unwrap_or_default());
         self.pods.stop_container(&request.container_id, grace).await?;
-        answer(cri::StopContainerResponse {})
+        respond(cri::StopContainerResponse {})
     }
 
     async fn remove_container(
         &self,
         request: Request<cri::RemoveContainerRequest>,
-    ) -> Answer<cri::RemoveContainerResponse> {
+    ) -> RpcResult<cri::RemoveContainerResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().container_id);
         to_the_end(async move { pods.remove_container(&id).await }).await?;
-        answer(cri::RemoveContainerResponse {})
+        respond(cri::RemoveContainerResponse {})
     }
 
     async fn list_containers(
         &self,
         request: Request<cri::ListContainersRequest>,
-    ) -> Answer<cri::ListContainersResponse> {
+    ) -> RpcResult<cri::ListContainersResponse> {
         let filter = request.into_inner().filter;
         let containers = self.pods.containers();
         let found =
             containers.iter().filter(|container| messages::matches_container(container, filter.as_ref()));
-        answer(cri::ListContainersResponse {
+        respond(cri::ListContainersResponse {
             containers: found.map(|found| messages::container(found)).collect(),
         })
     }
@@ -203,67 +204,67 @@ impl RuntimeService for CriPods {
     async fn container_status(
         &self,
         request: Request<cri::ContainerStatusRequest>,
-    ) -> Answer<cri::ContainerStatusResponse> {
+    ) -> RpcResult<cri::ContainerStatusResponse> {
         let container = self.pods.container(&request.into_inner().container_id)?;
         let status = Some(messages::container_status(&container));
-        answer(cri::ContainerStatusResponse { status, ..cri::ContainerStatusResponse::default() })
+        respond(cri::ContainerStatusResponse { status, ..cri::ContainerStatusResponse::default() })
     }
 
     async fn update_container_resources(
         &self,
         request: Request<cri::UpdateContainerResourcesRequest>,
-    ) -> Answer<cri::UpdateContainerResourcesResponse> {
+    ) -> RpcResult<cri::UpdateContainerResourcesResponse> {
         let request = request.into_inner();
         let of_pod = request.annotations.get(POD_RESOURCES).and_then(|digits| hex::decode(digits).ok());
         let of_pod = of_pod.and_then(|bytes| cri::LinuxContainerResources::decode(&*bytes).ok());
         self.pods.update_resources(&request.container_id, request.linux.unwrap_or_default(), of_pod).await?;
-        answer(cri::UpdateContainerResourcesResponse {})
+        respond(cri::UpdateContainerResourcesResponse {})
     }
 
     async fn reopen_container_log(
         &self,
         request: Request<cri::ReopenContainerLogRequest>,
-    ) -> Answer<cri::ReopenContainerLogResponse> {
+    ) -> RpcResult<cri::ReopenContainerLogResponse> {
         self.pods.reopen_log(&request.into_inner().container_id).await?;
-        answer(cri::ReopenContainerLogResponse {})
+        respond(cri::ReopenContainerLogResponse {})
     }
 
-    async fn exec_sync(&self, request: Request<cri::ExecSyncRequest>) -> Answer<cri::ExecSyncResponse> {
-        answer(self.pods.exec_sync(request.into_inner()).await?)
+    async fn exec_sync(&self, request: Request<cri::ExecSyncRequest>) -> RpcResult<cri::ExecSyncResponse> {
+        respond(self.pods.exec_sync(request.into_inner()).await?)
     }
 
-    async fn exec(&self, request: Request<cri::ExecRequest>) -> Answer<cri::ExecResponse> {
-        answer(cri::ExecResponse { url: self.streaming.exec(request.into_inner()).await? })
+    async fn exec(&self, request: Request<cri::ExecRequest>) -> RpcResult<cri::ExecResponse> {
+        respond(cri::ExecResponse { url: self.streaming.exec(request.into_inner()).await? })
     }
 
-    async fn attach(&self, request: Request<cri::AttachRequest>) -> Answer<cri::AttachResponse> {
-        answer(cri::AttachResponse { url: self.streaming.attach(request.into_inner()).await? })
+    async fn attach(&self, request: Request<cri::AttachRequest>) -> RpcResult<cri::AttachResponse> {
+        respond(cri::AttachResponse { url: self.streaming.attach(request.into_inner()).await? })
     }
 
     async fn port_forward(
         &self,
         request: Request<cri::PortForwardRequest>,
-    ) -> Answer<cri::PortForwardResponse> {
-        answer(cri::PortForwardResponse { url: self.streaming.port_forward(request.into_inner()).await? })
+    ) -> RpcResult<cri::PortForwardResponse> {
+        respond(cri::PortForwardResponse { url: self.streaming.port_forward(request.into_inner()).await? })
     }
 
     async fn container_stats(
         &self,
         request: Request<cri::ContainerStatsRequest>,
-    ) -> Answer<cri::ContainerStatsResponse> {
+    ) -> RpcResult<cri::ContainerStatsResponse> {
         let container = self.pods.container(&request.into_inner().container_id)?;
         // The measurement stops early when the server does, or when the caller no longer waits for the response.
         let stop = self.closing.child_token();
         let _stop_on_return = stop.clone().drop_guard();
         container.measure_written(stop).await;
-        let stats = metrics::container_stats(&container, &self.folder).await;
-        answer(cri::ContainerStatsResponse { stats: Some(stats) })
+        let stats = metrics::container_stats(&container, &self.dir).await;
+        respond(cri::ContainerStatsResponse { stats: Some(stats) })
     }
 
     async fn list_container_stats(
         &self,
         request: Request<cri::ListContainerStatsRequest>,
-    ) -> Answer<cri::ListContainerStatsResponse> {
+    ) -> RpcResult<cri::ListContainerStatsResponse> {
         let filter = request.into_inner().filter.map(|filter| cri::ContainerFilter {
             id: filter.id,
             pod_sandbox_id: filter.pod_sandbox_id,
@@ -273,23 +274,23 @@ impl RuntimeService for CriPods {
         let containers = self.pods.containers();
         let running = containers.iter().filter(|container| container.running().is_some());
         let found = running.filter(|container| messages::matches_container(container, filter.as_ref()));
-        let stats = join_all(found.map(|container| metrics::container_stats(container, &self.folder))).await;
-        answer(cri::ListContainerStatsResponse { stats })
+        let stats = join_all(found.map(|container| metrics::container_stats(container, &self.dir))).await;
+        respond(cri::ListContainerStatsResponse { stats })
     }
 
     async fn pod_sandbox_stats(
         &self,
         request: Request<cri::PodSandboxStatsRequest>,
-    ) -> Answer<cri::PodSandboxStatsResponse> {
+    ) -> RpcResult<cri::PodSandboxStatsResponse> {
         let sandbox = self.pods.sandbox(&request.into_inner().pod_sandbox_id)?;
-        let stats = metrics::sandbox_stats(&self.pods, &sandbox, &self.folder).await;
-        answer(cri::PodSandboxStatsResponse { stats: Some(stats) })
+        let stats = metrics::sandbox_stats(&self.pods, &sandbox, &self.dir).await;
+        respond(cri::PodSandboxStatsResponse { stats: Some(stats) })
     }
 
     async fn list_pod_sandbox_stats(
         &self,
         request: Request<cri::ListPodSandboxStatsRequest>,
-    ) -> Answer<cri::ListPodSandboxStatsResponse> {
+    ) -> RpcResult<cri::ListPodSandboxStatsResponse> {
         let filter = request.into_inner().filter.map(|filter| cri::PodSandboxFilter {
             id: filter.id,
             label_selector: filter.label_selector,
@@ -298,21 +299,21 @@ impl RuntimeService for CriPods {
         let sandboxes = self.pods.sandboxes();
         let found = sandboxes.iter().filter(|sandbox| messages::matches_sandbox(sandbox, filter.as_ref()));
         let stats =
-            join_all(found.map(|sandbox| metrics::sandbox_stats(&self.pods, sandbox, &self.folder))).await;
-        answer(cri::ListPodSandboxStatsResponse { stats })
+            join_all(found.map(|sandbox| metrics::sandbox_stats(&self.pods, sandbox, &self.dir))).await;
+        respond(cri::ListPodSandboxStatsResponse { stats })
     }
 
     async fn checkpoint_container(
         &self,
         request: Request<cri::CheckpointContainerRequest>,
-    ) -> Answer<cri::CheckpointContainerResponse> {
+    ) -> RpcResult<cri::CheckpointContainerResponse> {
         let request = request.into_inner();
         let timeout = match u64::try_from(request.timeout) {
             Ok(0) | Err(_) => CHECKPOINT_TIMEOUT,
             Ok(seconds) => Duration::from_secs(seconds).min(MAX_CHECKPOINT_TIMEOUT),
         };
         self.pods.checkpoint(&request.container_id, request.location.as_ref(), timeout).await?;
-        answer(cri::CheckpointContainerResponse {})
+        respond(cri::CheckpointContainerResponse {})
     }
 
     type GetContainerEventsStream =
@@ -321,33 +322,33 @@ impl RuntimeService for CriPods {
     async fn get_container_events(
         &self,
         _: Request<cri::GetEventsRequest>,
-    ) -> Answer<Self::GetContainerEventsStream> {
+    ) -> RpcResult<Self::GetContainerEventsStream> {
         let events = ReceiverStream::new(self.pods.events.subscribe());
-        answer(Box::pin(events.take_until(self.closing.clone().cancelled_owned())))
+        respond(Box::pin(events.take_until(self.closing.clone().cancelled_owned())))
     }
 
     async fn list_metric_descriptors(
         &self,
         _: Request<cri::ListMetricDescriptorsRequest>,
-    ) -> Answer<cri::ListMetricDescriptorsResponse> {
-        answer(cri::ListMetricDescriptorsResponse { descriptors: metrics::descriptors() })
+    ) -> RpcResult<cri::ListMetricDescriptorsResponse> {
+        respond(cri::ListMetricDescriptorsResponse { descriptors: metrics::descriptors() })
     }
 
     async fn list_pod_sandbox_metrics(
         &self,
         _: Request<cri::ListPodSandboxMetricsRequest>,
-    ) -> Answer<cri::ListPodSandboxMetricsResponse> {
+    ) -> RpcResult<cri::ListPodSandboxMetricsResponse> {
         let sandboxes = self.pods.sandboxes();
         let ready = sandboxes.iter().filter(|sandbox| sandbox.is_ready());
         let pod_metrics = join_all(ready.map(|sandbox| metrics::sandbox_metrics(&self.pods, sandbox))).await;
-        answer(cri::ListPodSandboxMetricsResponse { pod_metrics })
+        respond(cri::ListPodSandboxMetricsResponse { pod_metrics })
     }
 
     async fn runtime_config(
         &self,
         _: Request<cri::RuntimeConfigRequest>,
-    ) -> Answer<cri::RuntimeConfigResponse> {
-        answer(cri::RuntimeConfigResponse {
+    ) -> RpcResult<cri::RuntimeConfigResponse> {
+        respond(cri::RuntimeConfigResponse {
             linux: Some(cri::LinuxRuntimeConfiguration { cgroup_driver: cri::CgroupDriver::Cgroupfs.into() }),
         })
     }
@@ -360,6 +361,6 @@ async fn to_the_end<T: Send + 'static>(
     tokio::spawn(call).await.unwrap_or_else(|error| Err(PodError::Start(error.to_string())))
 }
 
-fn answer<T>(message: T) -> Answer<T> {
+fn respond<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }

@@ -45,10 +45,10 @@ pub(super) enum PodError {
     Resources(String),
     /// The container has exited.
     #[error("{0}")]
-    Ended(String),
+    Exited(String),
     /// The node cannot run anything more.
     #[error("{0}")]
-    NoRoom(String),
+    NoCapacity(String),
     #[error("the client reads too slowly, so that output would be lost: read the log")]
     SlowReader,
     #[error("command {command:?} timed out after {seconds}s")]
@@ -74,8 +74,8 @@ impl PodError {
             | Self::NotRunning(_)
             | Self::Resources(_)
             | Self::Checkpoint(_)
-            | Self::Ended(_) => Code::FailedPrecondition,
-            Self::Address(AddressError::Exhausted(_)) | Self::NoRoom(_) | Self::SlowReader => {
+            | Self::Exited(_) => Code::FailedPrecondition,
+            Self::Address(AddressError::Exhausted(_)) | Self::NoCapacity(_) | Self::SlowReader => {
                 Code::ResourceExhausted
             }
             Self::Address(AddressError::InvalidRange(_)) => Code::InvalidArgument,

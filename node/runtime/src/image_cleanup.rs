@@ -32,8 +32,9 @@ const LEAST_AGE: Duration = Duration::from_mins(2);
 /// Keeps free space on the disk that has the directory `images`. With less free space than `threshold`, the agent
 /// evicts pods.
 pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshold) -> Infallible {
-    let is_full = || room(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
-    let is_urgent = || room(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
+    let is_full =
+        || disk_space(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
+    let is_urgent = || disk_space(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
     // A disk that is too full from the start waits: the agent may not have made the containers of its pods again yet.
     let mut next = Instant::now() + if is_full() { PERIOD } else { Duration::ZERO };
     loop {
@@ -56,13 +57,13 @@ pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshol
 }
 
 /// The size of the disk and what is free of it, in bytes.
-fn room(folder: &Path) -> io::Result<(u64, u64)> {
-    let disk = rustix::fs::statvfs(folder)?;
+fn disk_space(dir: &Path) -> io::Result<(u64, u64)> {
+    let disk = rustix::fs::statvfs(dir)?;
     Ok((disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize))
 }
 
-fn clean(pods: &Pods, folder: &Path, threshold: DiskThreshold) -> Result<(), PullError> {
-    let (size, free) = room(folder)?;
+fn clean(pods: &Pods, dir: &Path, threshold: DiskThreshold) -> Result<(), PullError> {
+    let (size, free) = disk_space(dir)?;
     let Some(wanted) = wanted_free(size, free, threshold) else { return Ok(()) };
     let containers = pods.containers();
     let in_use = containers.iter().map(|container| container.image_id.as_str());

@@ -155,8 +155,8 @@ pub async fn serve(
     let images_dir = settings.data_dir.join("images");
     create_dir(&settings.data_dir)?;
     // A runtime whose parent was killed first stops its containers, while the next `naru up` may already start.
-    let patience = if settings.exit_with_parent { PREDECESSOR } else { GLANCE };
-    let deadline = Instant::now() + patience;
+    let timeout = if settings.exit_with_parent { PREDECESSOR } else { GLANCE };
+    let deadline = Instant::now() + timeout;
     let _data_lock =
         Lock::take(&settings.data_dir.join("runtime.lock"), &settings.data_dir, deadline).await?;
     let mut socket = Socket::bind(&settings.socket, deadline).await?;
@@ -171,13 +171,10 @@ pub async fn serve(
         .add_service(RuntimeServiceServer::new(CriPods {
             pods: Arc::clone(&pods),
             streaming: StreamingServer::new(Arc::clone(&pods), closing.clone()),
-            folder: images_dir.clone(),
+            dir: images_dir.clone(),
             closing: closing.clone(),
         }))
-        .add_service(ImageServiceServer::new(CriImages {
-            pods: Arc::clone(&pods),
-            folder: images_dir.clone(),
-        }))
+        .add_service(ImageServiceServer::new(CriImages { pods: Arc::clone(&pods), dir: images_dir.clone() }))
         .add_service(DataPlaneServer::new(DataPlaneService {
             pods: Arc::clone(&pods),
             gateways,
@@ -236,25 +233,25 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
     // WebAssembly containers stop with this process, so their files from the previous process are useless.
     let containers = settings.data_dir.join("containers");
     let _ = guest_files::remove(&containers);
-    let network = Network::with(engine.parts().clone(), || Descriptors::now().are_short());
+    let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
     let images = images.map_err(RuntimeError::Images)?;
     let wasm = Wasm::new(engine, images.clone(), network.clone(), containers);
     let gateways = {
-        let folder = settings.data_dir.join("gateway");
-        Gateways::new(network.clone(), wasm.local_containers.clone(), folder)
+        let dir = settings.data_dir.join("gateway");
+        Gateways::new(network.clone(), wasm.local_containers.clone(), dir)
     };
     if let Some(address) = settings.host_address {
         serve_names(&network, address);
         forward_services(&network, address, settings.load_balancer_range).await;
     }
     let node = (settings.host_address.map(NodeAddress::OfCluster))
-        .or(settings.kubelet_address.map(NodeAddress::OfMachine));
+        .or(settings.kubelet_address.map(NodeAddress::OfHost));
     let plugins = settings.network_plugins.clone().zip(node);
     let plugins = plugins.map(|(plugins, node)| Arc::new(PodPlugins::new(plugins, node)));
     let opened = match node {
         Some(node) => {
-            let folder = settings.data_dir.join("linux");
-            Linux::open(&folder, node, settings.oci_runtime.clone(), images.clone(), plugins.clone()).await
+            let dir = settings.data_dir.join("linux");
+            Linux::open(&dir, node, settings.oci_runtime.clone(), images.clone(), plugins.clone()).await
         }
         None => Err(NO_HOST_NETWORK.to_owned()),
     };
@@ -289,7 +286,7 @@ async fn forward_services(network: &Network, address: Ipv4Addr, own_balancers: O
         let pods = block.pod_pool().map(twin);
         families.push(Family { node: node.into(), cluster, services, balancers, pods });
     }
-    if let Err(error) = network.forward_by_kernel(address, families).await {
+    if let Err(error) = network.forward_by_nftables(address, families).await {
         tracing::warn!(
             %error,
             "Linux containers do not see the addresses of a Service's clients, and pods with NetworkPolicies cannot start"
@@ -300,7 +297,7 @@ async fn forward_services(network: &Network, address: Ipv4Addr, own_balancers: O
 /// Serves DNS for Linux containers on the node's address.
 fn serve_names(network: &Network, address: Ipv4Addr) {
     let names = network.clone();
-    network.parts().keep_endless("DNS server", move || {
+    network.supervisor().keep_endless("DNS server", move || {
         let names = names.clone();
         async move {
             if let Err(error) = naru_network::dns::serve(names, (address, 53).into()).await {

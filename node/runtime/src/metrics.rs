@@ -119,12 +119,12 @@ pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
     let turns = Arc::new(Semaphore::new(MAX_MEASUREMENTS));
-    let mut under_way = HashMap::<String, JoinHandle<()>>::new();
+    let mut in_flight = HashMap::<String, JoinHandle<()>>::new();
     loop {
-        under_way.retain(|_, measurement| !measurement.is_finished());
+        in_flight.retain(|_, measurement| !measurement.is_finished());
         for container in pods.containers().into_iter().filter(|container| container.running().is_some()) {
             let (turns, stop) = (Arc::clone(&turns), stop.clone());
-            under_way.entry(container.id.clone()).or_insert_with(|| {
+            in_flight.entry(container.id.clone()).or_insert_with(|| {
                 tokio::spawn(async move {
                     let _turn = turns.acquire().await;
                     container.measure_written(stop).await;
@@ -135,13 +135,13 @@ pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
     }
 }
 
-/// The container's present usage; zeros if it does not run. Its files count as they were last measured, on the disk of `folder`.
-pub(super) async fn container_stats(container: &Arc<Container>, folder: &Path) -> cri::ContainerStats {
-    Sample::of(Arc::clone(container)).await.stats(folder)
+/// The container's present usage; zeros if it does not run. Its files count as they were last measured, on the disk of `dir`.
+pub(super) async fn container_stats(container: &Arc<Container>, dir: &Path) -> cri::ContainerStats {
+    Sample::of(Arc::clone(container)).await.stats(dir)
 }
 
 /// The usage of a pod's running containers, each and together, and that of its network.
-pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path) -> cri::PodSandboxStats {
+pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, dir: &Path) -> cri::PodSandboxStats {
     let samples = Sample::all(pods, sandbox).await;
     let mut total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
     // A counter must not decrease when a container exits.
@@ -162,7 +162,7 @@ pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, folder: &Path)
             memory: Some(memory_usage(&total, limit)),
             network,
             process: Some(cri::ProcessUsage { timestamp: now(), process_count: total.threads.map(number) }),
-            containers: samples.iter().map(|sample| sample.stats(folder)).collect(),
+            containers: samples.iter().map(|sample| sample.stats(dir)).collect(),
         }),
         windows: None,
     }
@@ -224,7 +224,7 @@ impl Sample {
         positive(self.limits.memory_limit_in_bytes)
     }
 
-    fn stats(&self, folder: &Path) -> cri::ContainerStats {
+    fn stats(&self, dir: &Path) -> cri::ContainerStats {
         let container = &self.container;
         cri::ContainerStats {
             attributes: Some(cri::ContainerAttributes {
@@ -237,7 +237,7 @@ impl Sample {
             memory: Some(memory_usage(&self.usage, self.memory_limit())),
             writable_layer: container.written().map(|(timestamp, bytes)| cri::FilesystemUsage {
                 timestamp,
-                fs_id: Some(cri::FilesystemIdentifier { mountpoint: folder.display().to_string() }),
+                fs_id: Some(cri::FilesystemIdentifier { mountpoint: dir.display().to_string() }),
                 used_bytes: Some(number(bytes)),
                 inodes_used: None,
             }),

@@ -187,7 +187,7 @@ impl Pods {
         let address = address.expect("a sandbox that plugins have connected has an address");
         let mut sandbox = Sandbox::new(id, config, handler, address.into(), &self.network);
         sandbox.set_linux(opened);
-        sandbox.note();
+        sandbox.save_record();
         Ok(sandbox)
     }
 
@@ -205,7 +205,7 @@ impl Pods {
 
     /// Enforces the pod's NetworkPolicies from the first moment on.
     pub(super) async fn start_policies(&self, sandbox: &Sandbox) -> Result<(), String> {
-        self.note_namespace(sandbox);
+        self.record_namespace(sandbox);
         match sandbox.own_address {
             Some(address) => self.network.start_policies(&sandbox.metadata().uid, address).await,
             None => Ok(()), // With `hostNetwork`, the pod is part of the node.
@@ -213,7 +213,7 @@ impl Pods {
     }
 
     /// Tells the network where the pod's address is, if it has a namespace.
-    fn note_namespace(&self, sandbox: &Sandbox) {
+    fn record_namespace(&self, sandbox: &Sandbox) {
         if let (Some(address), Some(namespace)) = (sandbox.own_address, sandbox.namespace.get()) {
             self.network.set_namespace(address, namespace.clone());
         }
@@ -227,14 +227,14 @@ impl Pods {
         let is_new = !sandbox.linux.initialized();
         let opened = sandbox.linux.get_or_try_init(open).await?;
         if is_new {
-            sandbox.note();
+            sandbox.save_record();
             for container in self.members(&sandbox.id) {
-                opened.notes.new_container(&messages::container_status(&container));
+                opened.records.new_container(&messages::container_status(&container));
             }
         }
         let Some(namespace) = &opened.network else { return Ok(()) };
         if sandbox.namespace.set(namespace.clone()).is_ok() {
-            self.note_namespace(sandbox);
+            self.record_namespace(sandbox);
             // The pod's address is now routed into the namespace.
             for running in self.members(&sandbox.id).iter().filter_map(|container| container.running()) {
                 running.join_namespace(sandbox.own_address.is_none()).map_err(PodError::Start)?;
@@ -293,9 +293,9 @@ impl Pods {
         if was_ready {
             sandbox.close_host_ports();
             sandbox.forward_host_ports().await;
-            sandbox.note();
+            sandbox.save_record();
         }
-        let stops = self.members(&sandbox.id).into_iter().map(|container| end(container, FORCED));
+        let stops = self.members(&sandbox.id).into_iter().map(|container| terminate(container, FORCED));
         futures::future::join_all(stops).await;
         if was_ready {
             if let (Ok(linux), Some(shared)) = (&self.linux, sandbox.linux.get())
@@ -385,7 +385,7 @@ impl Pods {
             return Err(PodError::SandboxNotReady(sandbox.id.clone()));
         }
         if let Some(linux) = sandbox.linux.get() {
-            linux.notes.new_container(&messages::container_status(&container));
+            linux.records.new_container(&messages::container_status(&container));
         }
         name.keep();
         self.tell(&sandbox.id, &id, ContainerEventType::ContainerCreatedEvent);
@@ -410,17 +410,17 @@ impl Pods {
     pub(super) async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), PodError> {
         let container = self.container(id)?;
         // In a task of its own: a caller that disconnects must not cancel the kill after the grace period.
-        let stopped = tokio::spawn(end(container, grace));
+        let stopped = tokio::spawn(terminate(container, grace));
         stopped.await.map_err(|error| PodError::Start(error.to_string()))
     }
 
     /// Stops the container first if it still runs. Succeeds if it no longer exists.
     pub(super) async fn remove_container(&self, id: &str) -> Result<(), PodError> {
         let Ok(container) = self.container(id) else { return Ok(()) };
-        end(Arc::clone(&container), FORCED).await;
+        terminate(Arc::clone(&container), FORCED).await;
         let sandbox = &container.sandbox;
         if let Some(linux) = sandbox.linux.get() {
-            linux.notes.forget_container(&container.id);
+            linux.records.forget_container(&container.id);
         }
         container.backend.remove(&container.id).await?;
         {
@@ -515,12 +515,12 @@ impl Pods {
         if keeps_linux {
             // To the next process, the pods' other containers are lost: they have not exited by themselves.
             for sandbox in sandboxes.clone() {
-                sandbox.linux.get().into_iter().for_each(|linux| linux.notes.close());
+                sandbox.linux.get().into_iter().for_each(|linux| linux.records.close());
             }
         }
         let ending = self.containers().into_iter();
         let ending = ending.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
-        futures::future::join_all(ending.map(|container| end(container, grace))).await;
+        futures::future::join_all(ending.map(|container| terminate(container, grace))).await;
         if keeps_linux && sandboxes.clone().next().is_some() {
             return; // Connections to these pods keep working, too.
         }
@@ -531,7 +531,7 @@ impl Pods {
             }
         });
         futures::future::join_all(removals).await;
-        self.network.close_kernel().await;
+        self.network.close_nftables().await;
     }
 
     async fn create(
@@ -576,11 +576,11 @@ impl Pods {
             }
         };
         container.runs(running.clone());
-        self.note_who_counts(&container.sandbox);
+        self.record_who_counts(&container.sandbox);
         self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         if !container.sandbox.is_ready() {
             // The sandbox was stopped at this moment, and may not have seen this container.
-            tokio::spawn(end(Arc::clone(&container), FORCED));
+            tokio::spawn(terminate(Arc::clone(&container), FORCED));
         }
         self.watch(container, running);
         Ok(())
@@ -588,11 +588,11 @@ impl Pods {
 
     /// Tells the pod's counter whether the running containers count their own requests: its count may have to be added
     /// to those of others.
-    fn note_who_counts(&self, sandbox: &Sandbox) {
+    fn record_who_counts(&self, sandbox: &Sandbox) {
         let Some(address) = sandbox.own_address else { return };
         let running = self.members(&sandbox.id).into_iter().filter_map(|container| container.running());
         let count: Vec<_> = running.map(|running| running.counts_requests()).collect();
-        self.network.traffic(address.into()).note_containers(count.contains(&true), count.contains(&false));
+        self.network.traffic(address.into()).record_containers(count.contains(&true), count.contains(&false));
     }
 
     /// Records the container's exit when it happens.
@@ -600,7 +600,7 @@ impl Pods {
         tokio::spawn(async move {
             let status = running.wait().await;
             drop(running);
-            container.ended(status);
+            container.set_exited(status);
             self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);
         });
     }
@@ -686,11 +686,11 @@ fn container_name(sandbox: &Sandbox, metadata: &ContainerMetadata) -> String {
 }
 
 /// Returns when the container is not running any more.
-async fn end(container: Arc<Container>, grace: Duration) {
+async fn terminate(container: Arc<Container>, grace: Duration) {
     container.wait_started().await;
     if let Some(running) = container.running() {
         running.stop(grace).await;
-        container.wait_ended().await;
+        container.wait_exited().await;
     }
 }
 
@@ -710,8 +710,8 @@ fn event(
 }
 
 /// `None` if the output is to be dropped.
-fn log_path(folder: &str, file: &str) -> Option<PathBuf> {
-    (!folder.is_empty() && !file.is_empty()).then(|| PathBuf::from(folder).join(file))
+fn log_path(dir: &str, file: &str) -> Option<PathBuf> {
+    (!dir.is_empty() && !file.is_empty()).then(|| PathBuf::from(dir).join(file))
 }
 
 fn find<T>(map: &HashMap<String, Arc<T>>, id: &str) -> Option<Arc<T>> {

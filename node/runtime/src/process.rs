@@ -55,8 +55,8 @@ impl Socket {
     /// `deadline` for a running one to exit.
     pub(super) async fn bind(path: &Path, deadline: Instant) -> Result<Self, RuntimeError> {
         let failed = |source| RuntimeError::Io { path: path.to_owned(), source };
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder).map_err(failed)?;
+        if let Some(dir) = path.parent() {
+            fs::create_dir_all(dir).map_err(failed)?;
         }
         let lock = Lock::take(&beside(path, ".lock"), path, deadline).await?;
         // Bind under a temporary name until the permissions are set, then rename.

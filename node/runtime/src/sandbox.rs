@@ -16,7 +16,7 @@ use naru_network::{DnsView, HostPort, Network};
 use naru_protocol::USES_NODE_DNS;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 
-use super::linux::{LinuxSandbox, SandboxNote, maps_ports};
+use super::linux::{LinuxSandbox, SandboxRecord, maps_ports};
 
 /// Resolver libraries query no more name servers than this.
 pub(super) const MAX_NAME_SERVERS: usize = 3;
@@ -98,9 +98,9 @@ impl Sandbox {
     }
 
     /// Records the sandbox for the next runtime process, if it is to outlive this one.
-    pub(super) fn note(&self) {
+    pub(super) fn save_record(&self) {
         let Some(linux) = self.linux.get() else { return };
-        linux.notes.sandbox(&SandboxNote {
+        linux.records.sandbox(&SandboxRecord {
             config: Some(self.config.clone()),
             runtime_handler: self.runtime_handler.clone(),
             address: self.address.to_string(),

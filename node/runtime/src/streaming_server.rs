@@ -18,7 +18,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_cri::v1 as cri;
 use naru_protocol::dataplane::{AttachStart, ExecStart, stream_request};
-use naru_streaming::{NewSocket, Options, Program, Refusal, Target, Upgrade};
+use naru_streaming::{NewSocket, Options, Program, Target, Upgrade, UpgradeError};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     sync::OnceCell,
@@ -95,7 +95,7 @@ impl StreamingServer {
         let mut waiting = self.waiting();
         waiting.retain(|_, (since, _)| since.elapsed() < VALIDITY);
         if waiting.len() >= MAX_WAITING {
-            return Err(PodError::NoRoom(format!(
+            return Err(PodError::NoCapacity(format!(
                 "{MAX_WAITING} URLs of exec, attach and port-forward wait to be opened: try again in a minute"
             )));
         }
@@ -123,7 +123,7 @@ impl StreamingServer {
 
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         let service = service_fn(|request| async {
-            Ok::<_, Infallible>(self.answer(request).await.unwrap_or_else(Response::from))
+            Ok::<_, Infallible>(self.handle(request).await.unwrap_or_else(Response::from))
         });
         // With a timer, clients have a limited time to send their request.
         let connection = http1::Builder::new()
@@ -135,12 +135,12 @@ impl StreamingServer {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<String>, Refusal> {
+    async fn handle(&self, request: Request<Incoming>) -> Result<Response<String>, UpgradeError> {
         let token = request.uri().path().trim_start_matches('/');
         let found = self.waiting().remove(token).filter(|(since, _)| since.elapsed() < VALIDITY);
         let Some((_, destination)) = found else {
-            let text = "this URL has expired or was used before: ask the runtime for a new one\n";
-            return Err(Refusal::new(StatusCode::NOT_FOUND, text));
+            let text = "this URL has expired or was used before: request a new one from the runtime\n";
+            return Err(UpgradeError::new(StatusCode::NOT_FOUND, text));
         };
         match destination {
             Destination::Program(start, options) => {

@@ -13,7 +13,7 @@ mod spdy;
 mod upgrade; // Upgrades an HTTP request and serves the connection.
 mod websocket;
 
-pub use negotiation::Refusal;
+pub use negotiation::UpgradeError;
 pub use port_forward::{NewSocket, Target};
 pub use remote_command::{Options, Program};
 pub use upgrade::Upgrade;

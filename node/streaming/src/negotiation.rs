@@ -23,14 +23,14 @@ pub struct KnownProtocols {
 
 /// Why a connection is not upgraded.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct UpgradeError {
     pub status: StatusCode,
     pub message: String,
     /// The protocols that are open to SPDY clients.
     pub accepted: &'static [&'static str],
 }
 
-impl Refusal {
+impl UpgradeError {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), accepted: &[] }
     }
@@ -43,7 +43,7 @@ impl Refusal {
 }
 
 /// An error of the runtime.
-impl From<tonic::Status> for Refusal {
+impl From<tonic::Status> for UpgradeError {
     fn from(status: tonic::Status) -> Self {
         let code = match status.code() {
             tonic::Code::InvalidArgument | tonic::Code::FailedPrecondition => StatusCode::BAD_REQUEST,
@@ -54,9 +54,9 @@ impl From<tonic::Status> for Refusal {
 }
 
 /// Chooses the transport, and returns it with the response headers that announce it.
-pub fn negotiate(headers: &HeaderMap, known: KnownProtocols) -> Result<(Carrier, HeaderMap), Refusal> {
+pub fn negotiate(headers: &HeaderMap, known: KnownProtocols) -> Result<(Carrier, HeaderMap), UpgradeError> {
     let wants = |protocol: &str| {
-        list(headers, &header::UPGRADE).any(|asked| asked.eq_ignore_ascii_case(protocol))
+        list(headers, &header::UPGRADE).any(|requested| requested.eq_ignore_ascii_case(protocol))
             && list(headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"))
     };
     if wants("websocket") {
@@ -64,39 +64,42 @@ pub fn negotiate(headers: &HeaderMap, known: KnownProtocols) -> Result<(Carrier,
     } else if wants(SPDY) {
         spdy(headers, known.spdy)
     } else {
-        Err(Refusal::new(StatusCode::BAD_REQUEST, "unable to upgrade: missing upgrade headers in request"))
+        Err(UpgradeError::new(
+            StatusCode::BAD_REQUEST,
+            "unable to upgrade: missing upgrade headers in request",
+        ))
     }
 }
 
-fn websocket(headers: &HeaderMap, known: &[&'static str]) -> Result<(Carrier, HeaderMap), Refusal> {
+fn websocket(headers: &HeaderMap, known: &[&'static str]) -> Result<(Carrier, HeaderMap), UpgradeError> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION).map(HeaderValue::as_bytes);
     let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| version == Some(b"13")) else {
         let text = "unable to upgrade: a WebSocket needs version 13 and a key";
-        return Err(Refusal::new(StatusCode::BAD_REQUEST, text));
+        return Err(UpgradeError::new(StatusCode::BAD_REQUEST, text));
     };
     let offered: Vec<&str> = list(headers, &header::SEC_WEBSOCKET_PROTOCOL).collect();
     let chosen = choose(&offered, known).or(offered.is_empty().then_some(""));
     let chosen = chosen.ok_or_else(|| unknown(&offered, known))?;
-    let mut answer = HeaderMap::new();
-    answer.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    answer.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    let mut response = HeaderMap::new();
+    response.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    response.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes())).expect("base64 is a header value");
-    answer.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    response.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     if !chosen.is_empty() {
-        answer.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
+        response.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
     }
-    Ok((Carrier::WebSocket(chosen.into()), answer))
+    Ok((Carrier::WebSocket(chosen.into()), response))
 }
 
-fn spdy(headers: &HeaderMap, known: &'static [&'static str]) -> Result<(Carrier, HeaderMap), Refusal> {
+fn spdy(headers: &HeaderMap, known: &'static [&'static str]) -> Result<(Carrier, HeaderMap), UpgradeError> {
     let offered: Vec<&str> = list(headers, &STREAM_PROTOCOL).collect();
-    let chosen =
-        choose(&offered, known).ok_or_else(|| Refusal { accepted: known, ..unknown(&offered, known) })?;
-    let mut answer = HeaderMap::new();
-    answer.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    answer.insert(header::UPGRADE, HeaderValue::from_static(SPDY));
-    answer.insert(STREAM_PROTOCOL, HeaderValue::from_static(chosen));
-    Ok((Carrier::Spdy(chosen.into()), answer))
+    let chosen = choose(&offered, known)
+        .ok_or_else(|| UpgradeError { accepted: known, ..unknown(&offered, known) })?;
+    let mut response = HeaderMap::new();
+    response.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    response.insert(header::UPGRADE, HeaderValue::from_static(SPDY));
+    response.insert(STREAM_PROTOCOL, HeaderValue::from_static(chosen));
+    Ok((Carrier::Spdy(chosen.into()), response))
 }
 
 fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
@@ -109,10 +112,10 @@ fn choose(offered: &[&str], known: &[&'static str]) -> Option<&'static str> {
     offered.iter().find_map(|protocol| known.iter().find(|known| *known == protocol).copied())
 }
 
-fn unknown(offered: &[&str], known: &[&str]) -> Refusal {
+fn unknown(offered: &[&str], known: &[&str]) -> UpgradeError {
     let (offered, known) = (offered.join(", "), known.join(", "));
     let text = format!("unable to upgrade: the client offers [{offered}], this server speaks [{known}]");
-    Refusal::new(StatusCode::FORBIDDEN, text)
+    UpgradeError::new(StatusCode::FORBIDDEN, text)
 }
 
 #[cfg(test)]
@@ -130,36 +133,36 @@ mod tests {
 
     #[test]
     fn the_first_supported_websocket_protocol_is_chosen() {
-        let ask = |protocols: &'static str| {
-            let mut asked = headers(&[
+        let offer = |protocols: &'static str| {
+            let mut requested = headers(&[
                 ("connection", "keep-alive, Upgrade"),
                 ("upgrade", "WebSocket"),
                 ("sec-websocket-version", "13"),
                 ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
             ]);
             if !protocols.is_empty() {
-                asked.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));
+                requested.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));
             }
-            negotiate(&asked, KNOWN)
+            negotiate(&requested, KNOWN)
         };
-        let (carrier, answer) = ask("v9, v4, v5").unwrap();
+        let (carrier, response) = offer("v9, v4, v5").unwrap();
         assert_eq!(carrier, Carrier::WebSocket("v4".into()));
-        assert_eq!(answer[header::SEC_WEBSOCKET_PROTOCOL], "v4");
+        assert_eq!(response[header::SEC_WEBSOCKET_PROTOCOL], "v4");
         // The example of RFC 6455.
-        assert_eq!(answer[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        assert_eq!(ask("").unwrap().0, Carrier::WebSocket(String::new()));
-        assert_eq!(ask("v9").unwrap_err().status, StatusCode::FORBIDDEN);
+        assert_eq!(response[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(offer("").unwrap().0, Carrier::WebSocket(String::new()));
+        assert_eq!(offer("v9").unwrap_err().status, StatusCode::FORBIDDEN);
     }
 
     #[test]
     fn an_spdy_upgrade_with_unknown_protocols_is_refused_with_the_supported_ones() {
-        let ask = |protocol| {
+        let offer = |protocol| {
             let upgrade = [("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
             negotiate(&headers(&[upgrade[0], upgrade[1], ("x-stream-protocol-version", protocol)]), KNOWN)
         };
-        assert_eq!(ask("v4").unwrap().0, Carrier::Spdy("v4".into()));
-        let refusal = ask("v9").unwrap_err();
-        assert_eq!(refusal.headers()[ACCEPTED_PROTOCOLS], "v4");
+        assert_eq!(offer("v4").unwrap().0, Carrier::Spdy("v4".into()));
+        let rejection = offer("v9").unwrap_err();
+        assert_eq!(rejection.headers()[ACCEPTED_PROTOCOLS], "v4");
         assert_eq!(negotiate(&HeaderMap::new(), KNOWN).unwrap_err().status, StatusCode::BAD_REQUEST);
     }
 }

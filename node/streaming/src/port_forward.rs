@@ -31,7 +31,7 @@ pub const PROTOCOLS: KnownProtocols = KnownProtocols {
 };
 pub const SPDY_IN_WEBSOCKET: &str = "SPDY/3.1+portforward.k8s.io";
 
-const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const PIECE: usize = 32 << 10;
 
 /// The pod whose ports are forwarded.
@@ -56,7 +56,7 @@ impl Target {
                 None => TcpStream::connect((*address, port)).await,
             }
         };
-        let cause = match tokio::time::timeout(CONNECT_PATIENCE, connect).await {
+        let cause = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 "connect: connection refused".into()

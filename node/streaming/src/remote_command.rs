@@ -43,7 +43,7 @@ const ERROR: u32 = 3;
 const RESIZE: u32 = 4;
 
 /// The time limit for a client to open its streams.
-const STREAMS_PATIENCE: Duration = Duration::from_secs(30);
+const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The streams that the client wants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl Program {
             _ => None,
         };
         let (requests, receiver) = mpsc::channel(8);
-        requests.try_send(StreamRequest { request: Some(start) }).expect("a new channel has room");
+        requests.try_send(StreamRequest { request: Some(start) }).expect("a new channel has capacity");
         let responses = open(receiver).await?;
         Ok(Self { command, requests, responses })
     }
@@ -172,7 +172,7 @@ impl Session {
             }
             Some(())
         };
-        tokio::time::timeout(STREAMS_PATIENCE, all).await.ok()??;
+        tokio::time::timeout(STREAMS_TIMEOUT, all).await.ok()??;
         let [stdin, stdout, stderr, error, resize] = found;
         Some(Self {
             stdin: stdin.map(|stream| stream.input),

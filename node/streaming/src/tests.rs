@@ -20,7 +20,7 @@ use super::{
     websocket::{self, Dialect},
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn target() -> Target {
     Target { address: [127, 0, 0, 1].into(), new_socket: None, pod: "web_default".into(), uid: "u".into() }
@@ -104,7 +104,7 @@ async fn a_websocket_has_two_channels_per_port() {
     socket.send(Message::binary(b"\0hello\n".to_vec())).await.unwrap();
     let mut channels = vec![Vec::new(); 4];
     while channels[0].len() < 2 + 6 || channels[3].len() < 3 {
-        let message = tokio::time::timeout(PATIENCE, socket.next()).await.expect("in time").unwrap().unwrap();
+        let message = tokio::time::timeout(TIMEOUT, socket.next()).await.expect("in time").unwrap().unwrap();
         let bytes = message.into_data();
         channels[usize::from(bytes[0])].extend_from_slice(&bytes[1..]);
     }
@@ -158,7 +158,7 @@ async fn remote_command_in(protocol: &'static str, input: Message) -> (Vec<Messa
         respond.unbounded_send(StreamResponse { response: Some(response) }).unwrap();
     }
     let all = socket.map(Result::unwrap).take_while(|message| std::future::ready(!message.is_close()));
-    (tokio::time::timeout(PATIENCE, all.collect()).await.expect("in time"), received)
+    (tokio::time::timeout(TIMEOUT, all.collect()).await.expect("in time"), received)
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    negotiation::{Carrier, KnownProtocols, Refusal, negotiate},
+    negotiation::{Carrier, KnownProtocols, UpgradeError, negotiate},
     port_forward::{self, Target},
     remote_command::{self, Options, Program},
     websocket::{self, Dialect},
@@ -28,22 +28,22 @@ pub struct Upgrade {
 
 impl Upgrade {
     /// Negotiates an upgrade for exec or attach.
-    pub fn for_program(request: &Request<Incoming>) -> Result<Self, Refusal> {
+    pub fn for_program(request: &Request<Incoming>) -> Result<Self, UpgradeError> {
         Self::new(request, remote_command::PROTOCOLS)
     }
 
     /// Negotiates an upgrade for port-forward.
-    pub fn for_ports(request: &Request<Incoming>) -> Result<Self, Refusal> {
+    pub fn for_ports(request: &Request<Incoming>) -> Result<Self, UpgradeError> {
         Self::new(request, port_forward::PROTOCOLS)
     }
 
-    fn new(request: &Request<Incoming>, known: KnownProtocols) -> Result<Self, Refusal> {
+    fn new(request: &Request<Incoming>, known: KnownProtocols) -> Result<Self, UpgradeError> {
         if !matches!(*request.method(), Method::GET | Method::POST) {
-            return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed\n"));
+            return Err(UpgradeError::new(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed\n"));
         }
         let (carrier, headers) = negotiate(request.headers(), known)?;
         let connection = request.extensions().get::<OnUpgrade>().cloned().ok_or_else(|| {
-            Refusal::new(StatusCode::BAD_REQUEST, "unable to upgrade: HTTP/1.1 is wanted for this\n")
+            UpgradeError::new(StatusCode::BAD_REQUEST, "unable to upgrade: HTTP/1.1 is wanted for this\n")
         })?;
         Ok(Self { carrier, headers, connection })
     }
@@ -70,13 +70,13 @@ impl Upgrade {
         ports: Vec<u16>,
         target: Target,
         shutdown: CancellationToken,
-    ) -> Result<Response<String>, Refusal> {
+    ) -> Result<Response<String>, UpgradeError> {
         let has_channels = match &self.carrier {
             Carrier::WebSocket(protocol) => protocol != port_forward::SPDY_IN_WEBSOCKET,
             Carrier::Spdy(_) => false,
         };
         if has_channels && ports.is_empty() {
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, "query parameter \"port\" is required\n"));
+            return Err(UpgradeError::new(StatusCode::BAD_REQUEST, "query parameter \"port\" is required\n"));
         }
         Ok(self.serve(shutdown, move |carrier, connection| async move {
             match carrier {
@@ -116,11 +116,11 @@ impl Upgrade {
     }
 }
 
-impl From<Refusal> for Response<String> {
-    fn from(refusal: Refusal) -> Self {
-        let headers = refusal.headers();
-        let mut response = Self::new(refusal.message);
-        *response.status_mut() = refusal.status;
+impl From<UpgradeError> for Response<String> {
+    fn from(rejection: UpgradeError) -> Self {
+        let headers = rejection.headers();
+        let mut response = Self::new(rejection.message);
+        *response.status_mut() = rejection.status;
         *response.headers_mut() = headers;
         let text = HeaderValue::from_static("text/plain; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, text);

@@ -198,7 +198,7 @@ fn capabilities(changes: &Capabilities, privileges: &Privileges) -> Result<BTree
             .map_err(|_| Error::Invalid(format!("there is no capability {name}")))?;
         if !privileges.has(capability) {
             return Err(Error::Invalid(format!(
-                "the container asks for the capability {name}, which Naru itself lacks"
+                "the container requests the capability {name}, which Naru itself lacks"
             )));
         }
         granted.insert(name);
@@ -338,13 +338,13 @@ fn all_devices() -> Vec<LinuxDevice> {
     const OWN: [&str; 12] =
         ["console", "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "tty", "urandom", "zero"];
     let mut devices = Vec::new();
-    let mut folders = vec![PathBuf::from("/dev")];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
-            let is_own = folder == Path::new("/dev") && OWN.iter().any(|own| entry.file_name() == *own);
+    let mut dirs = vec![PathBuf::from("/dev")];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let is_own = dir == Path::new("/dev") && OWN.iter().any(|own| entry.file_name() == *own);
             match entry.file_type() {
                 _ if is_own => (),
-                Ok(kind) if kind.is_dir() => folders.push(entry.path()),
+                Ok(kind) if kind.is_dir() => dirs.push(entry.path()),
                 Ok(kind) if kind.is_symlink() => (),
                 _ => devices.extend(node(&entry.path(), &entry.path())),
             }

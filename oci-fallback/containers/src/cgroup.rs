@@ -66,10 +66,10 @@ impl Cgroups {
         if root.join("cgroup.controllers").exists() {
             return Ok(Self { hierarchies: vec![(String::new(), root.to_owned())], is_v2: true });
         }
-        let folders = fs::read_dir(root).into_iter().flatten().flatten();
-        let hierarchies: Vec<_> = folders
-            .filter(|folder| folder.path().join("cgroup.procs").exists())
-            .map(|folder| (folder.file_name().to_string_lossy().into_owned(), folder.path()))
+        let dirs = fs::read_dir(root).into_iter().flatten().flatten();
+        let hierarchies: Vec<_> = dirs
+            .filter(|dir| dir.path().join("cgroup.procs").exists())
+            .map(|dir| (dir.file_name().to_string_lossy().into_owned(), dir.path()))
             .collect();
         if hierarchies.is_empty() {
             return Err(Error::Unavailable(format!("no cgroups are mounted at {}", root.display())));
@@ -101,24 +101,23 @@ impl Cgroup {
     /// Makes the cgroup and those above it, unless they exist.
     pub fn create(&self) -> Result<(), Error> {
         for (controller, root) in &self.hierarchies.hierarchies {
-            let mut folder = root.clone();
+            let mut dir = root.clone();
             for part in &self.path {
                 if self.hierarchies.is_v2 {
                     for controller in ["cpu", "cpuset", "memory", "pids", "hugetlb", "io"] {
-                        let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}")); // May be missing.
+                        let _ = fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}")); // May be missing.
                     }
                 }
-                let parent = folder.clone();
-                folder.push(part);
-                match fs::create_dir(&folder) {
+                let parent = dir.clone();
+                dir.push(part);
+                match fs::create_dir(&dir) {
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                        return Err(error).tried(|| format!("create the cgroup {}", folder.display()));
+                        return Err(error).tried(|| format!("create the cgroup {}", dir.display()));
                     }
                     _ => (),
                 }
                 if controller == "cpuset" {
-                    inherit_cpuset(&parent, &folder)
-                        .tried(|| format!("set up the cgroup {}", folder.display()))?;
+                    inherit_cpuset(&parent, &dir).tried(|| format!("set up the cgroup {}", dir.display()))?;
                 }
             }
         }
@@ -134,7 +133,7 @@ impl Cgroup {
             }
             let path = self.file(controller, &file);
             let path = path.ok_or_else(|| {
-                Error::Unavailable(format!("this machine has no cgroup controller {controller}"))
+                Error::Unavailable(format!("this host has no cgroup controller {controller}"))
             })?;
             fs::write(&path, &value).tried(|| format!("write {value} to {}", path.display()))?;
         }
@@ -160,11 +159,11 @@ impl Cgroup {
     pub fn weigh_as_children(&self) -> Result<(), Error> {
         let (name, least, most) =
             if self.hierarchies.is_v2 { ("cpu.weight", 1, 10_000) } else { ("cpu.shares", 2, 262_144) };
-        let Some(folder) = self.folder("cpu") else { return Ok(()) };
+        let Some(dir) = self.dir("cpu") else { return Ok(()) };
         let weight = |child: PathBuf| fs::read_to_string(child.join(name)).ok()?.trim().parse::<u64>().ok();
-        let (file, mut written) = (folder.join(name), None);
+        let (file, mut written) = (dir.join(name), None);
         for _ in 0..MAX_WEIGHINGS {
-            let sum = subfolders(&folder).filter_map(weight).sum::<u64>().clamp(least, most);
+            let sum = subdirs(&dir).filter_map(weight).sum::<u64>().clamp(least, most);
             if written.replace(sum) == Some(sum) {
                 break;
             }
@@ -259,8 +258,8 @@ impl Cgroup {
         let (name, unlimited) =
             if self.hierarchies.is_v2 { ("cpu.max", "max") } else { ("cpu.cfs_quota_us", "-1") };
         let mut lifted = LiftedQuotas::default();
-        for folder in self.folder("cpu").iter().flat_map(|folder| folder.ancestors().take(2)) {
-            let file = folder.join(name);
+        for dir in self.dir("cpu").iter().flat_map(|dir| dir.ancestors().take(2)) {
+            let file = dir.join(name);
             // There is no such file at the root, or if the cgroup is gone.
             let Ok(quota) = fs::read_to_string(&file) else { continue };
             if !quota.starts_with(unlimited) && fs::write(&file, unlimited).is_ok() {
@@ -292,45 +291,45 @@ impl Cgroup {
     /// Kills all processes in the cgroup and below it, frozen ones too.
     pub(crate) fn kill(&self) {
         if self.hierarchies.is_v2
-            && fs::write(self.folder("").unwrap_or_default().join("cgroup.kill"), "1").is_ok()
+            && fs::write(self.dir("").unwrap_or_default().join("cgroup.kill"), "1").is_ok()
         {
             return;
         }
         // Frozen processes cannot fork faster than they are killed.
-        let freezer = self.folder("freezer").filter(|folder| folder.join("freezer.state").exists());
+        let freezer = self.dir("freezer").filter(|dir| dir.join("freezer.state").exists());
         if self.processes().is_empty() {
             return;
         }
-        let set = |folder: &Path, state| drop(fs::write(folder.join("freezer.state"), state));
-        if let Some(folder) = &freezer {
-            set(folder, "FROZEN");
+        let set = |dir: &Path, state| drop(fs::write(dir.join("freezer.state"), state));
+        if let Some(dir) = &freezer {
+            set(dir, "FROZEN");
         }
         for pid in self.processes() {
             let _ = kill_process(pid, Signal::KILL);
         }
         // In version 1, a frozen process does not exit. A privileged container may have frozen cgroups of its own.
-        tree(freezer).for_each(|folder| set(&folder, "THAWED"));
+        tree(freezer).for_each(|dir| set(&dir, "THAWED"));
     }
 
     fn processes(&self) -> Vec<Pid> {
-        let folder = ["freezer", "pids", "memory", ""].iter().find_map(|controller| self.folder(controller));
+        let dir = ["freezer", "pids", "memory", ""].iter().find_map(|controller| self.dir(controller));
         let mut pids = Vec::new();
-        for folder in tree(folder) {
-            let list = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+        for dir in tree(dir) {
+            let list = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             // Processes of other PID namespaces than ours are listed as 0.
             pids.extend(list.lines().filter_map(|line| line.parse().ok().and_then(Pid::from_raw)));
         }
         pids
     }
 
-    fn folder(&self, controller: &str) -> Option<PathBuf> {
+    fn dir(&self, controller: &str) -> Option<PathBuf> {
         let is_it = |name: &String| self.hierarchies.is_v2 || name == controller;
         let found = self.hierarchies.hierarchies.iter().find(|(name, _)| is_it(name));
         found.map(|(_, root)| root.join(&self.path))
     }
 
     fn file(&self, controller: &str, name: &str) -> Option<PathBuf> {
-        Some(self.folder(controller)?.join(name))
+        Some(self.dir(controller)?.join(name))
     }
 
     /// Parses the first word of a cgroup file, whose name differs between versions 1 and 2.
@@ -354,18 +353,18 @@ impl Drop for LiftedQuotas {
 }
 
 /// Processes cannot enter a cpuset that lists no CPUs.
-fn inherit_cpuset(parent: &Path, folder: &Path) -> io::Result<()> {
+fn inherit_cpuset(parent: &Path, dir: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
-        if fs::read_to_string(folder.join(file))?.trim().is_empty() {
-            fs::write(folder.join(file), fs::read_to_string(parent.join(file))?)?;
+        if fs::read_to_string(dir.join(file))?.trim().is_empty() {
+            fs::write(dir.join(file), fs::read_to_string(parent.join(file))?)?;
         }
     }
     Ok(())
 }
 
-fn remove_tree(folder: &Path) -> io::Result<()> {
-    subfolders(folder).try_for_each(|folder| remove_tree(&folder))?;
-    match fs::remove_dir(folder) {
+fn remove_tree(dir: &Path) -> io::Result<()> {
+    subdirs(dir).try_for_each(|dir| remove_tree(&dir))?;
+    match fs::remove_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -373,12 +372,12 @@ fn remove_tree(folder: &Path) -> io::Result<()> {
 
 /// A directory and all directories below it.
 fn tree(top: Option<PathBuf>) -> impl Iterator<Item = PathBuf> {
-    let mut folders: Vec<_> = top.into_iter().collect();
-    std::iter::from_fn(move || folders.pop().inspect(|folder| folders.extend(subfolders(folder))))
+    let mut dirs: Vec<_> = top.into_iter().collect();
+    std::iter::from_fn(move || dirs.pop().inspect(|dir| dirs.extend(subdirs(dir))))
 }
 
-fn subfolders(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn subdirs(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }
 

@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
 use crate::{
-    Container, Error, State, container::unique, containers::find_program, error::Tried, folder,
+    Container, ContainerState, Error, container::unique, containers::find_program, dir, error::Tried,
     oci_runtime::OciRuntime,
 };
 
@@ -72,31 +72,31 @@ pub(crate) fn save(container: &Container, spec: &CheckpointSpec) -> Result<(), E
     let deadline = Instant::now() + spec.timeout;
     let id = container.id();
     if find_program("criu".as_ref()).is_none() {
-        return Err(Error::Invalid("checkpoints need the program criu on this machine; install it".into()));
+        return Err(Error::Invalid("checkpoints need the program criu on this host; install it".into()));
     }
     let claim = container.shared.claim(&claim_name(id));
-    let _claim =
-        claim.ok_or_else(|| Error::Invalid(format!("another checkpoint of container {id} is under way")))?;
+    let _claim = claim
+        .ok_or_else(|| Error::Invalid(format!("another checkpoint of container {id} is in progress")))?;
     let what = || format!("write the checkpoint {}", spec.archive.display());
     let mut draft = spec.archive.clone().into_os_string();
     draft.push(".partial");
     let file = File::options().write(true).create_new(true).mode(0o600).open(&draft).tried(what)?;
-    let work = container.folder.join(unique(WORK));
+    let work = container.dir.join(unique(WORK));
     let write = || {
         // CRIU's images go to the container's disk first, and CRIU itself knows no limit.
         let memory = container.cgroup().usage().working_set_bytes;
-        for disk in [&File::open(&container.folder).tried(what)?, &file] {
-            if memory > room(disk).tried(what)? {
+        for disk in [&File::open(&container.dir).tried(what)?, &file] {
+            if memory > free_space(disk).tried(what)? {
                 return Err(too_large()).tried(what);
             }
         }
         dump(container, &work, spec.timeout)?;
-        pack(&container.folder, &work, &descriptions(container, spec)?, &file, deadline).tried(what)?;
+        pack(&container.dir, &work, &descriptions(container, spec)?, &file, deadline).tried(what)?;
         // Unlike `rename`, a hard link never replaces an existing file.
         fs::hard_link(&draft, &spec.archive).tried(what)
     };
     let saved = write();
-    let _ = folder::remove(&work); // Otherwise it is removed with the container.
+    let _ = dir::remove(&work); // Otherwise it is removed with the container.
     let _ = fs::remove_file(&draft);
     saved
 }
@@ -108,20 +108,20 @@ pub(crate) fn claim_name(id: &str) -> String {
 
 /// Removes the work directories that a killed process has left in a container's directory.
 pub(crate) fn sweep(container: &Path) {
-    for name in folder::names(container).iter().filter(|name| name.starts_with(WORK)) {
-        let _ = folder::remove(&container.join(name)); // Otherwise it is removed with the container.
+    for name in dir::names(container).iter().filter(|name| name.starts_with(WORK)) {
+        let _ = dir::remove(&container.join(name)); // Otherwise it is removed with the container.
     }
 }
 
 /// The bytes that a checkpoint may take on the disk of `file`: half of what is free.
-fn room(file: &File) -> io::Result<u64> {
+fn free_space(file: &File) -> io::Result<u64> {
     let disk = rustix::fs::fstatvfs(file)?;
     Ok(disk.f_bavail * disk.f_frsize / 2)
 }
 
 /// Has CRIU write its images and its log to the new directory `work`.
 fn dump(container: &Container, work: &Path, timeout: Duration) -> Result<(), Error> {
-    folder::create(work).tried(|| format!("create {}", work.display()))?;
+    dir::create(work).tried(|| format!("create {}", work.display()))?;
     let oci_runtime = OciRuntime { timeout, ..container.oci_runtime() };
     let log = work.join("oci-runtime.log");
     let mut command = oci_runtime.command(&log, "checkpoint");
@@ -150,10 +150,10 @@ fn criu_errors(log: &str) -> Option<String> {
 fn descriptions(container: &Container, spec: &CheckpointSpec) -> Result<[(&'static str, Value); 3], Error> {
     let id = container.id();
     let status = container.clone().read_status()?;
-    let Some(started_at) = status.started_at.filter(|_| status.state == State::Running) else {
+    let Some(started_at) = status.started_at.filter(|_| status.state == ContainerState::Running) else {
         return Err(Error::NotRunning(id.into()));
     };
-    let config = folder::read_json::<Value>(&container.folder, folder::CONFIG);
+    let config = dir::read_json::<Value>(&container.dir, dir::CONFIG);
     let config = config.tried(|| format!("read the configuration of container {id}"))?;
     let mut config = config.ok_or_else(|| Error::NotFound(id.into()))?;
     for (key, value) in &spec.annotations {
@@ -185,8 +185,8 @@ fn pack(
     file: &File,
     deadline: Instant,
 ) -> io::Result<()> {
-    let room = room(file)?;
-    let mut archive = Builder::new(BufWriter::new(LimitedFile { file, bytes_left: room, deadline }));
+    let budget = free_space(file)?;
+    let mut archive = Builder::new(BufWriter::new(LimitedFile { file, bytes_left: budget, deadline }));
     for (name, value) in descriptions {
         let text = value.to_string();
         archive.append_data(&mut plain_header(text.len() as u64), name, text.as_bytes())?;
@@ -195,12 +195,12 @@ fn pack(
     for name in [LOG, "stats-dump"].into_iter().filter(|name| work.join(name).exists()) {
         archive.append_path_with_name(work.join(name), name)?;
     }
-    let upper = container.join(folder::UPPER);
+    let upper = container.join(dir::UPPER);
     // A root file system that is a plain directory has no upper layer.
     if upper.exists() {
         let mut header = plain_header(0);
         let mut layer = Builder::new(archive.append_writer(&mut header, "rootfs-diff.tar")?);
-        append_changes(&mut layer, &File::open(upper)?, Path::new(""), room)?;
+        append_changes(&mut layer, &File::open(upper)?, Path::new(""), budget)?;
         layer.into_inner()?.finish()?;
     }
     archive.into_inner()?.flush()?;
@@ -208,19 +208,21 @@ fn pack(
 }
 
 /// Appends the contents of a directory of an overlay's upper layer, under the name `path`. No file may have more than
-/// `room` bytes.
+/// `budget` bytes.
 ///
 /// The container may change the directory meanwhile. So everything is opened relative to an open directory, and never
 /// through a symlink.
-fn append_changes(layer: &mut Builder<impl Write>, folder: &File, path: &Path, room: u64) -> io::Result<()> {
+fn append_changes(layer: &mut Builder<impl Write>, dir: &File, path: &Path, budget: u64) -> io::Result<()> {
     if path.components().count() > MAX_DEPTH {
-        return Err(io::Error::other(format!("the container has folders more than {MAX_DEPTH} levels deep")));
+        return Err(io::Error::other(format!(
+            "the container has directories more than {MAX_DEPTH} levels deep"
+        )));
     }
     let mut flag = [0];
-    if rustix::fs::fgetxattr(folder, "trusted.overlay.opaque", &mut flag[..]).is_ok() && flag == *b"y" {
+    if rustix::fs::fgetxattr(dir, "trusted.overlay.opaque", &mut flag[..]).is_ok() && flag == *b"y" {
         layer.append_data(&mut plain_header(0), path.join(".wh..wh..opq"), io::empty())?;
     }
-    for entry in fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd()))? {
+    for entry in fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))? {
         let entry = entry?;
         let Some(metadata) = unless_changed(entry.metadata())? else { continue };
         let (kind, source, name) = (metadata.file_type(), entry.path(), path.join(entry.file_name()));
@@ -231,10 +233,10 @@ fn append_changes(layer: &mut Builder<impl Write>, folder: &File, path: &Path, r
                 continue;
             };
             layer.append_data(&mut header_of(&metadata), &name, io::empty())?;
-            append_changes(layer, &inner, &name, room)?;
+            append_changes(layer, &inner, &name, budget)?;
         } else if kind.is_file() {
             let Some(file) = unless_changed(guest_files::open_file(&source))? else { continue };
-            if metadata.len() > room {
+            if metadata.len() > budget {
                 return Err(too_large());
             }
             // The content must match the size in the header, even if the file changes.
@@ -314,9 +316,9 @@ mod tests {
     use super::*;
 
     /// The names and sizes in the layer made from this directory.
-    fn changes(folder: &Path) -> io::Result<Vec<(String, u64)>> {
+    fn changes(dir: &Path) -> io::Result<Vec<(String, u64)>> {
         let mut layer = Builder::new(Vec::new());
-        append_changes(&mut layer, &File::open(folder)?, Path::new(""), 1 << 20)?;
+        append_changes(&mut layer, &File::open(dir)?, Path::new(""), 1 << 20)?;
         let bytes = layer.into_inner()?;
         let mut archive = tar::Archive::new(&bytes[..]);
         let entries = archive.entries()?.flatten();
@@ -328,23 +330,23 @@ mod tests {
 
     #[test]
     fn links_of_a_container_are_saved_and_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("a")).unwrap();
-        fs::write(folder.path().join("a/file"), "12345").unwrap();
-        symlink("/etc", folder.path().join("folder-link")).unwrap();
-        symlink("/etc/passwd", folder.path().join("file-link")).unwrap();
-        let expected = [("a", 0), ("a/file", 5), ("file-link", 0), ("folder-link", 0)];
-        assert_eq!(changes(folder.path()).unwrap(), expected.map(|(name, size)| (name.to_owned(), size)));
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("a")).unwrap();
+        fs::write(dir.path().join("a/file"), "12345").unwrap();
+        symlink("/etc", dir.path().join("subdir-link")).unwrap();
+        symlink("/etc/passwd", dir.path().join("file-link")).unwrap();
+        let expected = [("a", 0), ("a/file", 5), ("file-link", 0), ("subdir-link", 0)];
+        assert_eq!(changes(dir.path()).unwrap(), expected.map(|(name, size)| (name.to_owned(), size)));
     }
 
     #[test]
-    fn huge_sparse_files_and_endless_folders_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        File::create(folder.path().join("sparse")).unwrap().set_len(1 << 32).unwrap();
-        assert_eq!(changes(folder.path()).unwrap_err().kind(), io::ErrorKind::StorageFull);
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("d/".repeat(MAX_DEPTH + 1))).unwrap();
-        assert!(changes(folder.path()).unwrap_err().to_string().contains("levels deep"));
+    fn huge_sparse_files_and_endless_directories_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join("sparse")).unwrap().set_len(1 << 32).unwrap();
+        assert_eq!(changes(dir.path()).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("d/".repeat(MAX_DEPTH + 1))).unwrap();
+        assert!(changes(dir.path()).unwrap_err().to_string().contains("levels deep"));
     }
 
     #[test]

@@ -25,9 +25,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Attached, Cgroup, CheckpointSpec, ContainerSpec, Error, ExecProcess, ExecSpec, Identity, Resources,
     TerminalSize, Usage, bundle, checkpoint,
-    containers::{Shared, blocking},
+    containers::{ContainersInner, blocking},
+    dir,
     error::Tried,
-    exec, folder,
+    exec,
     monitor::ContainerSettings,
     oci_runtime::OciRuntime,
     protocol::{self, Reply, Request},
@@ -40,13 +41,13 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// others.
 const KILL_ALL_AFTER: Duration = Duration::from_secs(1);
 /// The delay before retrying a monitor that did not respond.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A handle to a created container. Clones refer to the same container; dropping them has no effect on it.
 #[derive(Debug, Clone)]
 pub struct Container {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) folder: PathBuf,
+    pub(crate) shared: Arc<ContainersInner>,
+    pub(crate) dir: PathBuf,
     known: Arc<Definition>,
 }
 
@@ -67,7 +68,7 @@ pub(crate) struct Record {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
-    pub state: State,
+    pub state: ContainerState,
     /// The PID of the container's init process, in the host's PID namespace.
     pub pid: i32,
     pub created_at: SystemTime,
@@ -75,7 +76,7 @@ pub struct Status {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum ContainerState {
     Created,
     Running,
     Exited(ExitStatus),
@@ -95,8 +96,8 @@ pub struct ExitStatus {
 }
 
 impl Container {
-    pub(crate) fn new(shared: Arc<Shared>, folder: PathBuf, known: Definition) -> Self {
-        Self { shared, folder, known: Arc::new(known) }
+    pub(crate) fn new(shared: Arc<ContainersInner>, dir: PathBuf, known: Definition) -> Self {
+        Self { shared, dir, known: Arc::new(known) }
     }
 
     pub fn id(&self) -> &str {
@@ -127,11 +128,11 @@ impl Container {
             if let Some(exit) = self.wait_with_monitor().await {
                 return Ok(exit);
             }
-            if let State::Exited(exit) = self.status().await?.state {
+            if let ContainerState::Exited(exit) = self.status().await?.state {
                 return Ok(exit);
             }
             // A killed monitor closes its socket before it releases its lock, and the lock can only be polled.
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -158,7 +159,7 @@ impl Container {
             match self.signal(self.spec().stop_signal.as_deref().unwrap_or("TERM")).await {
                 Ok(()) | Err(Error::NotRunning(_)) => (),
                 Err(error) => {
-                    tracing::warn!(container = self.id(), %error, "the container cannot be asked to stop");
+                    tracing::warn!(container = self.id(), %error, "the container cannot be signalled to stop");
                 }
             }
             if let Ok(exit) = timeout(grace, self.wait()).await {
@@ -183,14 +184,14 @@ impl Container {
         }
         // A monitor that does not notice the exit is stuck, and would keep the container forever.
         let kill_monitor = |container: Self| {
-            if container.has_ended() {
-                folder::kill_owner(&container.folder);
+            if container.has_exited() {
+                dir::kill_owner(&container.dir);
             }
             Ok(())
         };
         self.clone().blocking(kill_monitor).await?;
         let late =
-            |_| Error::TimedOut { what: format!("the end of container {}", self.id()), after: KILL_TIMEOUT };
+            |_| Error::TimedOut { what: format!("the exit of container {}", self.id()), after: KILL_TIMEOUT };
         timeout(KILL_TIMEOUT, self.wait()).await.map_err(late)?
     }
 
@@ -250,8 +251,8 @@ impl Container {
     /// many files; cancelling `stop` aborts it. A root that is a plain directory does not count.
     pub async fn writable_layer(&self, stop: CancellationToken) -> Result<u64, Error> {
         let measure = move |container: Self| {
-            let used = |name| DiskUsage::below(&container.folder.join(name), &stop).all();
-            Ok(used(folder::UPPER) + used(folder::VOLUMES))
+            let used = |name| DiskUsage::below(&container.dir.join(name), &stop).all();
+            Ok(used(dir::UPPER) + used(dir::VOLUMES))
         };
         self.clone().blocking(measure).await
     }
@@ -268,11 +269,11 @@ impl Container {
     }
 
     async fn request(&self, what: &'static str, request: Request) -> Result<(), Error> {
-        let ask = move |container: Self| {
+        let request_stop = move |container: Self| {
             let user = container.connect(&request, &[])?;
             container.expect_done(&user, what)
         };
-        self.clone().blocking(ask).await
+        self.clone().blocking(request_stop).await
     }
 
     pub(crate) async fn blocking<T: Send + 'static>(
@@ -283,7 +284,7 @@ impl Container {
     }
 
     pub(crate) fn connect(&self, request: &Request, files: &[BorrowedFd<'_>]) -> Result<UnixStream, Error> {
-        let user = folder::connect(&self.folder, folder::SOCKET).map_err(|_| self.absence())?;
+        let user = dir::connect(&self.dir, dir::SOCKET).map_err(|_| self.absence())?;
         // A little more than the monitor gives the OCI runtime.
         let limit = self.oci_runtime().timeout + Duration::from_secs(5);
         user.set_read_timeout(Some(limit))
@@ -294,7 +295,7 @@ impl Container {
 
     /// The error that explains why the container has no monitor.
     fn absence(&self) -> Error {
-        if self.folder.exists() {
+        if self.dir.exists() {
             Error::NotRunning(self.id().into())
         } else {
             Error::NotFound(self.id().into())
@@ -318,65 +319,64 @@ impl Container {
 
     pub(crate) fn read_status(self) -> Result<Status, Error> {
         let what = || format!("read the state of container {}", self.id());
-        let read_exit = || folder::read_json::<ExitStatus>(&self.folder, folder::EXIT).tried(what);
+        let read_exit = || dir::read_json::<ExitStatus>(&self.dir, dir::EXIT).tried(what);
         let exit = match read_exit()? {
             Some(exit) => Some(exit),
-            None if folder::is_owned(&self.folder) => None,
+            None if dir::is_owned(&self.dir) => None,
             // The container may have just exited.
             None => match read_exit()? {
                 Some(exit) => Some(exit),
                 None => Some(self.shared.give_up(self.id())?),
             },
         };
-        let record = folder::read_json::<Record>(&self.folder, folder::STATUS).tried(what)?;
+        let record = dir::read_json::<Record>(&self.dir, dir::STATUS).tried(what)?;
         let record = record.ok_or_else(|| Error::NotFound(self.id().into()))?;
         let state = match exit {
-            Some(exit) => State::Exited(exit),
-            None if record.started_at.is_some() => State::Running,
-            None => State::Created,
+            Some(exit) => ContainerState::Exited(exit),
+            None if record.started_at.is_some() => ContainerState::Running,
+            None => ContainerState::Created,
         };
         Ok(Status { state, pid: record.pid, created_at: record.created_at, started_at: record.started_at })
     }
 
     fn kill(&self, signal: &str) -> Result<(), Error> {
         self.call("kill", &[self.id(), signal]).map_err(|error| match error {
-            Error::Refused { .. } if self.has_ended() => Error::NotRunning(self.id().into()),
+            Error::Refused { .. } if self.has_exited() => Error::NotRunning(self.id().into()),
             error => error,
         })
     }
 
     /// The OCI runtime knows of the exit first: the monitor completes the log before it writes the exit record.
-    fn has_ended(&self) -> bool {
-        let is_noted = || self.folder.join(folder::EXIT).exists();
-        let log = self.folder.join(unique("state"));
-        is_noted() || self.oci_runtime().has_stopped(self.id(), &log).unwrap_or_else(|_| is_noted())
+    fn has_exited(&self) -> bool {
+        let is_recorded = || self.dir.join(dir::EXIT).exists();
+        let log = self.dir.join(unique("state"));
+        is_recorded() || self.oci_runtime().has_stopped(self.id(), &log).unwrap_or_else(|_| is_recorded())
     }
 
     fn apply(&self, resources: &Resources) -> Result<(), Error> {
-        let what = || format!("note the limits of container {}", self.id());
+        let what = || format!("record the limits of container {}", self.id());
         if self.oci_runtime().is_gvisor() {
             self.cgroup().limit(resources)?; // Debian's gVisor has no `update` command.
         } else {
             let name = unique("update");
-            let file = self.folder.join(&name);
-            folder::write_json(&self.folder, &name, &bundle::resources(resources, &self.shared.cgroups))
+            let file = self.dir.join(&name);
+            dir::write_json(&self.dir, &name, &bundle::resources(resources, &self.shared.cgroups))
                 .tried(what)?;
             let result = self.call("update", &["--resources", &file.to_string_lossy(), self.id()]);
             let _ = fs::remove_file(file);
             result?;
         }
-        let mut known = folder::read_json::<Definition>(&self.folder, folder::SPEC)
-            .tried(what)?
-            .unwrap_or((*self.known).clone());
+        let mut known =
+            dir::read_json::<Definition>(&self.dir, dir::SPEC).tried(what)?.unwrap_or((*self.known).clone());
         known.spec.resources.merge(resources);
-        folder::write_json(&self.folder, folder::SPEC, &known).tried(what)
+        dir::write_json(&self.dir, dir::SPEC, &known).tried(what)
     }
 
     fn call(&self, call: &'static str, arguments: &[&str]) -> Result<(), Error> {
-        if !self.folder.exists() {
+        if !self.dir.exists() {
             return Err(Error::NotFound(self.id().into()));
         }
-        self.oci_runtime().call(self.id(), &self.folder.join(unique(call)), call, arguments)
+        self.oci_runtime().call(self.id(), &self.dir.join(unique(call)), call, arguments)
     }
 
     pub(crate) fn oci_runtime(&self) -> OciRuntime {
@@ -402,8 +402,8 @@ impl ExitStatus {
 }
 
 /// The monitor's settings, even if the container's spec cannot be read any more.
-pub(crate) fn settings(folder: &Path) -> Option<ContainerSettings> {
-    match folder::read_json(folder, folder::ROLE) {
+pub(crate) fn settings(dir: &Path) -> Option<ContainerSettings> {
+    match dir::read_json(dir, dir::ROLE) {
         Ok(Some(crate::monitor::Role::Container(settings))) => Some(settings),
         _ => None,
     }

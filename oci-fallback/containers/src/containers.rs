@@ -18,8 +18,8 @@ use crate::{
     bundle::{self, Privileges},
     checkpoint,
     container::{Definition, settings, unique},
+    dir,
     error::Tried,
-    folder,
     image_volumes::ImageVolumes,
     monitor::{ContainerSettings, Role},
     namespaces,
@@ -68,10 +68,10 @@ impl Settings {
 
 /// The containers and namespaces of a state directory. Clones share state; one process uses a directory at a time.
 #[derive(Debug, Clone)]
-pub struct Containers(Arc<Shared>);
+pub struct Containers(Arc<ContainersInner>);
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ContainersInner {
     settings: Settings,
     oci_runtime: PathBuf,
     pub cgroups: Cgroups,
@@ -83,7 +83,7 @@ pub(crate) struct Shared {
 impl Containers {
     /// Finds out whether Linux containers can run here. If not, [`Error::Unavailable`] says what is missing.
     pub async fn open(settings: Settings) -> Result<Self, Error> {
-        blocking(|| Shared::open(settings).map(|shared| Self(Arc::new(shared)))).await
+        blocking(|| ContainersInner::open(settings).map(|shared| Self(Arc::new(shared)))).await
     }
 
     /// The cgroups of this host, for limits on several containers together.
@@ -110,7 +110,7 @@ impl Containers {
         let shared = self.0.clone();
         blocking(move || {
             let containers =
-                folder::names(&shared.containers()).into_iter().filter_map(|id| shared.find(&id)).collect();
+                dir::names(&shared.containers()).into_iter().filter_map(|id| shared.find(&id)).collect();
             Ok((containers, namespaces::list(&shared.namespaces())))
         })
         .await
@@ -123,14 +123,14 @@ impl Containers {
     }
 }
 
-impl Shared {
+impl ContainersInner {
     fn open(settings: Settings) -> Result<Self, Error> {
         let oci_runtime = find_runtime(&settings)?;
         let cgroups = Cgroups::find()?;
         let reason = |error: Error| Error::Unavailable(error.to_reason());
         cgroups.cgroup(&settings.cgroup_parent).create().map_err(reason)?;
 
-        let make = |folder: &Path| match folder::create(folder) {
+        let make = |dir: &Path| match dir::create(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(()),
         };
@@ -180,48 +180,50 @@ impl Shared {
         check(&spec)?;
         let id = spec.id.clone();
         let _busy = self.claim(&id).ok_or_else(|| Error::AlreadyExists(id.clone()))?;
-        let folder = self.containers().join(&id);
-        folder::create(&folder).map_err(|error| match error.kind() {
+        let dir = self.containers().join(&id);
+        dir::create(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Error::AlreadyExists(id.clone()),
-            _ => Error::Io { what: format!("create {}", folder.display()), source: error },
+            _ => Error::Io { what: format!("create {}", dir.display()), source: error },
         })?;
-        let created = self.set_up(&folder, spec);
+        let created = self.set_up(&dir, spec);
         if created.is_err()
             && let Err(error) = self.clean(&id)
         {
             tracing::warn!(container = id, %error, "a container that could not be created was not removed whole");
         }
-        Ok(Container::new(self.clone(), folder, created?))
+        Ok(Container::new(self.clone(), dir, created?))
     }
 
-    fn set_up(&self, folder: &Path, mut spec: ContainerSpec) -> Result<Definition, Error> {
+    fn set_up(&self, dir: &Path, mut spec: ContainerSpec) -> Result<Definition, Error> {
         // The next process may have another default.
         spec.oci_runtime.get_or_insert_with(|| self.oci_runtime.clone());
         if let Some(name) = spec.oci_runtime.as_deref().filter(|name| find_program(name).is_none()) {
-            let reason =
-                format!("the OCI runtime {} is not installed in a folder of the node's PATH", name.display());
+            let reason = format!(
+                "the OCI runtime {} is not installed in a directory of the node's PATH",
+                name.display()
+            );
             return Err(Error::Invalid(reason));
         }
         let root = match &spec.rootfs {
             RootFs::Layers(layers) => {
-                let root = folder.join(folder::ROOTFS);
-                rootfs::mount_layers(layers, &folder.join(folder::UPPER), &folder.join(folder::WORK), &root)?;
+                let root = dir.join(dir::ROOTFS);
+                rootfs::mount_layers(layers, &dir.join(dir::UPPER), &dir.join(dir::WORK), &root)?;
                 // youki does not create the working directory. If this fails, the OCI runtime has the better error
                 // message.
-                let _ = rootfs::make_folder(&root, &spec.cwd);
+                let _ = rootfs::make_dir(&root, &spec.cwd);
                 root
             }
-            RootFs::Folder(path) => {
+            RootFs::Dir(path) => {
                 path.canonicalize().tried(|| format!("find the root file system {}", path.display()))?
             }
         };
         // runc 1.1 follows this link outside the container, and replaces files there.
         if root.join("dev").is_symlink() {
-            return Err(Error::Invalid("the image's /dev is a symbolic link; it must be a folder".into()));
+            return Err(Error::Invalid("the image's /dev is a symbolic link; it must be a directory".into()));
         }
         let identity = user::resolve(&spec.user, &root)?;
         // The volumes must live until the OCI runtime has mounted them.
-        let _volumes = ImageVolumes::add(&mut spec, &root, &folder.join(folder::VOLUMES))?;
+        let _volumes = ImageVolumes::add(&mut spec, &root, &dir.join(dir::VOLUMES))?;
         let cgroup = self.cgroup_path(&spec);
         let config = bundle::config(&spec, &identity, &root, &cgroup, &self.cgroups)?;
         let role = Role::Container(ContainerSettings {
@@ -236,37 +238,34 @@ impl Shared {
             shares_pids: spec.pid != Namespace::Private,
         });
         let known = Definition { spec, identity };
-        folder::write_json(folder, folder::SPEC, &known)
-            .and_then(|()| folder::write_json(folder, folder::CONFIG, &config))
-            .tried(|| format!("write to {}", folder.display()))?;
+        dir::write_json(dir, dir::SPEC, &known)
+            .and_then(|()| dir::write_json(dir, dir::CONFIG, &config))
+            .tried(|| format!("write to {}", dir.display()))?;
         let refused = |message| Error::Refused { call: "create", id: known.spec.id.clone(), message };
-        self.run_monitor(folder, &role)?.map_err(refused)?;
+        self.run_monitor(dir, &role)?.map_err(refused)?;
         Ok(known)
     }
 
     /// Starts a monitor and waits for its first message, which reports success or failure.
-    pub fn run_monitor(&self, folder: &Path, role: &Role) -> Result<Result<(), String>, Error> {
-        let what = || format!("start a monitor in {}", folder.display());
-        folder::write_json(folder, folder::ROLE, role).tried(what)?;
-        let lock = folder::lock(folder)
+    pub fn run_monitor(&self, dir: &Path, role: &Role) -> Result<Result<(), String>, Error> {
+        let what = || format!("start a monitor in {}", dir.display());
+        dir::write_json(dir, dir::ROLE, role).tried(what)?;
+        let lock = dir::lock(dir)
             .tried(what)?
-            .ok_or_else(|| Error::Invalid(format!("{} is in use", folder.display())))?;
+            .ok_or_else(|| Error::Invalid(format!("{} is in use", dir.display())))?;
         let (output, theirs) = io::pipe().tried(what)?;
-        let errors = File::create(folder.join("monitor.log")).tried(what)?;
+        let errors = File::create(dir.join("monitor.log")).tried(what)?;
         let mut words = self.settings.monitor.iter();
         let mut command =
             Command::new(words.next().ok_or_else(|| Error::Invalid("the monitor has no command".into()))?);
-        command.args(words).arg(folder).stdin(lock).stdout(theirs).stderr(errors);
+        command.args(words).arg(dir).stdin(lock).stdout(theirs).stderr(errors);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()));
         // tokio's command reaps a child that is never waited for.
         let child = tokio::process::Command::from(command).spawn().tried(what)?;
         drop(child);
         let limit = self.settings.call_timeout + Duration::from_secs(5);
         if !is_readable_within(&output, limit) {
-            return Err(Error::TimedOut {
-                what: format!("the monitor in {}", folder.display()),
-                after: limit,
-            });
+            return Err(Error::TimedOut { what: format!("the monitor in {}", dir.display()), after: limit });
         }
         let mut line = String::new();
         BufReader::new(output.take(64 << 10)).read_line(&mut line).tried(what)?;
@@ -274,7 +273,7 @@ impl Shared {
             Ok(Reply::Done) => Ok(Ok(())),
             Ok(Reply::Failed(message)) => Ok(Err(message)),
             _ => {
-                let words = fs::read(folder.join("monitor.log")).unwrap_or_default();
+                let words = fs::read(dir.join("monitor.log")).unwrap_or_default();
                 let words = String::from_utf8_lossy(&words[..words.len().min(500)]).trim().to_owned();
                 Err(Error::Io {
                     what: what(),
@@ -288,32 +287,32 @@ impl Shared {
     }
 
     fn find(self: &Arc<Self>, id: &str) -> Option<Container> {
-        let folder = self.containers().join(id);
-        let known = folder::read_json::<Definition>(&folder, folder::SPEC).ok()??;
-        Some(Container::new(self.clone(), folder, known))
+        let dir = self.containers().join(id);
+        let known = dir::read_json::<Definition>(&dir, dir::SPEC).ok()??;
+        Some(Container::new(self.clone(), dir, known))
     }
 
     /// Handles a container whose monitor died without an exit record: kills its remaining processes and records that.
     pub fn give_up(&self, id: &str) -> Result<ExitStatus, Error> {
-        let what = || format!("note the end of container {id}");
-        let folder = self.containers().join(id);
+        let what = || format!("record the exit of container {id}");
+        let dir = self.containers().join(id);
         // Several callers notice the loss at once, and only the first can see whether the container still runs.
         let after = 2 * self.settings.call_timeout + CLEANUP_TIMEOUT;
         let _first = self
             .claim_within(&format!("{id}/give-up"), after)
-            .ok_or_else(|| Error::TimedOut { what: format!("the end of container {id}"), after })?;
-        if !folder.join(folder::STATUS).exists() {
+            .ok_or_else(|| Error::TimedOut { what: format!("the exit of container {id}"), after })?;
+        if !dir.join(dir::STATUS).exists() {
             return Err(Error::NotFound(id.to_owned()));
         }
-        if let Some(exit) = folder::read_json(&folder, folder::EXIT).tried(what)? {
+        if let Some(exit) = dir::read_json(&dir, dir::EXIT).tried(what)? {
             return Ok(exit);
         }
-        let log = folder.join(unique("state"));
-        let is_running = settings(&folder)
+        let log = dir.join(unique("state"));
+        let is_running = settings(&dir)
             .is_some_and(|settings| matches!(settings.oci_runtime.has_stopped(id, &log), Ok(false)));
-        self.end_processes(id, &folder)?;
+        self.kill_processes(id, &dir)?;
         let exit = if is_running { ExitStatus::orphaned() } else { ExitStatus::lost() };
-        folder::write_json(&folder, folder::EXIT, &exit).tried(what)?;
+        dir::write_json(&dir, dir::EXIT, &exit).tried(what)?;
         Ok(exit)
     }
 
@@ -326,59 +325,59 @@ impl Shared {
     }
 
     fn clean(&self, id: &str) -> Result<(), Error> {
-        let folder = self.containers().join(id);
-        if !folder.exists() {
+        let dir = self.containers().join(id);
+        if !dir.exists() {
             return Ok(());
         }
-        if self.is_created(&folder) && folder::is_owned(&folder) {
+        if self.is_created(&dir) && dir::is_owned(&dir) {
             // The monitor cleans up when the container exits.
-            if let Some(settings) = settings(&folder).filter(|_| !folder.join(folder::EXIT).exists()) {
-                let _ = settings.oci_runtime.call(id, &folder.join(unique("kill")), "kill", &[id, "KILL"]);
+            if let Some(settings) = settings(&dir).filter(|_| !dir.join(dir::EXIT).exists()) {
+                let _ = settings.oci_runtime.call(id, &dir.join(unique("kill")), "kill", &[id, "KILL"]);
             }
         }
-        if !folder::is_released_within(&folder, CLEANUP_TIMEOUT, || false) {
-            folder::kill_owner(&folder);
-            folder::is_released_within(&folder, CLEANUP_TIMEOUT, || false);
+        if !dir::is_released_within(&dir, CLEANUP_TIMEOUT, || false) {
+            dir::kill_owner(&dir);
+            dir::is_released_within(&dir, CLEANUP_TIMEOUT, || false);
         }
-        self.end_processes(id, &folder)?;
-        folder::remove(&folder).tried(|| format!("remove {}", folder.display()))
+        self.kill_processes(id, &dir)?;
+        dir::remove(&dir).tried(|| format!("remove {}", dir.display()))
     }
 
     /// Waits for a monitor that is still creating the container for a process that is gone.
-    fn is_created(&self, folder: &Path) -> bool {
-        let is_created = || folder.join(folder::STATUS).exists();
-        folder::is_released_within(folder, self.settings.call_timeout, is_created);
+    fn is_created(&self, dir: &Path) -> bool {
+        let is_created = || dir.join(dir::STATUS).exists();
+        dir::is_released_within(dir, self.settings.call_timeout, is_created);
         is_created()
     }
 
     /// Completes the cleanup that a monitor does when its container exits.
-    fn end_processes(&self, id: &str, folder: &Path) -> Result<(), Error> {
-        if let Some(settings) = settings(folder) {
-            delete(&settings.oci_runtime, id, &folder.join(unique("delete")));
+    fn kill_processes(&self, id: &str, dir: &Path) -> Result<(), Error> {
+        if let Some(settings) = settings(dir) {
+            delete(&settings.oci_runtime, id, &dir.join(unique("delete")));
             self.cgroups.cgroup(&settings.cgroup).remove()?;
         }
-        let root = folder.join(folder::ROOTFS);
+        let root = dir.join(dir::ROOTFS);
         unmount(&root).tried(|| format!("unmount {}", root.display()))
     }
 
     fn sweep(&self) -> Result<(), Error> {
-        for id in folder::names(&self.containers()) {
+        for id in dir::names(&self.containers()) {
             let Some(_busy) = self.claim(&id) else { continue };
-            let folder = self.containers().join(&id);
+            let dir = self.containers().join(&id);
             if let Some(_idle) = self.claim(&checkpoint::claim_name(&id)) {
-                checkpoint::sweep(&folder);
+                checkpoint::sweep(&dir);
             }
             // A container without a spec was being removed when the process exited.
-            if !self.is_created(&folder) || !folder.join(folder::SPEC).exists() {
+            if !self.is_created(&dir) || !dir.join(dir::SPEC).exists() {
                 self.clean(&id)?;
-            } else if !folder::is_owned(&folder) && !folder.join(folder::EXIT).exists() {
+            } else if !dir::is_owned(&dir) && !dir.join(dir::EXIT).exists() {
                 self.give_up(&id)?;
             }
         }
-        for program in folder::names(&self.settings.dir.join("oci")) {
+        for program in dir::names(&self.settings.dir.join("oci")) {
             let root = self.settings.dir.join("oci").join(&program);
             // `runc` and `crun` have a directory for each container, others have files with names of their own.
-            for id in folder::names(&root).into_iter().filter(|id| root.join(id).is_dir()) {
+            for id in dir::names(&root).into_iter().filter(|id| root.join(id).is_dir()) {
                 let Some(_busy) = self.claim(&id).filter(|_| !self.containers().join(&id).exists()) else {
                     continue;
                 };
@@ -412,7 +411,7 @@ impl Shared {
 }
 
 pub(crate) struct Claim<'a> {
-    shared: &'a Shared,
+    shared: &'a ContainersInner,
     id: String,
 }
 
@@ -454,7 +453,7 @@ pub fn find_runtime(settings: &Settings) -> Result<PathBuf, Error> {
 fn lock(dir: &Path) -> Result<File, Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        if let Some(lock) = folder::lock(dir).tried(|| format!("lock {}", dir.display()))? {
+        if let Some(lock) = dir::lock(dir).tried(|| format!("lock {}", dir.display()))? {
             return Ok(lock);
         }
         if Instant::now() > deadline {
@@ -475,7 +474,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 fn check(spec: &ContainerSpec) -> Result<(), Error> {
-    if !folder::is_name(&spec.id) {
+    if !dir::is_name(&spec.id) {
         return Err(Error::Invalid(format!("{:?} cannot be the name of a container", spec.id)));
     }
     if spec.args.is_empty() {
@@ -489,7 +488,7 @@ fn check(spec: &ContainerSpec) -> Result<(), Error> {
 
 /// Does nothing if the OCI runtime has no state for the container.
 fn delete(oci_runtime: &OciRuntime, id: &str, log: &Path) {
-    if folder::names(&oci_runtime.root).iter().any(|name| name.starts_with(id))
+    if dir::names(&oci_runtime.root).iter().any(|name| name.starts_with(id))
         && let Err(error) = oci_runtime.call(id, log, "delete", &["--force", id])
     {
         tracing::warn!(container = id, %error, "the OCI runtime does not remove a container");
@@ -500,6 +499,6 @@ pub(crate) fn find_program(name: &Path) -> Option<PathBuf> {
     if name.components().count() > 1 {
         return Some(name.to_owned());
     }
-    let folders = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
-    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
+    let dirs = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
+    std::env::split_paths(&dirs).map(|dir| dir.join(name)).find(|path| path.is_file())
 }

@@ -22,8 +22,8 @@ use tokio::{
 use crate::{
     Container, Error, ExitStatus, Reader, RootFs, Terminal, TerminalSize, User, Writer, bundle,
     container::{asynchronous, unique},
+    dir,
     error::Tried,
-    folder,
     protocol::{self, Reply, Request},
     streams, user,
 };
@@ -161,7 +161,7 @@ fn run(
         // Not all OCI runtimes see to it that the process can open `/dev/stdout`.
         files.iter().try_for_each(|file| fchown(file, Some(uid), None)).tried(what)?;
         let has_terminal = spec.terminal.is_some();
-        let console = has_terminal.then(|| folder::listen(&container.folder, &format!("{name}.sock")));
+        let console = has_terminal.then(|| dir::listen(&container.dir, &format!("{name}.sock")));
         let console = console.transpose().tried(what)?;
         let request =
             Request::Exec { name: name.clone(), stdin: spec.stdin && !has_terminal, terminal: has_terminal };
@@ -172,7 +172,7 @@ fn run(
         Ok((user, master))
     })();
     for ending in ["json", "sock"] {
-        let _ = fs::remove_file(container.folder.join(format!("{name}.{ending}")));
+        let _ = fs::remove_file(container.dir.join(format!("{name}.{ending}")));
     }
     result
 }
@@ -188,14 +188,14 @@ fn accept_terminal(console: &UnixListener) -> std::io::Result<OwnedFd> {
 /// Writes the process spec: that of the container's main process, with the exec's overrides. Returns the UID.
 fn write_process(container: &Container, spec: &ExecSpec, name: &str) -> Result<u32, Error> {
     let what = || format!("prepare a process in container {}", container.id());
-    let config = folder::read_json::<Spec>(&container.folder, folder::CONFIG).tried(what)?;
+    let config = dir::read_json::<Spec>(&container.dir, dir::CONFIG).tried(what)?;
     let config = config.ok_or_else(|| Error::NotFound(container.id().into()))?;
     let mut process = config.process().clone().ok_or_else(|| Error::NotFound(container.id().into()))?;
     let mut identity = container.identity().clone();
     if let Some(wanted) = &spec.user {
         let root = match &container.spec().rootfs {
-            RootFs::Layers(_) => container.folder.join(folder::ROOTFS),
-            RootFs::Folder(path) => path.clone(),
+            RootFs::Layers(_) => container.dir.join(dir::ROOTFS),
+            RootFs::Dir(path) => path.clone(),
         };
         identity = user::resolve(wanted, &root)?;
         process.set_user(bundle::user(&identity));
@@ -215,6 +215,6 @@ fn write_process(container: &Container, spec: &ExecSpec, name: &str) -> Result<u
     if let Some(cwd) = &spec.cwd {
         process.set_cwd(cwd.into());
     }
-    folder::write_json(&container.folder, &format!("{name}.json"), &process).tried(what)?;
+    dir::write_json(&container.dir, &format!("{name}.json"), &process).tried(what)?;
     Ok(identity.uid)
 }

@@ -19,13 +19,13 @@ use rustix::io::Errno;
 use crate::{
     ContainerSpec, Error, Mount,
     error::Tried,
-    rootfs::open_folder,
+    rootfs::open_dir,
     system::{mount, unmount},
 };
 
 const MAX_VOLUMES: usize = 256;
 /// Directories on which every container mounts its own file systems.
-const SYSTEM_FOLDERS: [&str; 3] = ["/dev", "/proc", "/sys"];
+const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// The directories from which the OCI runtime mounts the volumes. Dropping this unmounts them, but not in the
 /// container.
@@ -34,25 +34,25 @@ pub(crate) struct ImageVolumes {
 }
 
 impl ImageVolumes {
-    /// Creates the volumes in `folder`, and adds them to the mounts of `spec`. Skips volumes at or below one of its
+    /// Creates the volumes in `dir`, and adds them to the mounts of `spec`. Skips volumes at or below one of its
     /// mounts: they would hide a part of it, and persistent data would be deleted with the container.
-    pub fn add(spec: &mut ContainerSpec, root: &Path, folder: &Path) -> Result<Self, Error> {
+    pub fn add(spec: &mut ContainerSpec, root: &Path, dir: &Path) -> Result<Self, Error> {
         if spec.image_volumes.len() > MAX_VOLUMES {
             return Err(Error::Invalid(format!("the image has more than {MAX_VOLUMES} volumes")));
         }
         let mounted = spec.mounts.iter().map(|mount| normalized(&mount.destination));
-        let taken: Vec<_> = mounted.chain(SYSTEM_FOLDERS.map(PathBuf::from)).collect();
+        let taken: Vec<_> = mounted.chain(SYSTEM_DIRS.map(PathBuf::from)).collect();
         let is_free = |path: &Path| path.parent().is_some() && !taken.iter().any(|of| path.starts_with(of));
         let (mut volumes, mut mounts) = (Self { mounted: Vec::new() }, Vec::new());
         for path in spec.image_volumes.iter().map(|path| normalized(path)).filter(|path| is_free(path)) {
             let what = || format!("make the image's volume {}", path.display());
-            let handle = match open_folder(root, &path) {
+            let handle = match open_dir(root, &path) {
                 Ok(handle) if is_free(&real_path(root, &handle).tried(what)?) => Some(handle),
                 Ok(_) | Err(Errno::NOTDIR) => continue,
                 Err(Errno::NOENT) => None,
                 Err(error) => return Err(error).tried(what),
             };
-            let source = folder.join(mounts.len().to_string());
+            let source = dir.join(mounts.len().to_string());
             volumes.make(handle.as_ref(), &source).tried(what)?;
             mounts.push(Mount::bind(source, path));
         }
@@ -82,8 +82,8 @@ impl ImageVolumes {
 
 impl Drop for ImageVolumes {
     fn drop(&mut self) {
-        for folder in &self.mounted {
-            let _ = unmount(folder); // The removal of the container tries again.
+        for dir in &self.mounted {
+            let _ = unmount(dir); // The removal of the container tries again.
         }
     }
 }

@@ -31,11 +31,11 @@ mod cgroup; // Limits and usage.
 mod checkpoint; // Saves a running container to an archive.
 mod container; // One container, as its user sees it.
 mod containers; // All containers of a state directory.
+mod dir; // The files that a container has on disk.
 mod error;
 mod exec; // Additional processes in a container.
-mod folder; // The files that a container has on disk.
 mod image_volumes; // The `VOLUME`s of an image.
-mod implicit_folders; // Owners of directories that a layer does not list.
+mod implicit_dirs; // Owners of directories that a layer does not list.
 pub mod monitor; // The process beside each container.
 mod namespaces; // Namespaces that the containers of a sandbox share.
 mod oci_runtime; // The command line of OCI runtimes.
@@ -50,7 +50,7 @@ mod user; // User names of an image.
 pub use bundle::is_in_user_namespace;
 pub use cgroup::{Cgroup, Cgroups, Usage};
 pub use checkpoint::CheckpointSpec;
-pub use container::{Container, ExitStatus, State, Status};
+pub use container::{Container, ContainerState, ExitStatus, Status};
 pub use containers::{Containers, Settings, find_runtime};
 pub use error::Error;
 pub use exec::{ExecOutput, ExecProcess, ExecSpec};

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Error,
-    containers::{Shared, blocking},
+    containers::{ContainersInner, blocking},
+    dir,
     error::Tried,
-    folder,
     monitor::Role,
     spec::Namespace,
     system::{mount, unmount, unshare},
@@ -60,7 +60,7 @@ pub struct Namespaces {
     pub pid: Namespace,
     /// To be mounted on `/dev/shm`.
     pub shm: Option<PathBuf>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// The job of the helper process.
@@ -79,17 +79,17 @@ impl Namespaces {
     pub fn are_usable(&self) -> bool {
         // An exiting init process leaves its mount namespace first, before the kernel kills the other processes.
         let is_running = |pid: Pid| Path::new(&format!("/proc/{pid}/ns/mnt")).exists();
-        self.pid == Namespace::Private || init(&self.folder).is_some_and(is_running)
+        self.pid == Namespace::Private || init(&self.dir).is_some_and(is_running)
     }
 
     /// Kills all processes of a PID namespace. Other processes keep their namespaces until they exit.
     pub async fn remove(self) -> Result<(), Error> {
-        blocking(move || clean(&self.folder)).await
+        blocking(move || clean(&self.dir)).await
     }
 }
 
-pub(crate) fn create(shared: &Shared, spec: &NamespacesSpec) -> Result<Namespaces, Error> {
-    if !folder::is_name(&spec.name) {
+pub(crate) fn create(shared: &ContainersInner, spec: &NamespacesSpec) -> Result<Namespaces, Error> {
+    if !dir::is_name(&spec.name) {
         return Err(Error::Invalid(format!("{:?} cannot be the name of a sandbox", spec.name)));
     }
     let order = Order {
@@ -100,33 +100,33 @@ pub(crate) fn create(shared: &Shared, spec: &NamespacesSpec) -> Result<Namespace
         sysctls: spec.sysctls.clone(),
     };
     order.sysctls.keys().try_for_each(|name| sysctl_file(name, &order).map(drop))?;
-    let folder = shared.namespaces().join(&spec.name);
+    let dir = shared.namespaces().join(&spec.name);
     let in_use = || Error::Invalid(format!("the sandbox {} is being created", spec.name));
     let _claim = shared.claim(&claim(&spec.name)).ok_or_else(in_use)?;
-    folder::create(&folder).tried(|| format!("create {}", folder.display()))?;
-    let made = shared.run_monitor(&folder, &Role::Namespaces(order)).and_then(|result| {
+    dir::create(&dir).tried(|| format!("create {}", dir.display()))?;
+    let made = shared.run_monitor(&dir, &Role::Namespaces(order)).and_then(|result| {
         result.map_err(|message| Error::Refused {
             call: "make the namespaces of",
             id: spec.name.clone(),
             message,
         })?;
-        if spec.ipc { mount_shm(&folder.join("shm"), spec.shm_size) } else { Ok(()) }
+        if spec.ipc { mount_shm(&dir.join("shm"), spec.shm_size) } else { Ok(()) }
     });
     if let Err(error) = made {
-        let _ = clean(&folder);
+        let _ = clean(&dir);
         return Err(error);
     }
     // This marker file shows that the other files are complete.
-    File::create(folder.join("complete")).tried(|| format!("write to {}", folder.display()))?;
-    Ok(describe(folder))
+    File::create(dir.join("complete")).tried(|| format!("write to {}", dir.display()))?;
+    Ok(describe(dir))
 }
 
-fn mount_shm(folder: &Path, size: Option<u64>) -> Result<(), Error> {
+fn mount_shm(dir: &Path, size: Option<u64>) -> Result<(), Error> {
     let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     let options = format!("mode=1777,size={}", size.unwrap_or(USUAL_SHM));
-    fs::create_dir(folder)
-        .and_then(|()| mount("shm".as_ref(), folder, "tmpfs", flags, &options))
-        .tried(|| format!("mount {}", folder.display()))
+    fs::create_dir(dir)
+        .and_then(|()| mount("shm".as_ref(), dir, "tmpfs", flags, &options))
+        .tried(|| format!("mount {}", dir.display()))
 }
 
 /// Runs in the helper process, in the directory of the namespaces.
@@ -174,7 +174,7 @@ fn keep(namespace: &str, file: &str) -> Result<(), Error> {
 /// writes to it only on failure.
 fn start_init() -> io::Result<ChildStdout> {
     fs::create_dir("init")?;
-    folder::write_json(Path::new("init"), folder::ROLE, &Role::Init)?;
+    dir::write_json(Path::new("init"), dir::ROLE, &Role::Init)?;
     // Only children are in the new namespace, and only the first of them is its init.
     unshare(libc::CLONE_NEWPID)?;
     let words: Vec<_> = std::env::args_os().skip(1).collect();
@@ -201,33 +201,33 @@ fn sysctl_file(name: &str, order: &Order) -> Result<PathBuf, Error> {
     Ok(Path::new("/proc/sys").join(path))
 }
 
-pub(crate) fn list(folder: &Path) -> Vec<Namespaces> {
-    folder::names(folder).into_iter().map(|name| describe(folder.join(name))).collect()
+pub(crate) fn list(dir: &Path) -> Vec<Namespaces> {
+    dir::names(dir).into_iter().map(|name| describe(dir.join(name))).collect()
 }
 
-fn describe(folder: PathBuf) -> Namespaces {
+fn describe(dir: PathBuf) -> Namespaces {
     let namespace = |name: &str| {
-        let file = folder.join(name);
+        let file = dir.join(name);
         if file.exists() { Namespace::Path(file) } else { Namespace::Private }
     };
     Namespaces {
-        name: folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         network: namespace("net"),
         ipc: namespace("ipc"),
         uts: namespace("uts"),
         pid: namespace("pid"),
-        shm: Some(folder.join("shm")).filter(|shm| shm.exists()),
-        folder,
+        shm: Some(dir.join("shm")).filter(|shm| shm.exists()),
+        dir,
     }
 }
 
 /// Removes namespaces that are incomplete, for example because the host was rebooted.
-pub(crate) fn sweep(shared: &Shared) -> Result<(), Error> {
-    for name in folder::names(&shared.namespaces()) {
+pub(crate) fn sweep(shared: &ContainersInner) -> Result<(), Error> {
+    for name in dir::names(&shared.namespaces()) {
         let Some(_claim) = shared.claim(&claim(&name)) else { continue };
-        let folder = shared.namespaces().join(&name);
-        if !is_alive(&folder) {
-            clean(&folder)?;
+        let dir = shared.namespaces().join(&name);
+        if !is_alive(&dir) {
+            clean(&dir)?;
         }
     }
     Ok(())
@@ -238,36 +238,34 @@ fn claim(name: &str) -> String {
     format!("sandbox/{name}")
 }
 
-fn is_alive(folder: &Path) -> bool {
+fn is_alive(dir: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let own = device(folder);
-    let files = ["net", "ipc", "uts", "pid", "shm"].map(|name| folder.join(name));
+    let own = device(dir);
+    let files = ["net", "ipc", "uts", "pid", "shm"].map(|name| dir.join(name));
     // An entry that is no longer mounted is on the same device as the directory.
     let are_mounted = files.iter().filter(|file| file.exists()).all(|file| device(file) != own);
-    folder.join("complete").exists()
-        && are_mounted
-        && (!folder.join("pid").exists() || init(folder).is_some())
+    dir.join("complete").exists() && are_mounted && (!dir.join("pid").exists() || init(dir).is_some())
 }
 
 /// The init process of the PID namespace, if it is still the one that was started.
-fn init(folder: &Path) -> Option<Pid> {
-    let pid = fs::read_to_string(folder.join("init.pid")).ok()?;
+fn init(dir: &Path) -> Option<Pid> {
+    let pid = fs::read_to_string(dir.join("init.pid")).ok()?;
     let identify = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     let namespace = identify(&Path::new("/proc").join(&pid).join("ns/pid"))?;
-    (identify(&folder.join("pid")) == Some(namespace))
+    (identify(&dir.join("pid")) == Some(namespace))
         .then(|| pid.parse().ok().and_then(Pid::from_raw))
         .flatten()
 }
 
-fn clean(folder: &Path) -> Result<(), Error> {
+fn clean(dir: &Path) -> Result<(), Error> {
     // A helper may still be running for a process that has exited.
-    folder::is_released_within(folder, HELPER_TIMEOUT, || false);
-    if let Some(init) = init(folder) {
+    dir::is_released_within(dir, HELPER_TIMEOUT, || false);
+    if let Some(init) = init(dir) {
         let _ = kill_process(init, Signal::KILL); // It may have just exited.
     }
     for name in ["net", "ipc", "uts", "pid", "shm"] {
-        let path = folder.join(name);
+        let path = dir.join(name);
         unmount(&path).tried(|| format!("unmount {}", path.display()))?;
     }
-    folder::remove(folder).tried(|| format!("remove {}", folder.display()))
+    dir::remove(dir).tried(|| format!("remove {}", dir.display()))
 }

@@ -72,19 +72,20 @@ impl OciRuntime {
     /// The output format is in the OCI runtime specification, "State". An unknown container is an error.
     pub fn has_stopped(&self, id: &str, log: &Path) -> Result<bool, Error> {
         #[derive(Deserialize)]
-        struct State {
+        struct OciState {
             status: String,
         }
         let what = || format!("read the state of container {id} from {}", self.program.display());
         // A file in memory never stops the call, as a full pipe or a full disk would.
-        let mut answer = File::from(memfd_create("state", MemfdFlags::CLOEXEC).tried(what)?);
+        let mut response = File::from(memfd_create("state", MemfdFlags::CLOEXEC).tried(what)?);
         let mut command = self.command(log, "state");
-        command.arg(id).stdout(answer.try_clone().tried(what)?);
+        command.arg(id).stdout(response.try_clone().tried(what)?);
         let result = self.wait(command, None, id, log, "state");
         let _ = fs::remove_file(log);
         result?;
-        answer.rewind().tried(what)?;
-        let state: State = serde_json::from_reader(BufReader::new(answer.take(MAX_STATE))).tried(what)?;
+        response.rewind().tried(what)?;
+        let state: OciState =
+            serde_json::from_reader(BufReader::new(response.take(MAX_STATE))).tried(what)?;
         Ok(state.status == "stopped")
     }
 
@@ -100,7 +101,7 @@ impl OciRuntime {
         let refused = |message| Error::Refused { call, id: id.to_owned(), message };
         let failed = |error: &dyn std::fmt::Display| refused(format!("{}: {error}", self.program.display()));
         let mut child = command.spawn().map_err(|error| failed(&error))?;
-        if !ends_within(Pid::from_child(&child), stderr, self.timeout) {
+        if !exits_within(Pid::from_child(&child), stderr, self.timeout) {
             let _ = child.kill();
             let _ = child.wait();
             return Err(Error::TimedOut {
@@ -111,7 +112,7 @@ impl OciRuntime {
         match child.wait().map_err(|error| failed(&error))? {
             status if status.success() => Ok(()),
             status => Err(refused(
-                last_error(log).unwrap_or_else(|| format!("{} ended with {status}", self.program.display())),
+                last_error(log).unwrap_or_else(|| format!("{} exited with {status}", self.program.display())),
             )),
         }
     }
@@ -124,7 +125,7 @@ pub(crate) fn is_gvisor(program: &Path) -> bool {
 }
 
 /// Waits for a process to exit without reaping it, and drains `pipe` meanwhile.
-fn ends_within(pid: Pid, pipe: Option<&File>, timeout: Duration) -> bool {
+fn exits_within(pid: Pid, pipe: Option<&File>, timeout: Duration) -> bool {
     // A process that cannot be found has exited.
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
     let deadline = Instant::now() + timeout;
@@ -136,8 +137,8 @@ fn ends_within(pid: Pid, pipe: Option<&File>, timeout: Duration) -> bool {
         if poll(&mut files, Some(&timespec(rest()))).is_err() {
             continue; // Interrupted by a signal.
         }
-        let [has_ended, has_text] = files.map(|file| !file.revents().is_empty());
-        if has_ended || !has_text || !matches!(pipe.read(&mut [0; 4096]), Ok(1..)) {
+        let [has_exited, has_text] = files.map(|file| !file.revents().is_empty());
+        if has_exited || !has_text || !matches!(pipe.read(&mut [0; 4096]), Ok(1..)) {
             break;
         }
     }

@@ -18,7 +18,7 @@ use rustix::{
 use crate::{
     Error,
     error::Tried,
-    implicit_folders,
+    implicit_dirs,
     system::{mount, unmount},
 };
 
@@ -40,12 +40,12 @@ pub(crate) fn mount_layers(
             layers.len()
         )));
     }
-    for folder in [upper, work, target] {
+    for dir in [upper, work, target] {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o755)
-            .create(folder)
-            .tried(|| format!("create {}", folder.display()))?;
+            .create(dir)
+            .tried(|| format!("create {}", dir.display()))?;
     }
     // The container sees the upper directory's mode at `/`.
     fs::set_permissions(upper, fs::Permissions::from_mode(0o755))
@@ -59,20 +59,20 @@ pub(crate) fn mount_layers(
     };
     let layers = layers.iter().rev().map(|layer| open(layer.as_ref())).collect::<Result<Vec<_>, _>>()?;
     let (upper, work) = (open(upper)?, open(work)?);
-    let name = |folder: &OwnedFd| format!("/proc/self/fd/{}", folder.as_raw_fd());
+    let name = |dir: &OwnedFd| format!("/proc/self/fd/{}", dir.as_raw_fd());
     let lower = layers.iter().map(name).collect::<Vec<_>>().join(":");
     let options = format!("lowerdir={lower},upperdir={},workdir={}", name(&upper), name(&work));
     // A container's own files are gone after a host crash anyway, so nothing needs to be synced.
     mount("overlay".as_ref(), target, "overlay", 0, &format!("{options},volatile"))
         .or_else(|_| mount("overlay".as_ref(), target, "overlay", 0, &options)) // Before Linux 5.10.
         .tried(|| format!("mount an overlay file system on {}", target.display()))?;
-    implicit_folders::inherit(&open(target)?, &layers)
-        .tried(|| "give the image's folders their owners".into())
+    implicit_dirs::inherit(&open(target)?, &layers)
+        .tried(|| "give the image's directories their owners".into())
 }
 
 /// Checks that layers can be mounted in this directory. The error says why not.
-pub(crate) fn try_layers(folder: &Path) -> Result<(), Error> {
-    let probe = folder.join("probe");
+pub(crate) fn try_layers(dir: &Path) -> Result<(), Error> {
+    let probe = dir.join("probe");
     let (lower, target) = (probe.join("lower"), probe.join("target"));
     let clean = || {
         unmount(&target).tried(|| format!("unmount {}", target.display()))?;
@@ -91,7 +91,7 @@ pub(crate) fn try_layers(folder: &Path) -> Result<(), Error> {
 }
 
 /// Opens a directory of a root file system. Symlinks are resolved as in the container.
-pub(crate) fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
+pub(crate) fn open_dir(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(root, flags, Mode::empty())?;
     rustix::fs::openat2(
@@ -104,13 +104,13 @@ pub(crate) fn open_folder(root: &Path, path: &Path) -> Result<OwnedFd, Errno> {
 }
 
 /// Creates a directory of a root file system and its parents, unless they exist.
-pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
+pub(crate) fn make_dir(root: &Path, path: &Path) -> Result<(), Errno> {
     let mut above = PathBuf::from("/");
     for part in path {
         let next = above.join(part);
-        match open_folder(root, &next) {
+        match open_dir(root, &next) {
             Err(Errno::NOENT) => {
-                let (parent, mode) = (open_folder(root, &above)?, Mode::from_raw_mode(0o755));
+                let (parent, mode) = (open_dir(root, &above)?, Mode::from_raw_mode(0o755));
                 rustix::fs::mkdirat(&parent, part, mode)?;
                 // The umask may have removed bits of the mode. An inherited set-gid bit stays.
                 let made = rustix::fs::statat(&parent, part, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -132,12 +132,12 @@ pub(crate) fn make_folder(root: &Path, path: &Path) -> Result<(), Errno> {
 /// A file of a root file system; empty if there is none. Links are followed as in the container.
 pub(crate) fn read_text(root: &Path, path: &str) -> Result<String, Error> {
     let what = || format!("read /{path} of the image");
-    let folder = rustix::fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
-    let folder = folder.tried(|| format!("open the root file system {}", root.display()))?;
+    let dir = rustix::fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+    let dir = dir.tried(|| format!("open the root file system {}", root.display()))?;
     // Without `NONBLOCK`, opening a pipe would wait for its writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let file = match rustix::fs::openat2(&folder, path, flags, Mode::empty(), resolve) {
+    let file = match rustix::fs::openat2(&dir, path, flags, Mode::empty(), resolve) {
         Ok(file) => File::from(file),
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(String::new()),
         Err(error) => return Err(error).tried(what),
@@ -159,10 +159,10 @@ mod tests {
 
     #[test]
     fn links_of_an_image_stay_in_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("root");
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("root");
         fs::create_dir_all(root.join("etc")).unwrap();
-        fs::write(folder.path().join("secret"), "outside").unwrap();
+        fs::write(dir.path().join("secret"), "outside").unwrap();
         fs::write(root.join("secret"), "inside").unwrap();
         symlink("../../../secret", root.join("etc/passwd")).unwrap();
         symlink("loop", root.join("etc/loop")).unwrap();
@@ -173,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_made_inside_the_image_and_not_without_end() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("root");
+    fn directories_are_made_inside_the_image_and_not_without_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("root");
         fs::create_dir(&root).unwrap();
         symlink("..", root.join("up")).unwrap();
-        make_folder(&root, Path::new("/up/new/deep")).unwrap();
-        assert!(root.join("new/deep").is_dir() && !folder.path().join("new").exists());
+        make_dir(&root, Path::new("/up/new/deep")).unwrap();
+        assert!(root.join("new/deep").is_dir() && !dir.path().join("new").exists());
         let endless = format!("/{}", "a".repeat(200)).repeat(1000);
-        assert_eq!(make_folder(&root, Path::new(&endless)), Err(Errno::NAMETOOLONG));
+        assert_eq!(make_dir(&root, Path::new(&endless)), Err(Errno::NAMETOOLONG));
     }
 }

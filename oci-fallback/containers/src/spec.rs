@@ -129,7 +129,8 @@ pub enum RootFs {
     /// Directories with the unpacked layers of an image, the lowest first. They are never written to.
     Layers(Vec<PathBuf>),
     /// One directory that the container reads and writes.
-    Folder(PathBuf),
+    #[serde(rename = "Folder")]
+    Dir(PathBuf),
 }
 
 /// The user of the container's program.

@@ -92,7 +92,7 @@ pub(crate) fn drop_privileges(id: libc::uid_t) -> io::Result<()> {
 pub(crate) fn sleep_for_good(files: &[RawFd]) -> io::Error {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const IS: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-    const ANSWER: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
+    const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
     let step = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
     // 32-bit programs number their system calls differently. There, these two numbers mean calls that are harmless
     // without open files.
@@ -100,8 +100,8 @@ pub(crate) fn sleep_for_good(files: &[RawFd]) -> io::Error {
         step(LOAD, 0, 0, 0), // The call's number.
         step(IS, libc::SYS_close as u32, 1, 0),
         step(IS, libc::SYS_ppoll as u32, 0, 1),
-        step(ANSWER, libc::SECCOMP_RET_ALLOW, 0, 0),
-        step(ANSWER, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32, 0, 0),
+        step(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0),
+        step(RETURN, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32, 0, 0),
     ];
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);

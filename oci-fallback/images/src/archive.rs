@@ -83,7 +83,7 @@ struct Import<'a> {
 }
 
 /// An image in the archive.
-struct Found {
+struct ArchivedImage {
     names: Vec<String>,
     manifest: Vec<u8>,
 }
@@ -162,12 +162,12 @@ impl Import<'_> {
             );
         }
         let mut bytes = Vec::new();
-        self.store.folders().open(&blob.digest)?.read_to_end(&mut bytes)?;
+        self.store.dirs().open(&blob.digest)?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     /// Finds the images of an OCI layout. Entries of one name are one image for several platforms.
-    fn layout(&mut self, index: &[u8]) -> Result<Vec<Found>, PullError> {
+    fn layout(&mut self, index: &[u8]) -> Result<Vec<ArchivedImage>, PullError> {
         let Document::Index(entries) = self.parse(index)? else {
             return Err(self.invalid("index.json is no index"));
         };
@@ -181,7 +181,7 @@ impl Import<'_> {
             if let Document::Index(entries) = self.parse(&manifest)? {
                 manifest = self.choose(&entries)?;
             }
-            found.push(Found { names: name.into_iter().collect(), manifest });
+            found.push(ArchivedImage { names: name.into_iter().collect(), manifest });
         }
         Ok(found)
     }
@@ -194,7 +194,7 @@ impl Import<'_> {
     }
 
     /// Finds the images of `docker save`, and makes the manifests that they don't have.
-    fn docker(&mut self, list: &[u8]) -> Result<Vec<Found>, PullError> {
+    fn docker(&mut self, list: &[u8]) -> Result<Vec<ArchivedImage>, PullError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct Saved {
@@ -212,7 +212,7 @@ impl Import<'_> {
             for path in &saved.layers {
                 let blob = self.needed_file(path)?;
                 let mut head = [0; 2];
-                let is_gzip = self.store.folders().open(&blob.digest)?.read_exact(&mut head).is_ok()
+                let is_gzip = self.store.dirs().open(&blob.digest)?.read_exact(&mut head).is_ok()
                     && head == [0x1f, 0x8b];
                 let kind = if is_gzip { format!("{OCI_LAYER}+gzip") } else { OCI_LAYER.to_owned() };
                 layers.push(json!({"mediaType": kind, "digest": blob.digest, "size": blob.size}));
@@ -223,7 +223,7 @@ impl Import<'_> {
                 "config": {"mediaType": IMAGE_CONFIGS[0], "digest": config.digest, "size": config.size},
                 "layers": layers,
             });
-            found.push(Found {
+            found.push(ArchivedImage {
                 names: saved.repo_tags.unwrap_or_default(),
                 manifest: manifest.to_string().into_bytes(),
             });
@@ -231,7 +231,7 @@ impl Import<'_> {
         Ok(found)
     }
 
-    fn draft(&mut self, found: Found, name: Option<&str>) -> Result<Draft, PullError> {
+    fn draft(&mut self, found: ArchivedImage, name: Option<&str>) -> Result<Draft, PullError> {
         let names = match name {
             Some(name) => vec![name.to_owned()],
             None => {
@@ -256,8 +256,7 @@ impl Import<'_> {
                 self.store.unpack_layer(&shown, layer)?;
             } else {
                 // A damaged archive must not replace a good image of the same name.
-                let (file, limits) =
-                    (self.store.folders().open(&layer.digest)?, &self.store.settings().limits);
+                let (file, limits) = (self.store.dirs().open(&layer.digest)?, &self.store.settings().limits);
                 check(file, &layer.diff_id, limits)
                     .map_err(|error| describe(&shown, &layer.digest, error))?;
             }
@@ -268,7 +267,7 @@ impl Import<'_> {
     /// Makes sure that config and layers are in the store. With `docker save` they already are, under other names.
     fn take_blobs(&mut self, manifest: &Manifest) -> Result<(), PullError> {
         for wanted in manifest.layers.iter().chain([&manifest.config]) {
-            let size = match self.store.folders().open(&wanted.digest) {
+            let size = match self.store.dirs().open(&wanted.digest) {
                 Ok(file) => file.metadata()?.len(),
                 Err(_) => self.blob(&wanted.digest)?.size,
             };
@@ -292,14 +291,14 @@ impl Import<'_> {
 
 /// Stores a file under its digest, as downloads are stored until their image is complete.
 fn take(store: &ImageStore, from: &mut impl Read) -> io::Result<(Blob, Lease)> {
-    let folders = store.folders();
-    let temporary = folders.temporary();
+    let dirs = store.dirs();
+    let temporary = dirs.temporary();
     let mut write = || -> io::Result<_> {
         let mut file = File::create_new(&temporary)?;
         let (mut hash, mut size) = (Sha256::new(), 0);
         copy(from, |bytes| {
             if size % (16 << 20) < bytes.len() as u64 {
-                check_space(&folders.partials, &store.settings().limits)?;
+                check_space(&dirs.partials, &store.settings().limits)?;
             }
             hash.update(bytes);
             size += bytes.len() as u64;
@@ -308,7 +307,7 @@ fn take(store: &ImageStore, from: &mut impl Read) -> io::Result<(Blob, Lease)> {
         file.sync_all()?;
         let digest = format!("sha256:{}", hex::encode(hash.finalize()));
         let lease = store.lease_all(vec![digest.clone()]);
-        std::fs::rename(&temporary, folders.partial(&digest))?;
+        std::fs::rename(&temporary, dirs.partial(&digest))?;
         Ok((Blob { digest, size }, lease))
     };
     write().inspect_err(|_| _ = std::fs::remove_file(&temporary))
@@ -373,7 +372,7 @@ pub(crate) fn save(store: &ImageStore, reference: &str, to: impl Write) -> Resul
     }
     add(&mut archive, &path_of(&package.digest), package.bytes.len() as u64, package.bytes.as_slice())?;
     for blob in package.blobs() {
-        add(&mut archive, &path_of(&blob.digest), blob.size, store.folders().open(&blob.digest)?)?;
+        add(&mut archive, &path_of(&blob.digest), blob.size, store.dirs().open(&blob.digest)?)?;
     }
     archive.into_inner()?.flush()?;
     Ok(())

@@ -22,14 +22,14 @@ use crate::{
     ImageStore, Progress, PullError,
     images::copy,
     manifest::Descriptor,
-    registry::{Failure, Registry},
+    registry::{Registry, RegistryError},
     settings::Limits,
     unpack::check_space,
 };
 
 /// The number of consecutive download attempts that may fail without progress.
 const ATTEMPTS: u32 = 3;
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The minimum number of bytes that a connection must deliver within [`Limits::stall`].
 const LEAST: u64 = 64 << 10;
 /// Bytes written between checks of the disk's free space.
@@ -43,13 +43,13 @@ pub(crate) async fn fetch(
     image: &str,
     progress: &Progress,
 ) -> Result<(), PullError> {
-    let path = store.folders().download(&blob.digest, &registry.origin());
+    let path = store.dirs().download(&blob.digest, &registry.origin());
     let turn = store.download_turn(&path).lock_owned().await;
-    let complete = store.folders().partial(&blob.digest);
+    let complete = store.dirs().partial(&blob.digest);
     let stored = store.content_size(&blob.digest);
     if let Some(size) = stored.filter(|size| *size != blob.size) {
         let reason = format!("{} has {size} bytes, but the manifest says {}", blob.digest, blob.size);
-        return Err(Failure::Refused(reason).pulling(image));
+        return Err(RegistryError::Refused(reason).pulling(image));
     }
     if stored.is_some() || is_complete(complete.clone(), blob.clone()).await? {
         progress.add(blob.size);
@@ -65,11 +65,13 @@ pub(crate) async fn fetch(
         (partial, failure) = transfer(partial, registry, blob, progress).await?;
         let failure = match failure {
             None => break,
-            Some(Failure::NotFound) => Failure::Refused(format!("the registry has no blob {}", blob.digest)),
+            Some(RegistryError::NotFound) => {
+                RegistryError::Refused(format!("the registry has no blob {}", blob.digest))
+            }
             Some(failure) => failure,
         };
         attempts = if partial.size - before >= LEAST { ATTEMPTS } else { attempts - 1 };
-        if attempts == 0 || !matches!(failure, Failure::Interrupted(_)) {
+        if attempts == 0 || !matches!(failure, RegistryError::Interrupted(_)) {
             return Err(failure.pulling(image));
         }
         tracing::debug!(
@@ -79,7 +81,7 @@ pub(crate) async fn fetch(
             ?failure,
             "a download ended early; going on"
         );
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     let (image, blob) = (image.to_owned(), blob.clone());
     blocking(move || partial.finish(&image, &blob, &complete)).await
@@ -116,10 +118,10 @@ async fn transfer(
     registry: &Registry,
     blob: &Descriptor,
     progress: &Progress,
-) -> Result<(Partial, Option<Failure>), PullError> {
+) -> Result<(Partial, Option<RegistryError>), PullError> {
     let (from, stall) = (partial.size, partial.limits.stall);
     let (begins, mut stream) = match registry.blob(&blob.digest, from).await {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(failure) => return Ok((partial, Some(failure))),
     };
     // Disks and hashes block, so they have a thread of their own.
@@ -135,10 +137,12 @@ async fn transfer(
         }
         let mut chunk = match timeout_at(deadline, stream.next()).await {
             Err(_) => {
-                break Some(Failure::Interrupted(format!("less than {LEAST} bytes arrived in {stall:?}")));
+                break Some(RegistryError::Interrupted(format!(
+                    "less than {LEAST} bytes arrived in {stall:?}"
+                )));
             }
             Ok(None) => {
-                break Some(Failure::Interrupted(format!(
+                break Some(RegistryError::Interrupted(format!(
                     "{} ended after {at} of {} bytes",
                     blob.digest, blob.size
                 )));
@@ -152,7 +156,7 @@ async fn transfer(
         let chunk = chunk.split_off(repeated as usize);
         at += chunk.len() as u64;
         if at > blob.size {
-            break Some(Failure::Refused(format!("{} is longer than announced", blob.digest)));
+            break Some(RegistryError::Refused(format!("{} is longer than announced", blob.digest)));
         }
         progress.add(chunk.len() as u64);
         if arrived >= LEAST {

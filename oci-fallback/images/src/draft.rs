@@ -43,7 +43,7 @@ impl Draft {
     ) -> Result<Self, PullError> {
         let read = |digest: &str| -> io::Result<Vec<u8>> {
             let mut content = Vec::new();
-            store.folders().open(digest)?.read_to_end(&mut content)?;
+            store.dirs().open(digest)?.read_to_end(&mut content)?;
             Ok(content)
         };
         let spin = manifest.spin_application().map(|application| read(&application.digest)).transpose()?;
@@ -106,7 +106,7 @@ impl Draft {
 
     fn check_wasm(&self, digest: &str) -> Result<(), PullError> {
         let mut head = [0; 4];
-        match self.store.folders().open(digest)?.read_exact(&mut head) {
+        match self.store.dirs().open(digest)?.read_exact(&mut head) {
             Ok(()) if head == *b"\0asm" => Ok(()),
             _ => Err(self.invalid("its layer is not a WebAssembly file".to_owned())),
         }
@@ -129,7 +129,7 @@ impl Draft {
     fn extract(&self, layer: &str, program: Option<&str>) -> Result<Option<VerifiedFile>, PullError> {
         let limits = Limits { unpacked_bytes: MAX_WASM, ..self.store.settings().limits.clone() };
         let mut found = None;
-        let archive = self.store.folders().open(layer)?;
+        let archive = self.store.dirs().open(layer)?;
         let read = read_entries(archive, &limits, |entry, _| {
             let path = archive_path(&String::from_utf8_lossy(&entry.path_bytes()));
             let is_wanted = match program {
@@ -161,7 +161,7 @@ pub(crate) fn store_document(store: &ImageStore, bytes: &[u8]) -> io::Result<Str
     use sha2::Digest;
     let digest = format!("sha256:{}", hex::encode(sha2::Sha256::digest(bytes)));
     if store.content_size(&digest).is_none() {
-        write_file(&store.folders().temporary(), &store.folders().partial(&digest), bytes)?;
+        write_file(&store.dirs().temporary(), &store.dirs().partial(&digest), bytes)?;
     }
     Ok(digest)
 }

@@ -99,32 +99,34 @@ impl Host {
     ///
     /// # Errors
     /// A text that names the file and what is wrong with it.
-    pub(crate) fn of(reference: &Reference, folders: &[PathBuf]) -> Result<Vec<Self>, String> {
+    pub(crate) fn of(reference: &Reference, dirs: &[PathBuf]) -> Result<Vec<Self>, String> {
         let registry = reference.registry();
-        let named = folders.iter().map(|folder| folder.join(registry));
-        let default = folders.iter().map(|folder| folder.join("_default"));
-        let Some(folder) = named.chain(default).find(|folder| folder.is_dir()) else {
+        let named = dirs.iter().map(|config_dir| config_dir.join(registry));
+        let default = dirs.iter().map(|config_dir| config_dir.join("_default"));
+        let Some(config_dir) = named.chain(default).find(|config_dir| config_dir.is_dir()) else {
             return Ok(Vec::from_iter(Self::registry(reference, None, &Entry::default(), Path::new(""))?));
         };
-        let path = folder.join("hosts.toml");
+        let path = config_dir.join("hosts.toml");
         let wrong = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
         let file: File = match fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).map_err(|error| wrong(&error))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let entry =
-                    Entry::of_files(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-                return Ok(Vec::from_iter(Self::registry(reference, None, &entry, &folder)?));
+                let entry = Entry::of_files(&config_dir)
+                    .map_err(|error| format!("{}: {error}", config_dir.display()))?;
+                return Ok(Vec::from_iter(Self::registry(reference, None, &entry, &config_dir)?));
             }
             Err(error) => return Err(wrong(&error)),
         };
         let mut hosts = Vec::new();
         for (url, entry) in file.host {
             let entry: Entry = entry.try_into().map_err(|error| wrong(&error))?;
-            let host = Self::new(url, &entry, &folder).map_err(|error| wrong(&error))?;
+            let host = Self::new(url, &entry, &config_dir).map_err(|error| wrong(&error))?;
             hosts.extend(host.map(|host| Self { is_mirror: true, ..host }));
         }
         let entry: Entry = file.rest.try_into().map_err(|error| wrong(&error))?;
-        hosts.extend(Self::registry(reference, file.server, &entry, &folder).map_err(|error| wrong(&error))?);
+        hosts.extend(
+            Self::registry(reference, file.server, &entry, &config_dir).map_err(|error| wrong(&error))?,
+        );
         Ok(hosts)
     }
 
@@ -133,18 +135,18 @@ impl Host {
         reference: &Reference,
         url: Option<String>,
         entry: &Entry,
-        folder: &Path,
+        config_dir: &Path,
     ) -> Result<Option<Self>, String> {
         let registry = reference.resolve_registry();
         let has_tls_settings = !entry.ca.all().is_empty() || !entry.client.all().is_empty();
         // The settings for all registries say nothing about this one's protocol.
-        let has_tls = has_tls_settings && !folder.ends_with("_default");
+        let has_tls = has_tls_settings && !config_dir.ends_with("_default");
         let scheme = if is_loopback(registry) && !has_tls { "http" } else { "https" };
-        Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, folder)
+        Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, config_dir)
     }
 
     /// `None` if the host may not be used for pulls.
-    fn new(url: String, entry: &Entry, folder: &Path) -> Result<Option<Self>, String> {
+    fn new(url: String, entry: &Entry, config_dir: &Path) -> Result<Option<Self>, String> {
         let may =
             |what: &str| entry.capabilities.as_ref().is_none_or(|may| may.iter().any(|may| may == what));
         if !may("pull") {
@@ -153,7 +155,7 @@ impl Host {
         Ok(Some(Self {
             url: if url.contains("://") { url } else { format!("https://{url}") },
             has_api_path: entry.override_path,
-            tls: entry.tls(folder)?,
+            tls: entry.tls(config_dir)?,
             headers: entry.headers()?,
             is_mirror: false,
             resolves: may("resolve"),
@@ -169,8 +171,8 @@ impl Host {
 
 impl Entry {
     /// The settings of a directory without `hosts.toml`, from the names of its files.
-    fn of_files(folder: &Path) -> io::Result<Self> {
-        let mut files = fs::read_dir(folder)?
+    fn of_files(config_dir: &Path) -> io::Result<Self> {
+        let mut files = fs::read_dir(config_dir)?
             .map(|file| Ok(file?.file_name().into()))
             .collect::<io::Result<Vec<PathBuf>>>()?;
         files.sort();
@@ -185,21 +187,21 @@ impl Entry {
         })
     }
 
-    fn tls(&self, folder: &Path) -> Result<ClientConfig, String> {
+    fn tls(&self, config_dir: &Path) -> Result<ClientConfig, String> {
         let builder = if self.skip_verify {
             naru_trust::unverified_tls()
         } else {
-            let authorities = read_all(folder, self.ca.all())?;
-            naru_trust::client_tls_with_native(&authorities)
-                .map_err(|error| about(folder, self.ca.all(), &error))?
+            let ca_certs = read_all(config_dir, self.ca.all())?;
+            naru_trust::client_tls_with_native(&ca_certs)
+                .map_err(|error| about(config_dir, self.ca.all(), &error))?
         };
         let mut config = match self.client.all() {
             [] => builder.with_no_client_auth(),
             [files] => {
                 let wrong = |error: &dyn std::fmt::Display| {
-                    about(folder, files.all(), &format!("no certificate with its key: {error}"))
+                    about(config_dir, files.all(), &format!("no certificate with its key: {error}"))
                 };
-                let pem = read_all(folder, files.all())?;
+                let pem = read_all(config_dir, files.all())?;
                 let chain = CertificateDer::pem_slice_iter(&pem)
                     .collect::<Result<_, _>>()
                     .map_err(|error| wrong(&error))?;
@@ -230,17 +232,17 @@ impl Entry {
 }
 
 /// The concatenated lines of these files.
-fn read_all(folder: &Path, files: &[PathBuf]) -> Result<Vec<u8>, String> {
+fn read_all(config_dir: &Path, files: &[PathBuf]) -> Result<Vec<u8>, String> {
     let mut lines = Vec::new();
-    for file in files.iter().filter(|file| !file.as_os_str().is_empty()).map(|file| folder.join(file)) {
+    for file in files.iter().filter(|file| !file.as_os_str().is_empty()).map(|file| config_dir.join(file)) {
         lines.extend(fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?);
         lines.push(b'\n');
     }
     Ok(lines)
 }
 
-fn about(folder: &Path, files: &[PathBuf], problem: &str) -> String {
-    let files: Vec<_> = files.iter().map(|file| folder.join(file).display().to_string()).collect();
+fn about(config_dir: &Path, files: &[PathBuf], problem: &str) -> String {
+    let files: Vec<_> = files.iter().map(|file| config_dir.join(file).display().to_string()).collect();
     format!("{}: {problem}", files.join(", "))
 }
 
@@ -251,8 +253,8 @@ mod tests {
     #[test]
     fn mirrors_come_in_the_order_of_the_file_and_the_registry_last() {
         #[track_caller]
-        fn check(folder: &Path, image: &str, expected: &[&str]) {
-            let hosts = Host::of(&image.parse().unwrap(), &[folder.to_owned()]).unwrap();
+        fn check(config_dir: &Path, image: &str, expected: &[&str]) {
+            let hosts = Host::of(&image.parse().unwrap(), &[config_dir.to_owned()]).unwrap();
             assert_eq!(hosts.iter().map(Host::api).collect::<Vec<_>>(), expected);
         }
         let dir = tempfile::tempdir().unwrap();

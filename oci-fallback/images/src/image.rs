@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use crate::{manifest::LinuxConfig, record::Folders};
+use crate::{manifest::LinuxConfig, record::StoreDirs};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageKind {
@@ -30,7 +30,7 @@ pub struct LinuxImage {
 }
 
 impl LinuxImage {
-    pub(crate) fn new(config: &LinuxConfig, folders: &Folders) -> Self {
+    pub(crate) fn new(config: &LinuxConfig, dirs: &StoreDirs) -> Self {
         // overlayfs rejects a directory that is listed twice. The upper occurrence hides the lower one anyway.
         let is_last = |at: usize| {
             let layer = &config.layers[at];
@@ -38,7 +38,7 @@ impl LinuxImage {
         };
         let layers = (0..config.layers.len()).filter(|at| is_last(*at));
         Self {
-            layers: layers.map(|at| folders.layer(&config.layers[at].diff_id)).collect(),
+            layers: layers.map(|at| dirs.layer(&config.layers[at].diff_id)).collect(),
             architecture: config.architecture.clone(),
             stop_signal: config.stop_signal.clone(),
             exposed_ports: config.exposed_ports.clone(),

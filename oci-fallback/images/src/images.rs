@@ -22,7 +22,7 @@ use crate::{
     manifest::Layer,
     pending_file::VerifiedFile,
     pull, push,
-    record::{Folders, Record, sync_folder},
+    record::{Record, StoreDirs, sync_dir},
     reference::{candidates, digest_of, is_same_repository, parse},
     unpack,
 };
@@ -31,11 +31,11 @@ use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_par
 /// A directory of images. Clones share it, also between threads.
 #[derive(Clone)]
 pub struct ImageStore {
-    shared: Arc<Shared>,
+    shared: Arc<ImageStoreInner>,
 }
 
-struct Shared {
-    folders: Arc<Folders>,
+struct ImageStoreInner {
+    dirs: Arc<StoreDirs>,
     settings: Settings,
     /// Locked while the index on disk changes, and never across `.await`.
     index: Mutex<Index>,
@@ -71,7 +71,7 @@ struct Use {
 /// Keeps an image's content on disk, even if the image loses its names or is removed. Running containers and pulls each
 /// hold one. Leases are lost when the process exits: take new ones for containers that outlived it.
 pub struct Lease {
-    shared: Arc<Shared>,
+    shared: Arc<ImageStoreInner>,
     digests: Vec<String>,
 }
 
@@ -84,17 +84,17 @@ impl ImageStore {
     }
 
     pub fn open_with(dir: &Path, settings: Settings) -> Result<Self, PullError> {
-        let folders = Folders::prepare(dir)?;
+        let dirs = StoreDirs::prepare(dir)?;
         let mut index = Index::default();
         let losers: Vec<_> =
-            Record::read_all(&folders)?.into_iter().flat_map(|record| index.insert(record)).collect();
+            Record::read_all(&dirs)?.into_iter().flat_map(|record| index.insert(record)).collect();
         for digest in losers {
-            save_or_remove(&folders, &mut index, &digest)?;
+            save_or_remove(&dirs, &mut index, &digest)?;
         }
-        remove_orphans(&folders, &mut index)?;
+        remove_orphans(&dirs, &mut index)?;
         delete(std::mem::take(&mut index.trash));
-        let shared = Shared {
-            folders: Arc::new(folders),
+        let shared = ImageStoreInner {
+            dirs: Arc::new(dirs),
             settings,
             index: Mutex::new(index),
             downloads: Turns::default(),
@@ -107,12 +107,12 @@ impl ImageStore {
     /// Finds an image by a name, as users write it, or by its digest.
     pub fn get(&self, reference: &str) -> Option<Image> {
         let index = self.index();
-        Some(index.find(reference)?.image(&self.shared.folders))
+        Some(index.find(reference)?.image(&self.shared.dirs))
     }
 
     /// All images, sorted by digest. An image without names is one that a container still uses.
     pub fn list(&self) -> Vec<Image> {
-        self.index().records.values().map(|record| record.image(&self.shared.folders)).collect()
+        self.index().records.values().map(|record| record.image(&self.shared.dirs)).collect()
     }
 
     /// Pulls an image and verifies its digests. Content that is already stored is not downloaded again. From an index,
@@ -165,7 +165,7 @@ impl ImageStore {
 
     /// Begins to receive a Wasm file, or an archive with one image, in chunks.
     pub fn receive(&self) -> Result<PendingFile, PullError> {
-        Ok(PendingFile::new(self.clone(), Arc::clone(&self.shared.folders))?)
+        Ok(PendingFile::new(self.clone(), Arc::clone(&self.shared.dirs))?)
     }
 
     /// Compares an image's content with its digest, once per process, because disks can damage it. A damaged
@@ -175,7 +175,7 @@ impl ImageStore {
             return Ok(());
         }
         let mut hash = Sha256::new();
-        let mut file = File::open(self.shared.folders.blob(&image.content_digest))?;
+        let mut file = File::open(self.shared.dirs.blob(&image.content_digest))?;
         copy(&mut file, |bytes| {
             hash.update(bytes);
             Ok(())
@@ -206,7 +206,7 @@ impl ImageStore {
             if self.settings().keeps_layers_packed {
                 return Some("this store keeps layers packed".to_owned());
             }
-            unpack::probe(&self.shared.folders.temporary()).err()
+            unpack::probe(&self.shared.dirs.temporary()).err()
         };
         self.shared.unpack_obstacle.get_or_init(probe).as_deref()
     }
@@ -255,22 +255,22 @@ impl ImageStore {
         least_age: Duration,
     ) -> Result<Vec<Image>, PullError> {
         let mut kept = HashSet::new();
-        self.change(|index, folders| {
+        self.change(|index, dirs| {
             for reference in in_use {
                 if let Some(digest) = index.find(reference).map(|record| record.digest.clone()) {
                     index.touch(&digest);
                     kept.insert(digest);
                 }
             }
-            remove_nameless(folders, index, &kept)?;
-            remove_orphans(folders, index)
+            remove_nameless(dirs, index, &kept)?;
+            remove_orphans(dirs, index)
         })?;
         if self.free_bytes()? < until_free_bytes {
             self.change(remove_partials)?;
         }
         let mut removed = Vec::new();
         while self.free_bytes()? < until_free_bytes {
-            match self.change(|index, folders| remove_oldest(index, folders, &kept, least_age))? {
+            match self.change(|index, dirs| remove_oldest(index, dirs, &kept, least_age))? {
                 Some(image) => removed.push(image),
                 None => break,
             }
@@ -282,8 +282,8 @@ impl ImageStore {
         &self.shared.settings
     }
 
-    pub(crate) fn folders(&self) -> &Arc<Folders> {
-        &self.shared.folders
+    pub(crate) fn dirs(&self) -> &Arc<StoreDirs> {
+        &self.shared.dirs
     }
 
     /// The size in bytes of a file that belongs to some image.
@@ -295,9 +295,7 @@ impl ImageStore {
 
     /// Removes all that failed pulls have left.
     pub(crate) fn remove_unfinished(&self) -> Result<(), PullError> {
-        self.change(|index, folders| {
-            remove_partials(index, folders).and_then(|()| remove_orphans(folders, index))
-        })
+        self.change(|index, dirs| remove_partials(index, dirs).and_then(|()| remove_orphans(dirs, index)))
     }
 
     pub(crate) fn record(&self, reference: &str) -> Result<Record, PullError> {
@@ -321,22 +319,22 @@ impl ImageStore {
 
     /// Unpacks a layer, unless that was done before. `image` is for messages.
     pub(crate) fn unpack_layer(&self, image: &str, layer: &Layer) -> Result<(), PullError> {
-        let folders = &self.shared.folders;
-        let folder = folders.layer(&layer.diff_id);
+        let dirs = &self.shared.dirs;
+        let dir = dirs.layer(&layer.diff_id);
         let turn = self.shared.unpacking.of(&layer.diff_id);
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
-        if folder.exists() {
+        if dir.exists() {
             return Ok(());
         }
         if let Some(reason) = self.unpack_obstacle() {
             return Err(PullError::Unsupported { image: image.to_owned(), reason: reason.to_owned() });
         }
-        let temporary = folders.temporary();
-        let unpacked = folders
+        let temporary = dirs.temporary();
+        let unpacked = dirs
             .open(&layer.digest)
             .and_then(|file| unpack::unpack(file, &temporary, &layer.diff_id, &self.settings().limits))
-            .and_then(|()| fs::rename(&temporary, &folder))
-            .and_then(|()| sync_folder(&folders.layers));
+            .and_then(|()| fs::rename(&temporary, &dir))
+            .and_then(|()| sync_dir(&dirs.layers));
         unpacked.map_err(|error| {
             delete(vec![temporary]);
             unpack::describe(image, &layer.digest, error)
@@ -346,37 +344,37 @@ impl ImageStore {
     /// Adds an image to the index. Its content is `content`, was downloaded, or is already stored. Other
     /// images lose the names that this one has.
     pub(crate) fn file(&self, mut record: Record, content: Option<VerifiedFile>) -> Result<Image, PullError> {
-        self.change(|index, folders| {
+        self.change(|index, dirs| {
             content.map_or(Ok(()), VerifiedFile::move_into_store)?;
             for (digest, _) in record.content() {
-                let blob = folders.blob(digest);
+                let blob = dirs.blob(digest);
                 if blob.exists() {
-                    _ = fs::remove_file(folders.partial(digest)); // Two registries may have sent the blob.
+                    _ = fs::remove_file(dirs.partial(digest)); // Two registries may have sent the blob.
                 } else {
-                    fs::rename(folders.partial(digest), blob)?;
+                    fs::rename(dirs.partial(digest), blob)?;
                 }
             }
-            sync_folder(&folders.blobs)?;
+            sync_dir(&dirs.blobs)?;
             if let Some(known) = index.records.get(&record.digest) {
                 merge(&mut record.names, &known.names);
                 merge(&mut record.repo_digests, &known.repo_digests);
             }
             index.sequence += 1;
             record.sequence = index.sequence;
-            record.write(folders)?;
-            let image = record.image(folders);
+            record.write(dirs)?;
+            let image = record.image(dirs);
             index.touch(&image.digest);
             for digest in index.insert(record) {
-                save_or_remove(folders, index, &digest)?;
+                save_or_remove(dirs, index, &digest)?;
             }
             Ok(image)
         })
     }
 
     fn rename(&self, digest: &str, names: Vec<String>) -> Result<(), PullError> {
-        self.change(|index, folders| {
+        self.change(|index, dirs| {
             index.set_names(digest, names);
-            save_or_remove(folders, index, digest)
+            save_or_remove(dirs, index, digest)
         })
     }
 
@@ -385,16 +383,16 @@ impl ImageStore {
     }
 
     fn free_bytes(&self) -> std::io::Result<u64> {
-        free_bytes(&self.shared.folders.blobs)
+        free_bytes(&self.shared.dirs.blobs)
     }
 
     /// Changes the index, and deletes removed layers after it is unlocked.
     fn change<T>(
         &self,
-        change: impl FnOnce(&mut Index, &Folders) -> Result<T, PullError>,
+        change: impl FnOnce(&mut Index, &StoreDirs) -> Result<T, PullError>,
     ) -> Result<T, PullError> {
         let mut index = self.index();
-        let result = change(&mut index, &self.shared.folders);
+        let result = change(&mut index, &self.shared.dirs);
         let trash = std::mem::take(&mut index.trash);
         drop(index);
         delete(trash);
@@ -416,7 +414,7 @@ impl Drop for Lease {
             }
             // An image that lost its names meanwhile is removed now.
             if index.records.get(digest).is_some_and(|record| record.names.is_empty())
-                && let Err(error) = save_or_remove(&self.shared.folders, &mut index, digest)
+                && let Err(error) = save_or_remove(&self.shared.dirs, &mut index, digest)
             {
                 tracing::warn!(image = digest, %error, "cannot remove an image that nobody uses");
             }
@@ -490,8 +488,8 @@ impl Index {
     }
 }
 
-pub(crate) fn free_bytes(folder: &Path) -> std::io::Result<u64> {
-    let disk = rustix::fs::statvfs(folder)?;
+pub(crate) fn free_bytes(dir: &Path) -> std::io::Result<u64> {
+    let disk = rustix::fs::statvfs(dir)?;
     Ok(disk.f_bavail * disk.f_frsize)
 }
 
@@ -560,8 +558,8 @@ mod tests {
         fn import(&self, store: &ImageStore, name: &str, text: &str) -> Image {
             store.import(name, &self.write(&wasm(text)), None).unwrap()
         }
-        fn count(&self, folder: &str) -> usize {
-            fs::read_dir(self.dir.path().join("store").join(folder)).unwrap().count()
+        fn count(&self, dir: &str) -> usize {
+            fs::read_dir(self.dir.path().join("store").join(dir)).unwrap().count()
         }
     }
 
@@ -635,7 +633,7 @@ mod tests {
         let store = files.store();
         let damaged = files.import(&store, "damaged", "a");
         files.import(&store, "sound", "b");
-        fs::write(store.shared.folders.record(&damaged.digest), b"{\"digest\":").unwrap();
+        fs::write(store.shared.dirs.record(&damaged.digest), b"{\"digest\":").unwrap();
         let store = files.store();
         assert!(store.get("damaged").is_none() && store.get("sound").is_some());
         // The content was removed, too, and can be imported again.
@@ -649,13 +647,13 @@ mod tests {
         let files = Files::new();
         let image = files.import(&files.store(), "hello", "abc");
         let store = files.store();
-        fs::write(store.shared.folders.blob(&image.digest), wasm("abd")).unwrap();
+        fs::write(store.shared.dirs.blob(&image.digest), wasm("abd")).unwrap();
         assert!(store.verify(&image).unwrap_err().to_string().contains("damaged"));
         assert!(store.get("hello").is_none());
         // Truncated content is detected when the store opens.
         let image = files.import(&store, "hello", "abc");
         store.verify(&image).unwrap();
-        fs::write(store.shared.folders.blob(&image.digest), b"\0asm").unwrap();
+        fs::write(store.shared.dirs.blob(&image.digest), b"\0asm").unwrap();
         assert!(files.store().get("hello").is_none());
     }
 
@@ -685,7 +683,7 @@ mod tests {
         // The state after a crash between writing the second entry and taking the name from the first.
         let mut record = store.index().records[&first.digest].clone();
         record.names.push("hello".to_owned());
-        record.write(&store.shared.folders).unwrap();
+        record.write(&store.shared.dirs).unwrap();
         let store = files.store();
         assert_eq!(store.get("hello").unwrap().digest, second.digest);
         assert_eq!(store.get("first").unwrap().names, ["first"]);

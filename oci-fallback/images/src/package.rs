@@ -30,7 +30,7 @@ impl Package {
             bytes
         } else {
             let mut bytes = Vec::new();
-            store.folders().open(&record.digest)?.read_to_end(&mut bytes)?;
+            store.dirs().open(&record.digest)?.read_to_end(&mut bytes)?;
             bytes
         };
         let lease = store.lease_all(leased);
@@ -58,7 +58,7 @@ impl Package {
 /// which is kept in the store for now. The same file always gives the same artifact.
 fn wasm_artifact(store: &ImageStore, record: &Record) -> Result<(Vec<u8>, String), PullError> {
     let mut head = [0; 8];
-    store.folders().open(&record.content_digest)?.read_exact(&mut head)?;
+    store.dirs().open(&record.content_digest)?.read_exact(&mut head)?;
     // Modules have version 1. Components have their own version, and a marker in the field's last two bytes.
     let os = if head[6] == 0 { "wasip1" } else { "wasip2" };
     let config =

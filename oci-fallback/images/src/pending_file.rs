@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     Image, ImageStore, PullError, archive,
     manifest::RunConfig,
-    record::{Folders, Record},
+    record::{Record, StoreDirs},
     reference::check_pin,
 };
 
@@ -22,7 +22,7 @@ const MAGIC: &[u8] = b"\0asm";
 /// A file that is being received. If dropped early, it is removed.
 pub struct PendingFile {
     store: ImageStore,
-    folders: Arc<Folders>,
+    dirs: Arc<StoreDirs>,
     path: PathBuf,
     file: File,
     hash: Sha256,
@@ -31,10 +31,10 @@ pub struct PendingFile {
 }
 
 impl PendingFile {
-    pub(crate) fn new(store: ImageStore, folders: Arc<Folders>) -> io::Result<Self> {
-        let path = folders.temporary();
+    pub(crate) fn new(store: ImageStore, dirs: Arc<StoreDirs>) -> io::Result<Self> {
+        let path = dirs.temporary();
         let file = File::create_new(&path)?;
-        Ok(Self { store, folders, path, file, hash: Sha256::new(), head: Vec::new(), size: 0 })
+        Ok(Self { store, dirs, path, file, hash: Sha256::new(), head: Vec::new(), size: 0 })
     }
 
     pub fn size(&self) -> u64 {
@@ -118,7 +118,7 @@ impl VerifiedFile {
     /// Moves the content to its final place. Call it with the index locked, so that a removal cannot interfere, and
     /// flush the directory afterwards.
     pub(crate) fn move_into_store(self) -> io::Result<()> {
-        fs::rename(&self.pending.path, self.pending.folders.blob(&self.digest))
+        fs::rename(&self.pending.path, self.pending.dirs.blob(&self.digest))
     }
 }
 

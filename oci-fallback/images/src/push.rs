@@ -12,13 +12,13 @@ use crate::{
     manifest::Descriptor,
     package::Package,
     reference::parse,
-    registry::{Access, Failure, Registry},
+    registry::{Access, Registry, RegistryError},
 };
 
 /// Blobs that are uploaded at once.
 const PARALLEL: usize = 4;
 /// The base timeout of every upload, and the minimum speed in bytes per second for long ones.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const LEAST_SPEED: u64 = 64 << 10;
 
 pub(crate) async fn push(
@@ -57,28 +57,30 @@ async fn upload(
     registry: &Registry,
     blob: &Descriptor,
     progress: &Progress,
-) -> Result<(), Failure> {
+) -> Result<(), RegistryError> {
     if in_time(store, registry.has_blob(&blob.digest)).await? {
         progress.add(blob.size);
         return Ok(());
     }
-    let file = store.folders().open(&blob.digest);
-    let file = file.map_err(|error| Failure::Refused(format!("{} is missing here: {error}", blob.digest)))?;
+    let file = store.dirs().open(&blob.digest);
+    let file =
+        file.map_err(|error| RegistryError::Refused(format!("{} is missing here: {error}", blob.digest)))?;
     let progress = progress.clone();
     let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(file), 128 * 1024)
         .inspect_ok(move |chunk| progress.add(chunk.len() as u64));
     let upload = registry.upload(&blob.digest, blob.size, reqwest::Body::wrap_stream(chunks));
-    let limit = PATIENCE + Duration::from_secs(blob.size / LEAST_SPEED);
-    let late = |_| Failure::Interrupted(format!("uploading {} took longer than {limit:?}", blob.digest));
+    let limit = TIMEOUT + Duration::from_secs(blob.size / LEAST_SPEED);
+    let late =
+        |_| RegistryError::Interrupted(format!("uploading {} took longer than {limit:?}", blob.digest));
     tokio::time::timeout(limit, upload).await.map_err(late)?
 }
 
 /// Applies the timeout of a short request, which may have to authenticate first.
 async fn in_time<T>(
     store: &ImageStore,
-    request: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    request: impl Future<Output = Result<T, RegistryError>>,
+) -> Result<T, RegistryError> {
     let limit = 2 * store.settings().limits.stall;
-    let late = |_| Failure::Interrupted(format!("the registry did not answer within {limit:?}"));
+    let late = |_| RegistryError::Interrupted(format!("the registry did not respond within {limit:?}"));
     tokio::time::timeout(limit, request).await.map_err(late)?
 }

@@ -51,10 +51,10 @@ pub(crate) struct Blob {
 }
 
 impl Record {
-    pub(crate) fn image(&self, folders: &Folders) -> Image {
+    pub(crate) fn image(&self, dirs: &StoreDirs) -> Image {
         let kind = match &self.linux {
-            None => ImageKind::Wasm { file: folders.blob(&self.content_digest) },
-            Some(config) => ImageKind::Linux(LinuxImage::new(config, folders)),
+            None => ImageKind::Wasm { file: dirs.blob(&self.content_digest) },
+            Some(config) => ImageKind::Linux(LinuxImage::new(config, dirs)),
         };
         Image {
             digest: self.digest.clone(),
@@ -83,20 +83,20 @@ impl Record {
     }
 
     /// Writes the entry. It is flushed to disk when this returns.
-    pub(crate) fn write(&self, folders: &Folders) -> io::Result<()> {
-        write_file(&folders.temporary(), &folders.record(&self.digest), &serde_json::to_vec(self)?)?;
-        sync_folder(&folders.records)
+    pub(crate) fn write(&self, dirs: &StoreDirs) -> io::Result<()> {
+        write_file(&dirs.temporary(), &dirs.record(&self.digest), &serde_json::to_vec(self)?)?;
+        sync_dir(&dirs.records)
     }
 
     /// Reads all valid entries, the oldest first. Damaged ones are logged and renamed.
-    pub(crate) fn read_all(folders: &Folders) -> io::Result<Vec<Self>> {
+    pub(crate) fn read_all(dirs: &StoreDirs) -> io::Result<Vec<Self>> {
         let mut records = Vec::new();
-        for entry in fs::read_dir(&folders.records)? {
+        for entry in fs::read_dir(&dirs.records)? {
             let path = entry?.path();
             if path.extension().is_none_or(|extension| extension != "json") {
                 continue;
             }
-            match Self::read(&path, folders) {
+            match Self::read(&path, dirs) {
                 Ok(record) => records.push(record),
                 Err(reason) => {
                     tracing::warn!(entry = %path.display(), reason, "an image's entry is damaged; renamed it");
@@ -108,18 +108,18 @@ impl Record {
         Ok(records)
     }
 
-    fn read(path: &Path, folders: &Folders) -> Result<Self, String> {
+    fn read(path: &Path, dirs: &StoreDirs) -> Result<Self, String> {
         let bytes = fs::read(path).map_err(|error| error.to_string())?;
         let record: Self = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
         let digests = record.content().map(|(digest, _)| digest).chain(record.diff_ids());
         if !digests.chain([record.digest.as_str()]).all(is_digest) {
             return Err("it contains an invalid digest".to_owned());
         }
-        if folders.record(&record.digest) != path {
+        if dirs.record(&record.digest) != path {
             return Err(format!("it is for the image {} instead of the one in its file name", record.digest));
         }
         for (digest, size) in record.content() {
-            match fs::metadata(folders.blob(digest)).map(|metadata| metadata.len()) {
+            match fs::metadata(dirs.blob(digest)).map(|metadata| metadata.len()) {
                 Ok(length) if length == size => {}
                 Ok(length) => return Err(format!("its content has {length} bytes instead of {size}")),
                 Err(error) => return Err(format!("its content is missing: {error}")),
@@ -131,7 +131,7 @@ impl Record {
 
 /// The directories of an image store.
 #[derive(Debug)]
-pub(crate) struct Folders {
+pub(crate) struct StoreDirs {
     pub records: PathBuf,
     pub blobs: PathBuf,
     /// Downloads that aren't complete, or complete ones whose image isn't.
@@ -142,10 +142,10 @@ pub(crate) struct Folders {
     next: AtomicU64,
 }
 
-impl Folders {
+impl StoreDirs {
     /// Creates missing directories, and removes temporary files of an earlier process and old downloads.
     pub(crate) fn prepare(root: &Path) -> io::Result<Self> {
-        let folders = Self {
+        let dirs = Self {
             records: root.join("images"),
             blobs: root.join("blobs").join("sha256"),
             partials: root.join("partial"),
@@ -153,26 +153,24 @@ impl Folders {
             temporaries: root.join("tmp"),
             next: AtomicU64::new(0),
         };
-        if folders.temporaries.exists() {
-            naru_files::guest_files::remove(&folders.temporaries)?;
+        if dirs.temporaries.exists() {
+            naru_files::guest_files::remove(&dirs.temporaries)?;
         }
-        for folder in
-            [&folders.records, &folders.blobs, &folders.partials, &folders.layers, &folders.temporaries]
-        {
-            fs::create_dir_all(folder)?;
+        for dir in [&dirs.records, &dirs.blobs, &dirs.partials, &dirs.layers, &dirs.temporaries] {
+            fs::create_dir_all(dir)?;
         }
         // Layers have set-uid programs, which users of this host must not reach.
-        for folder in [&folders.layers, &folders.temporaries] {
-            fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
+        for dir in [&dirs.layers, &dirs.temporaries] {
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
         }
-        for entry in fs::read_dir(&folders.partials)? {
+        for entry in fs::read_dir(&dirs.partials)? {
             let entry = entry?;
             let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
             if age > PARTIAL_LIFETIME {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok(folders)
+        Ok(dirs)
     }
 
     pub(crate) fn temporary(&self) -> PathBuf {
@@ -231,8 +229,8 @@ pub(crate) fn is_digest(text: &str) -> bool {
     })
 }
 
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 fn hexadecimal(digest: &str) -> &str {

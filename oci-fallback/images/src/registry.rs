@@ -34,7 +34,7 @@ const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Why a request to a registry failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum RegistryError {
     NotFound,
     /// There is no connection.
     Unreachable(String),
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     Refused(String),
 }
 
-impl Failure {
+impl RegistryError {
     pub(crate) fn pulling(self, image: &str) -> PullError {
         let image = image.to_owned();
         match self {
@@ -62,7 +62,7 @@ impl Failure {
     }
 }
 
-impl From<reqwest::Error> for Failure {
+impl From<reqwest::Error> for RegistryError {
     fn from(error: reqwest::Error) -> Self {
         let mut reason = chain(&error);
         // The TLS error is wrapped in I/O errors, which expose only its text.
@@ -70,7 +70,7 @@ impl From<reqwest::Error> for Failure {
             reason += "; the registry seems to speak plain HTTP: write `server = \"http://…\"` into \
                        /etc/naru/certs.d/REGISTRY/hosts.toml";
         } else if reason.contains("UnknownIssuer") || reason.contains("CaUsedAsEndEntity") {
-            reason += "; to trust its authority, put that certificate into /etc/naru/certs.d/REGISTRY/ca.crt";
+            reason += "; to trust its CA, put that certificate into /etc/naru/certs.d/REGISTRY/ca.crt";
         }
         if error.is_connect() { Self::Unreachable(reason) } else { Self::Interrupted(reason) }
     }
@@ -109,8 +109,9 @@ impl Registry {
         reference: &Reference,
         auth: PullAuth,
         access: Access,
-    ) -> Result<Self, Failure> {
-        let refused = |error: &dyn std::fmt::Display| Failure::Refused(format!("{}: {error}", host.url));
+    ) -> Result<Self, RegistryError> {
+        let refused =
+            |error: &dyn std::fmt::Display| RegistryError::Refused(format!("{}: {error}", host.url));
         let mut base = Url::parse(&host.api()).map_err(|error| refused(&error))?;
         base = base.join(&format!("{}/", reference.repository())).map_err(|error| refused(&error))?;
         if host.is_mirror {
@@ -155,7 +156,7 @@ impl Registry {
     }
 
     /// Fetches a manifest or index by tag or digest. Returns its digest, too.
-    pub(crate) async fn manifest(&self, reference: &str) -> Result<(Vec<u8>, String), Failure> {
+    pub(crate) async fn manifest(&self, reference: &str) -> Result<(Vec<u8>, String), RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
         let accept = MANIFESTS.join(", ");
         let response = self.send(|| self.http.get(url.clone()).header(ACCEPT, &accept)).await?;
@@ -165,9 +166,9 @@ impl Registry {
         let expected = [Some(reference.to_owned()), announced].into_iter().flatten();
         match expected.filter(|expected| expected.starts_with("sha256:")).find(|expected| *expected != digest)
         {
-            Some(expected) => {
-                Err(Failure::Refused(format!("its manifest has the digest {digest} instead of {expected}")))
-            }
+            Some(expected) => Err(RegistryError::Refused(format!(
+                "its manifest has the digest {digest} instead of {expected}"
+            ))),
             None => Ok((bytes, digest)),
         }
     }
@@ -178,7 +179,7 @@ impl Registry {
         &self,
         digest: &str,
         from: u64,
-    ) -> Result<(u64, BoxStream<'static, Result<Bytes, Failure>>), Failure> {
+    ) -> Result<(u64, BoxStream<'static, Result<Bytes, RegistryError>>), RegistryError> {
         let url = self.url(&format!("blobs/{digest}"));
         let request = || match from {
             0 => self.http.get(url.clone()),
@@ -191,34 +192,40 @@ impl Registry {
                 let first =
                     range.and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse().ok());
                 first.filter(|first| *first <= from).ok_or_else(|| {
-                    Failure::Refused(format!(
+                    RegistryError::Refused(format!(
                         "the registry sent the bytes {range:?} instead of those from {from}"
                     ))
                 })?
             }
             _ => 0,
         };
-        Ok((begins, response.bytes_stream().map_err(Failure::from).boxed()))
+        Ok((begins, response.bytes_stream().map_err(RegistryError::from).boxed()))
     }
 
-    pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, Failure> {
+    pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, RegistryError> {
         let url = self.url(&format!("blobs/{digest}"));
         match succeeded(self.send(|| self.http.head(url.clone())).await?).await {
             Ok(_) => Ok(true),
-            Err(Failure::NotFound) => Ok(false),
+            Err(RegistryError::NotFound) => Ok(false),
             Err(failure) => Err(failure),
         }
     }
 
     /// Uploads a blob monolithically.
-    pub(crate) async fn upload(&self, digest: &str, size: u64, body: reqwest::Body) -> Result<(), Failure> {
+    pub(crate) async fn upload(
+        &self,
+        digest: &str,
+        size: u64,
+        body: reqwest::Body,
+    ) -> Result<(), RegistryError> {
         let url = self.url("blobs/uploads/");
         let begin = || self.http.post(url.clone()).header(CONTENT_LENGTH, 0);
         let begun = succeeded(self.send(begin).await?).await?;
         let location = begun.headers().get(LOCATION).and_then(|location| location.to_str().ok());
         let location = location.and_then(|location| begun.url().join(location).ok());
-        let mut location = location
-            .ok_or_else(|| Failure::Refused("the registry doesn't say where to upload to".to_owned()))?;
+        let mut location = location.ok_or_else(|| {
+            RegistryError::Refused("the registry doesn't say where to upload to".to_owned())
+        })?;
         location.query_pairs_mut().append_pair("digest", digest);
         let is_registry = location.origin() == self.base.origin();
         let mut request = self.http.put(location).header(CONTENT_LENGTH, size);
@@ -234,7 +241,7 @@ impl Registry {
         tag: &str,
         media_type: &str,
         bytes: Vec<u8>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), RegistryError> {
         let url = self.url(&format!("manifests/{tag}"));
         let put = || self.http.put(url.clone()).header(CONTENT_TYPE, media_type).body(bytes.clone());
         succeeded(self.send(put).await?).await.map(drop)
@@ -247,7 +254,7 @@ impl Registry {
     }
 
     /// Sends a request, and retries with credentials if the registry requires them.
-    async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, Failure> {
+    async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
         let response = self.authorize(request()).send().await?;
         // A server to which the registry redirects must not choose who gets the password.
         if response.status() != StatusCode::UNAUTHORIZED || response.url().origin() != self.base.origin() {
@@ -280,7 +287,7 @@ impl Registry {
     }
 
     /// Gets the credentials that a registry's authentication challenge requires. `None` if none are available.
-    async fn sign_in(&self, challenges: &[String]) -> Result<Option<Credentials>, Failure> {
+    async fn sign_in(&self, challenges: &[String]) -> Result<Option<Credentials>, RegistryError> {
         let challenges: Vec<_> =
             challenges.iter().filter_map(|value| http_auth::parse_challenges(value).ok()).flatten().collect();
         let find =
@@ -305,14 +312,14 @@ impl Registry {
             found.map(|(_, value)| value.to_unescaped())
         };
         let realm = parameter("realm").and_then(|realm| Url::parse(&realm).ok());
-        let realm =
-            realm.ok_or_else(|| Failure::Refused("the registry doesn't say where to sign in".to_owned()))?;
+        let realm = realm
+            .ok_or_else(|| RegistryError::Refused("the registry doesn't say where to sign in".to_owned()))?;
         if self.base.scheme() == "https" && realm.scheme() != "https" {
-            return Err(Failure::Refused(format!(
+            return Err(RegistryError::Refused(format!(
                 "the registry wants passwords sent in the clear to {realm}"
             )));
         }
-        let response = self.ask_for_token(realm, parameter("service"), parameter("scope"), basic).await?;
+        let response = self.request_token(realm, parameter("service"), parameter("scope"), basic).await?;
         let token = document(succeeded(response).await?).await?;
         #[derive(Deserialize)]
         struct Token {
@@ -322,13 +329,13 @@ impl Registry {
         let token = serde_json::from_slice::<Token>(&token)
             .ok()
             .and_then(|token| token.token.filter(|token| !token.is_empty()).or(token.access_token));
-        let token = token.ok_or_else(|| Failure::Refused("signing in gave no token".to_owned()))?;
+        let token = token.ok_or_else(|| RegistryError::Refused("signing in gave no token".to_owned()))?;
         Ok(Some(Credentials::Bearer(token)))
     }
 
     /// Requests a token, following "Token Authentication Specification" and "OAuth2 Token Authentication" of CNCF
     /// Distribution.
-    async fn ask_for_token(
+    async fn request_token(
         &self,
         mut realm: Url,
         service: Option<String>,
@@ -380,27 +387,28 @@ fn header(response: &Response, name: &str) -> Option<String> {
 }
 
 /// Reads a short response body.
-async fn document(response: Response) -> Result<Vec<u8>, Failure> {
+async fn document(response: Response) -> Result<Vec<u8>, RegistryError> {
     let read = async {
         let mut stream = response.bytes_stream();
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.next().await {
             bytes.extend_from_slice(&chunk?);
             if bytes.len() as u64 > MAX_DOCUMENT {
-                return Err(Failure::Refused(format!(
-                    "the registry's answer has more than {MAX_DOCUMENT} bytes"
+                return Err(RegistryError::Refused(format!(
+                    "the registry's response has more than {MAX_DOCUMENT} bytes"
                 )));
             }
         }
         Ok(bytes)
     };
-    let late =
-        |_| Failure::Interrupted(format!("the registry's answer took longer than {DOCUMENT_TIMEOUT:?}"));
+    let late = |_| {
+        RegistryError::Interrupted(format!("the registry's response took longer than {DOCUMENT_TIMEOUT:?}"))
+    };
     tokio::time::timeout(DOCUMENT_TIMEOUT, read).await.map_err(late)?
 }
 
 /// Turns an error response into a failure with the registry's own message.
-async fn succeeded(response: Response) -> Result<Response, Failure> {
+async fn succeeded(response: Response) -> Result<Response, RegistryError> {
     #[derive(Deserialize)]
     struct Errors {
         errors: Vec<Error>,
@@ -424,16 +432,16 @@ async fn succeeded(response: Response) -> Result<Response, Failure> {
         }
         _ => {
             let text: String = String::from_utf8_lossy(&body).trim().chars().take(300).collect();
-            format!("the registry answered {status}: {text}")
+            format!("the registry responded with {status}: {text}")
         }
     };
     Err(match status {
-        StatusCode::NOT_FOUND => Failure::NotFound,
-        StatusCode::UNAUTHORIZED if said.starts_with("unauthorized") => Failure::Refused(said),
-        StatusCode::UNAUTHORIZED => Failure::Refused(format!("unauthorized: {said}")),
-        StatusCode::TOO_MANY_REQUESTS => Failure::Interrupted(said),
-        _ if status.is_server_error() => Failure::Interrupted(said),
-        _ => Failure::Refused(said),
+        StatusCode::NOT_FOUND => RegistryError::NotFound,
+        StatusCode::UNAUTHORIZED if said.starts_with("unauthorized") => RegistryError::Refused(said),
+        StatusCode::UNAUTHORIZED => RegistryError::Refused(format!("unauthorized: {said}")),
+        StatusCode::TOO_MANY_REQUESTS => RegistryError::Interrupted(said),
+        _ if status.is_server_error() => RegistryError::Interrupted(said),
+        _ => RegistryError::Refused(said),
     })
 }
 

@@ -14,7 +14,7 @@ use std::{
     rc::Rc,
 };
 
-use naru_files::IMPLICIT_FOLDER;
+use naru_files::IMPLICIT_DIR;
 use rustix::{
     fs::{AtFlags, Dev, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
@@ -36,28 +36,28 @@ const OVERLAY_OPAQUE: &str = "trusted.overlay.opaque";
 /// Bytes written between checks of the disk's free space.
 const SPACE_CHECK: u64 = 16 << 20;
 /// The space that a directory takes on most disks.
-const FOLDER_BYTES: u64 = 4096;
+const DIR_BYTES: u64 = 4096;
 /// The links that the kernel follows in one path at most.
 const MAX_LINKS: u64 = 40;
 /// null, zero, full, random, urandom, tty. Other devices are left out: containers get theirs from the
 /// runtime.
 const HARMLESS_DEVICES: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
-/// Unpacks `archive` into the new directory `folder`, and flushes it to disk.
+/// Unpacks `archive` into the new directory `dir`, and flushes it to disk.
 pub(crate) fn unpack(
     archive: impl Read + 'static,
-    folder: &Path,
+    dir: &Path,
     diff_id: &str,
     limits: &Limits,
 ) -> io::Result<()> {
-    std::fs::create_dir(folder)?;
+    std::fs::create_dir(dir)?;
     let mut layer = Layer {
-        root: rustix::fs::open(folder, FOLDER, Mode::empty())?,
-        path: folder,
+        root: rustix::fs::open(dir, DIR, Mode::empty())?,
+        path: dir,
         limits,
-        last_folder: None,
-        folder_times: Vec::new(),
-        folders: 0,
+        last_dir: None,
+        dir_times: Vec::new(),
+        dirs: 0,
         steps: 0,
         longest_link: 0,
         written: 0,
@@ -69,7 +69,7 @@ pub(crate) fn unpack(
         layer.add(entry, records).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
     })?;
     compare(&digest, diff_id)?;
-    layer.set_folder_times()?;
+    layer.set_dir_times()?;
     Ok(rustix::fs::syncfs(&layer.root)?)
 }
 
@@ -85,14 +85,14 @@ fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Tests every operation that unpacking needs, in the new directory `folder`.
+/// Tests every operation that unpacking needs, in the new directory `dir`.
 ///
 /// # Errors
 /// Why unpacking is not possible, for the user.
-pub(crate) fn probe(folder: &Path) -> Result<(), String> {
+pub(crate) fn probe(dir: &Path) -> Result<(), String> {
     let attempt = || {
-        std::fs::create_dir(folder)?;
-        let root = rustix::fs::open(folder, FOLDER, Mode::empty())?;
+        std::fs::create_dir(dir)?;
+        let root = rustix::fs::open(dir, DIR, Mode::empty())?;
         open_in(&root, b".", ResolveFlags::empty())?;
         rustix::fs::fchown(&root, Some(Uid::from_raw(1)), Some(Gid::from_raw(1)))?;
         rustix::fs::fsetxattr(&root, OVERLAY_OPAQUE, b"y", XattrFlags::empty())?;
@@ -101,7 +101,7 @@ pub(crate) fn probe(folder: &Path) -> Result<(), String> {
     let result = attempt().map_err(|error: io::Error| {
         format!("unpacking Linux images needs root, Linux 5.6 and a disk with extended attributes: {error}")
     });
-    let _ = std::fs::remove_dir_all(folder);
+    let _ = std::fs::remove_dir_all(dir);
     result
 }
 
@@ -116,18 +116,18 @@ pub(crate) fn describe(image: &str, layer: &str, error: io::Error) -> PullError 
     }
 }
 
-const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const DIR: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 struct Layer<'a> {
     root: OwnedFd,
     path: &'a Path,
     limits: &'a Limits,
     /// The last opened directory, cached because its entries are mostly consecutive.
-    last_folder: Option<(Vec<u8>, Rc<OwnedFd>)>,
+    last_dir: Option<(Vec<u8>, Rc<OwnedFd>)>,
     /// Directory timestamps. They are set last, because each new file changes those of its directory.
-    folder_times: Vec<(Vec<u8>, Timestamps)>,
+    dir_times: Vec<(Vec<u8>, Timestamps)>,
     /// The number of directories created.
-    folders: usize,
+    dirs: usize,
     /// See [`Limits::path_steps`].
     steps: u64,
     /// The most directories that a link of this layer traverses.
@@ -144,22 +144,22 @@ impl Layer<'_> {
             return Ok(());
         }
         let path = records.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
-        let is_folder = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
+        let is_dir = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
         let parts = parts(&path)?;
         // The root entry is skipped, as in containerd. An archive of a temporary directory would close `/` to all users
         // but root.
         let Some((&name, above)) = parts.split_last() else { return Ok(()) };
-        let parent = self.folder(above)?;
+        let parent = self.dir(above)?;
         if name.starts_with(WHITEOUT) {
             return hide(&parent, name);
         }
         let existing = kind_of(&parent, name)?;
         let attributes = Attributes::of(entry.header(), records)?;
-        if is_folder {
-            return self.add_folder(&attributes, &parent, &parts, existing);
+        if is_dir {
+            return self.add_dir(&attributes, &parent, &parts, existing);
         }
         match existing {
-            Some(Existing::Folder) => return Err(invalid("there is a folder of this name")),
+            Some(Existing::Dir) => return Err(invalid("there is a directory of this name")),
             Some(_) => self.remove(&parent, name)?,
             None => {}
         }
@@ -201,7 +201,7 @@ impl Layer<'_> {
         Ok(rustix::fs::utimensat(&parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    fn add_folder(
+    fn add_dir(
         &mut self,
         attributes: &Attributes<'_>,
         parent: &OwnedFd,
@@ -209,21 +209,21 @@ impl Layer<'_> {
         existing: Option<Existing>,
     ) -> io::Result<()> {
         let name = parts.last().copied().unwrap_or_default();
-        if !matches!(existing, None | Some(Existing::Folder)) {
+        if !matches!(existing, None | Some(Existing::Dir)) {
             self.remove(parent, name)?;
         }
-        if !matches!(existing, Some(Existing::Folder)) {
-            self.make_folder(parent, name)?;
+        if !matches!(existing, Some(Existing::Dir)) {
+            self.make_dir(parent, name)?;
         }
-        let folder = rustix::fs::openat(parent, name, FOLDER | OFlags::NOFOLLOW, Mode::empty())?;
+        let dir = rustix::fs::openat(parent, name, DIR | OFlags::NOFOLLOW, Mode::empty())?;
         if matches!(existing, Some(Existing::Whiteout)) {
-            make_opaque(&folder)?;
+            make_opaque(&dir)?;
         }
-        if matches!(existing, Some(Existing::Folder)) {
-            let _ = rustix::fs::fremovexattr(&folder, IMPLICIT_FOLDER); // The attribute may be absent.
+        if matches!(existing, Some(Existing::Dir)) {
+            let _ = rustix::fs::fremovexattr(&dir, IMPLICIT_DIR); // The attribute may be absent.
         }
-        attributes.set(&folder)?;
-        self.folder_times.push((parts.join(&b'/'), attributes.times.clone()));
+        attributes.set(&dir)?;
+        self.dir_times.push((parts.join(&b'/'), attributes.times.clone()));
         Ok(())
     }
 
@@ -281,13 +281,13 @@ impl Layer<'_> {
     }
 
     /// Creates a directory that only its owner can read for now.
-    fn make_folder(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    fn make_dir(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         // An entry may have thousands of directories in its path.
-        self.folders += 1;
-        if self.folders > self.limits.entries {
-            return Err(invalid(format!("the layer has more than {} folders", self.limits.entries)));
+        self.dirs += 1;
+        if self.dirs > self.limits.entries {
+            return Err(invalid(format!("the layer has more than {} directories", self.limits.entries)));
         }
-        self.take_space(FOLDER_BYTES)?;
+        self.take_space(DIR_BYTES)?;
         Ok(rustix::fs::mkdirat(parent, name, Mode::RWXU)?)
     }
 
@@ -298,41 +298,41 @@ impl Layer<'_> {
         };
         let parts = parts(target)?;
         let (file, above) = parts.split_last().ok_or_else(|| missing(Errno::ISDIR))?;
-        let folder = self.open(above)?.map_err(missing)?;
-        rustix::fs::linkat(&folder, *file, parent, name, AtFlags::empty()).map_err(missing)
+        let dir = self.open(above)?.map_err(missing)?;
+        rustix::fs::linkat(&dir, *file, parent, name, AtFlags::empty()).map_err(missing)
     }
 
     /// Opens a directory of the layer, and creates it if the archive doesn't have it.
-    fn folder(&mut self, parts: &[&[u8]]) -> io::Result<Rc<OwnedFd>> {
+    fn dir(&mut self, parts: &[&[u8]]) -> io::Result<Rc<OwnedFd>> {
         let path = path(parts);
-        if let Some((known, folder)) = &self.last_folder
+        if let Some((known, dir)) = &self.last_dir
             && *known == path
         {
-            return Ok(Rc::clone(folder));
+            return Ok(Rc::clone(dir));
         }
-        let folder = match self.open(parts)? {
-            Err(Errno::NOENT) => self.make_folders(parts)?,
+        let dir = match self.open(parts)? {
+            Err(Errno::NOENT) => self.make_dirs(parts)?,
             result => result?,
         };
-        let folder = Rc::new(folder);
-        self.last_folder = Some((path, Rc::clone(&folder)));
-        Ok(folder)
+        let dir = Rc::new(dir);
+        self.last_dir = Some((path, Rc::clone(&dir)));
+        Ok(dir)
     }
 
     /// Creates the missing directories of a path, from the top. Each is opened from its parent, not from the layer's
     /// root, or else deep paths would take quadratic time.
-    fn make_folders(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
-        let mut folder = self.root.try_clone()?;
+    fn make_dirs(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
+        let mut dir = self.root.try_clone()?;
         self.spend(parts.len() as u64)?;
         for (index, name) in parts.iter().enumerate() {
-            let flags = FOLDER | OFlags::NOFOLLOW;
-            folder = match rustix::fs::openat(&folder, *name, flags, Mode::empty()) {
+            let flags = DIR | OFlags::NOFOLLOW;
+            dir = match rustix::fs::openat(&dir, *name, flags, Mode::empty()) {
                 Err(Errno::NOENT) => {
-                    self.make_folder(&folder, name)?;
-                    let new = rustix::fs::openat(&folder, *name, flags, Mode::empty())?;
+                    self.make_dir(&dir, name)?;
+                    let new = rustix::fs::openat(&dir, *name, flags, Mode::empty())?;
                     set_mode(&new, 0o755)?;
-                    for folder in [&new, &self.root] {
-                        rustix::fs::fsetxattr(folder, IMPLICIT_FOLDER, b"y", XattrFlags::empty())?;
+                    for dir in [&new, &self.root] {
+                        rustix::fs::fsetxattr(dir, IMPLICIT_DIR, b"y", XattrFlags::empty())?;
                     }
                     new
                 }
@@ -341,7 +341,7 @@ impl Layer<'_> {
                 result => result?,
             };
         }
-        Ok(folder)
+        Ok(dir)
     }
 
     /// Opens a directory of the layer. The outer error means that resolving the layer's paths takes too long.
@@ -360,7 +360,7 @@ impl Layer<'_> {
     fn spend(&mut self, steps: u64) -> io::Result<()> {
         self.steps += steps;
         if self.steps > self.limits.path_steps {
-            return Err(invalid("the layer's folders are nested too deeply, or its links lead too far"));
+            return Err(invalid("the layer's directories are nested too deeply, or its links lead too far"));
         }
         Ok(())
     }
@@ -368,14 +368,14 @@ impl Layer<'_> {
     /// Removes a non-directory, because a later entry replaces it.
     fn remove(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         // The removed entry may be a symlink in the path of the cached directory.
-        self.last_folder = None;
+        self.last_dir = None;
         Ok(rustix::fs::unlinkat(parent, name, AtFlags::empty())?)
     }
 
-    fn set_folder_times(&mut self) -> io::Result<()> {
-        for (path, times) in std::mem::take(&mut self.folder_times).iter().rev() {
+    fn set_dir_times(&mut self) -> io::Result<()> {
+        for (path, times) in std::mem::take(&mut self.dir_times).iter().rev() {
             match self.open(&parts(path)?)? {
-                Ok(folder) => rustix::fs::futimens(&folder, times)?,
+                Ok(dir) => rustix::fs::futimens(&dir, times)?,
                 // A later entry replaced the directory.
                 Err(Errno::NOENT | Errno::NOTDIR) => {}
                 Err(error) => return Err(error.into()),
@@ -388,7 +388,7 @@ impl Layer<'_> {
 /// The kind of entry that already exists under a name.
 #[derive(Clone, Copy)]
 enum Existing {
-    Folder,
+    Dir,
     Whiteout,
     Other,
 }
@@ -396,7 +396,7 @@ enum Existing {
 fn kind_of(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Existing>> {
     match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(found) => Ok(Some(match FileType::from_raw_mode(found.st_mode) {
-            FileType::Directory => Existing::Folder,
+            FileType::Directory => Existing::Dir,
             FileType::CharacterDevice if found.st_rdev == 0 => Existing::Whiteout,
             _ => Existing::Other,
         })),
@@ -419,8 +419,8 @@ fn hide(parent: &OwnedFd, mark: &[u8]) -> io::Result<()> {
     }
     match kind_of(parent, name)? {
         None => whiteout(parent, name),
-        Some(Existing::Folder) => {
-            make_opaque(&rustix::fs::openat(parent, name, FOLDER | OFlags::NOFOLLOW, Mode::empty())?)
+        Some(Existing::Dir) => {
+            make_opaque(&rustix::fs::openat(parent, name, DIR | OFlags::NOFOLLOW, Mode::empty())?)
         }
         Some(_) => Ok(()),
     }
@@ -430,19 +430,19 @@ fn whiteout(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     Ok(rustix::fs::mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), Dev::default())?)
 }
 
-fn set_mode(folder: &OwnedFd, mode: u32) -> io::Result<()> {
-    Ok(rustix::fs::fchmod(folder, Mode::from_raw_mode(mode))?)
+fn set_mode(dir: &OwnedFd, mode: u32) -> io::Result<()> {
+    Ok(rustix::fs::fchmod(dir, Mode::from_raw_mode(mode))?)
 }
 
-fn make_opaque(folder: &OwnedFd) -> io::Result<()> {
-    Ok(rustix::fs::fsetxattr(folder, OVERLAY_OPAQUE, b"y", XattrFlags::empty())?)
+fn make_opaque(dir: &OwnedFd) -> io::Result<()> {
+    Ok(rustix::fs::fsetxattr(dir, OVERLAY_OPAQUE, b"y", XattrFlags::empty())?)
 }
 
 /// Opens a directory with the layer as root: neither links nor `..` escape it.
 fn open_in(root: &OwnedFd, path: &[u8], more: ResolveFlags) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV | more;
     loop {
-        match rustix::fs::openat2(root, path, FOLDER, Mode::empty(), resolve) {
+        match rustix::fs::openat2(root, path, DIR, Mode::empty(), resolve) {
             // Something was renamed on this host, and the kernel can't rule out that it was on the path.
             Err(Errno::AGAIN | Errno::INTR) => {}
             result => return result,
@@ -525,8 +525,8 @@ fn parse_time(text: &str) -> Option<Timespec> {
 }
 
 /// Fails when the disk is nearly full, while the rest of the host can still work.
-pub(crate) fn check_space(folder: &Path, limits: &Limits) -> io::Result<()> {
-    let free = free_bytes(folder)?;
+pub(crate) fn check_space(dir: &Path, limits: &Limits) -> io::Result<()> {
+    let free = free_bytes(dir)?;
     if free >= limits.reserve_bytes {
         return Ok(());
     }

@@ -19,7 +19,7 @@ impl wasip3::exports::http::handler::Guest for Hello {
             let left_over = body.write_all(b"Hello from WASI 0.3\n".to_vec()).await;
             // Usually the client has disconnected.
             if !left_over.is_empty() {
-                eprintln!("the answer was cut short: {} bytes were not taken", left_over.len());
+                eprintln!("the response was cut short: {} bytes were not taken", left_over.len());
             }
         });
         Ok(response)

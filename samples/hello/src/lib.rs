@@ -18,7 +18,7 @@ impl wasip2::exports::http::incoming_handler::Guest for Hello {
         };
         // Usually the client has disconnected.
         if let Err(error) = respond(response_out, status, text.as_bytes()) {
-            eprintln!("the answer to {path} was cut short: {error}");
+            eprintln!("the response to {path} was cut short: {error}");
         }
     }
 }

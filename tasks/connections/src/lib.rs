@@ -142,10 +142,10 @@ impl Connection {
     pub async fn idle(&self, unused: Duration, used: Duration) {
         let wait = async {
             loop {
-                let patience = if self.is_used() { used } else { unused };
+                let timeout = if self.is_used() { used } else { unused };
                 let last = self.began + Duration::from_millis(self.last.load(Ordering::Relaxed));
                 let is_active = self.active.load(Ordering::Acquire) > 0;
-                let ends = if is_active { Instant::now() + patience } else { last + patience };
+                let ends = if is_active { Instant::now() + timeout } else { last + timeout };
                 if !is_active && Instant::now() >= ends {
                     return;
                 }
@@ -169,7 +169,7 @@ impl Drop for Connection {
 ///
 /// # Errors
 /// `setsockopt` failed.
-pub fn end_if_silent(stream: impl AsFd) -> rustix::io::Result<()> {
+pub fn close_if_silent(stream: impl AsFd) -> rustix::io::Result<()> {
     sockopt::set_socket_keepalive(&stream, true)?;
     sockopt::set_tcp_keepidle(&stream, PROBE_AFTER)?;
     sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(10))?;
@@ -230,14 +230,15 @@ mod tests {
     #[tokio::test]
     async fn at_the_limit_the_oldest_idle_connection_is_closed() {
         let connections = Connections::with_limit(2);
-        let (first, second) = (connections.open().0.expect("room"), connections.open().0.expect("room"));
+        let (first, second) =
+            (connections.open().0.expect("capacity"), connections.open().0.expect("capacity"));
         let busy = first.request();
         let (third, is_full) = connections.open();
         assert!(third.is_some() && is_full);
         // The first connection is busy, so the second one was closed.
         second.idle(LONG, LONG).await;
         drop(second);
-        let active = third.as_ref().expect("room").request();
+        let active = third.as_ref().expect("capacity").request();
         assert!(connections.open().0.is_none(), "all are busy");
         drop(active);
         drop(busy);
@@ -260,7 +261,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_connection_without_requests_is_idle() {
         let connections = Connections::with_limit(10);
-        let connection = connections.open().0.expect("room");
+        let connection = connections.open().0.expect("capacity");
         connection.idle(SHORT, LONG).await;
         let active = connection.request();
         let idle = connection.idle(SHORT, SHORT);

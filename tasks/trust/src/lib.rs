@@ -24,7 +24,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 /// # Errors
 /// The problem with the first certificate that cannot be used.
 pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
-    trusting(authorities(pem)?, pem)
+    trusting(ca_certs(pem)?, pem)
 }
 
 /// A TLS client configuration that trusts both the given CAs and the host's.
@@ -32,7 +32,7 @@ pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientC
 /// # Errors
 /// The problem with the first certificate that cannot be used.
 pub fn client_tls_with_native(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
-    let mut roots = authorities(pem)?;
+    let mut roots = ca_certs(pem)?;
     if !pem.is_empty() {
         roots.add_parsable_certificates(native().iter().cloned());
     }
@@ -185,7 +185,7 @@ fn verify_given(
 ///
 /// # Errors
 /// The problem with the first certificate that cannot be used.
-fn authorities(pem: &[u8]) -> Result<RootCertStore, String> {
+fn ca_certs(pem: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     if pem.is_empty() {
         roots.add_parsable_certificates(native().iter().cloned());
@@ -212,20 +212,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_configured_authorities_are_trusted() {
+    fn only_the_configured_ca_certs_are_trusted() {
         let pair = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(vec!["localhost".into()]).expect("a name");
         let pem = params.self_signed(&pair).expect("a certificate").pem();
-        assert_eq!(authorities(pem.repeat(2).as_bytes()).map(|roots| roots.len()), Ok(2));
+        assert_eq!(ca_certs(pem.repeat(2).as_bytes()).map(|roots| roots.len()), Ok(2));
         let broken = "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----\n";
-        assert!(authorities(broken.as_bytes()).is_err());
-        let nothing = authorities(b"hello").map(|roots| roots.len());
+        assert!(ca_certs(broken.as_bytes()).is_err());
+        let nothing = ca_certs(b"hello").map(|roots| roots.len());
         assert_eq!(nothing, Err("unable to parse bytes as PEM block".into()));
-        assert_eq!(authorities(&[]).map(|roots| roots.len()).ok(), Some(native_len()));
+        assert_eq!(ca_certs(&[]).map(|roots| roots.len()).ok(), Some(native_len()));
     }
 
     /// A self-signed certificate for `localhost` that is marked as a CA, valid in 2026.
-    fn self_signed_authority() -> rcgen::Certificate {
+    fn self_signed_ca() -> rcgen::Certificate {
         let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).expect("a name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_before = rcgen::date_time_ymd(2026, 1, 1);
@@ -236,9 +236,9 @@ mod tests {
     #[test]
     fn a_server_may_use_a_trusted_ca_certificate_as_its_own() {
         const IN_2026: u64 = 1_780_000_000;
-        let (ours, other) = (self_signed_authority(), self_signed_authority());
+        let (ours, other) = (self_signed_ca(), self_signed_ca());
         let verify = |shown: &rcgen::Certificate, name: &'static str, seconds: u64| {
-            let roots = Arc::new(authorities(ours.pem().as_bytes()).expect("authorities"));
+            let roots = Arc::new(ca_certs(ours.pem().as_bytes()).expect("authorities"));
             let provider = Arc::new(ring::default_provider());
             let issued =
                 WebPkiServerVerifier::builder_with_provider(roots, provider).build().expect("usable");

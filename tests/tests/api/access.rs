@@ -23,10 +23,10 @@ fn kubectl_as(cluster: &Cluster, name: &str, credentials: &str) -> Kubectl {
         let template = format!("jsonpath={{.clusters[0].cluster.{path}}}");
         cluster.kubectl().run(&["config", "view", "--raw", "-o", &template]).ok()
     };
-    let (server, authority) = (of("server"), of("certificate-authority-data"));
+    let (server, ca) = (of("server"), of("certificate-authority-data"));
     let text = format!(
         "apiVersion: v1\nkind: Config\nclusters:\n- name: c\n  cluster:\n    server: {server}\n    \
-         certificate-authority-data: {authority}\nusers:\n- name: u\n  user:\n    {credentials}\ncontexts:\n- name: c\n  \
+         certificate-authority-data: {ca}\nusers:\n- name: u\n  user:\n    {credentials}\ncontexts:\n- name: c\n  \
          context: {{cluster: c, user: u}}\ncurrent-context: c\n"
     );
     let path: PathBuf = cluster.temp_dir().join(format!("kubeconfig-{name}"));
@@ -35,8 +35,8 @@ fn kubectl_as(cluster: &Cluster, name: &str, credentials: &str) -> Kubectl {
 }
 
 async fn eventually(what: &str, is_so: impl Fn() -> bool) {
-    let look = async || if is_so() { Ok(()) } else { Err("not yet") };
-    naru_tests::eventually(what, look).await;
+    let check = async || if is_so() { Ok(()) } else { Err("not yet") };
+    naru_tests::eventually(what, check).await;
 }
 
 fn make_namespace(kubectl: &Kubectl, name: &str) {
@@ -219,11 +219,11 @@ async fn a_pod_has_a_mounted_service_account_token() {
         of(".spec.containers[0].volumeMounts[0].mountPath"),
         "/var/run/secrets/kubernetes.io/serviceaccount"
     );
-    let folder = find(
+    let dir = find(
         &[cluster.data_dir().as_ref(), std::path::Path::new("/dev/shm")],
         &format!("{uid}/volumes/kubernetes.io~projected/{volume}"),
     );
-    let read = |file: &str| std::fs::read_to_string(folder.join(file)).expect("a projected file");
+    let read = |file: &str| std::fs::read_to_string(dir.join(file)).expect("a projected file");
     assert_eq!(read("namespace"), "shop");
     assert!(read("ca.crt").contains("BEGIN CERTIFICATE"));
     let pod = kubectl_as(&cluster, "pod", &format!("token: {}", read("token")));
@@ -255,8 +255,8 @@ async fn a_pod_has_a_mounted_service_account_token() {
 /// The directory below one of `roots` whose path ends in `end`.
 fn find(roots: &[&std::path::Path], end: &str) -> PathBuf {
     let mut open: Vec<PathBuf> = roots.iter().map(|root| root.to_path_buf()).collect();
-    while let Some(folder) = open.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    while let Some(dir) = open.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.ends_with(end) {
                 return path;
@@ -315,7 +315,7 @@ async fn a_certificate_signing_request_is_signed_after_approval() {
 }
 
 #[test]
-fn a_client_certificate_of_another_authority_is_unauthorized() {
+fn a_client_certificate_of_another_ca_is_unauthorized() {
     let cluster = Cluster::start();
     let stranger = rcgen::generate_simple_self_signed(vec!["jane".to_owned()]).expect("a certificate");
     let certificate = BASE64.encode(stranger.cert.pem());
@@ -385,9 +385,9 @@ async fn configuration_files_set_authenticators_and_authorizers() {
     let public = published(&key);
     let server =
         HttpsServer::start("localhost", None, move |request| accounts(request, public.clone())).await;
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let write = |name: &str, content: &Value| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, content.to_string()).expect("written");
         path
     };

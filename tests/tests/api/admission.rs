@@ -163,8 +163,8 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
         kubectl.run(&["-n", "shop", "get", "quota", "all", "-o", fields]).ok()
     };
     let eventually_used = async |expected: &str| {
-        let look = async || if used() == expected { Ok(()) } else { Err(used()) };
-        eventually(&format!("{expected} is used"), look).await;
+        let check = async || if used() == expected { Ok(()) } else { Err(used()) };
+        eventually(&format!("{expected} is used"), check).await;
     };
     // Every namespace has a ConfigMap with the CA certificate.
     eventually_used(r#"{"count/configmaps":"1","pods":"0","requests.cpu":"0"}"#).await;
@@ -180,9 +180,9 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
     for creator in creators.collect::<Vec<_>>() {
         match creator.await.expect("no panic") {
             Ok(pod) => created.push(pod.metadata.name.expect("a name")),
-            Err(kube::Error::Api(refusal)) => {
-                assert_eq!(refusal.code, 403, "{refusal:?}");
-                assert!(refusal.message.contains("exceeded quota: all, requested: "), "{refusal:?}");
+            Err(kube::Error::Api(rejection)) => {
+                assert_eq!(rejection.code, 403, "{rejection:?}");
+                assert!(rejection.message.contains("exceeded quota: all, requested: "), "{rejection:?}");
             }
             Err(error) => panic!("{error}"),
         }

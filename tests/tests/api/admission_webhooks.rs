@@ -79,10 +79,10 @@ async fn fields_added_by_a_webhook_are_defaulted_and_earlier_webhooks_run_again(
     assert_eq!(sidecar["volumeMounts"], pod["spec"]["containers"][0]["volumeMounts"]);
     assert_eq!(sidecar["volumeMounts"].as_array().map(Vec::len), Some(1));
     // The first webhook is called again, because the second changed the object. The second is not.
-    let asked = server.take("/label");
-    assert_eq!(asked.len(), 2, "{asked:#?}");
+    let received = server.take("/label");
+    assert_eq!(received.len(), 2, "{received:#?}");
     assert_eq!(server.take("/sidecar").len(), 1);
-    let request = &asked[0];
+    let request = &received[0];
     assert_eq!(
         (&request["operation"], &request["name"], &request["namespace"], &request["oldObject"]),
         (&json!("CREATE"), &json!("web"), &json!("shop"), &Value::Null)
@@ -99,25 +99,25 @@ async fn fields_added_by_a_webhook_are_defaulted_and_earlier_webhooks_run_again(
     // A pod with a generated name has no name yet at this point.
     let unnamed = POD.replace("name: web}", "generateName: web-}");
     kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &unnamed).ok();
-    let asked = server.take("/label");
-    assert_eq!((asked[0].get("name"), asked[0]["object"]["metadata"].get("name")), (None, None));
+    let received = server.take("/label");
+    assert_eq!((received[0].get("name"), received[0]["object"]["metadata"].get("name")), (None, None));
     // In other namespaces the webhooks are not called.
     kubectl.run_with(&["create", "-f", "-"], POD).ok();
     assert!(server.take("/label").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_by_a_webhook_has_its_message() {
+async fn a_rejection_by_a_webhook_has_its_message() {
     let server = ReviewServer::start(|path, request| match path {
         "/maps" => {
-            let refusal = |message: &str| {
+            let rejection = |message: &str| {
                 let status = json!({ "code": 403, "reason": "Forbidden", "message": message });
                 json!({ "allowed": false, "status": status })
             };
             let color = |object: &str| request[object]["data"]["color"].as_str().unwrap_or_default().to_owned();
             match request["operation"].as_str().unwrap_or_default() {
-                "DELETE" if color("oldObject") == "gold" => refusal("gold stays"),
-                "UPDATE" if color("oldObject") != color("object") => refusal("colors do not change"),
+                "DELETE" if color("oldObject") == "gold" => rejection("gold stays"),
+                "UPDATE" if color("oldObject") != color("object") => rejection("colors do not change"),
                 "CREATE" if color("object") == "red" => json!({ "allowed": false }),
                 _ => allow(),
             }
@@ -198,9 +198,9 @@ async fn a_refusal_by_a_webhook_has_its_message() {
                   {maxReplicas: 3, targetCPUUtilizationPercentage: 50, scaleTargetRef: {apiVersion: apps/v1, kind: \
                   Deployment, name: web}}\n";
     kubectl.run_with(&["-n", "shop", "create", "-f", "-"], scaler).ok();
-    let asked = server.take("/autoscalers");
-    assert_eq!(asked[0]["kind"]["version"], "v2");
-    assert_eq!(asked[0]["requestKind"]["version"], "v1");
+    let received = server.take("/autoscalers");
+    assert_eq!(received[0]["kind"]["version"], "v2");
+    assert_eq!(received[0]["requestKind"]["version"], "v1");
     let path = "jsonpath={.spec.targetCPUUtilizationPercentage}";
     let target = ["-n", "shop", "get", "horizontalpodautoscalers.v1.autoscaling", "web", "-o", path];
     assert_eq!(kubectl.run(&target).ok(), "33");

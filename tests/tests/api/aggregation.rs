@@ -17,7 +17,7 @@ struct Extension {
     works: watch::Sender<bool>,
     document: watch::Sender<Document>,
     /// The status of each response to a request for the OpenAPI v2 document, and the requesting user.
-    asked: watch::Receiver<Vec<(u16, String)>>,
+    received: watch::Receiver<Vec<(u16, String)>>,
 }
 
 /// The response for `/openapi/v2`, and whether there is a document at `/openapi/v3`, too.
@@ -36,12 +36,12 @@ impl Document {
 }
 
 impl Extension {
-    async fn start(authority: &str) -> Self {
+    async fn start(ca: &str) -> Self {
         let (works, working) = watch::channel(true);
         let (document, documents) = watch::channel(Document::none());
-        let (tell, asked) = watch::channel(Vec::new());
+        let (tell, received) = watch::channel(Vec::new());
         let tell = std::sync::Arc::new(tell);
-        let https = HttpsServer::start("shop.default.svc", Some(authority), move |request| {
+        let https = HttpsServer::start("shop.default.svc", Some(ca), move |request| {
             let (works, document, tell) = (*working.borrow(), documents.borrow().clone(), tell.clone());
             async move {
                 match request.uri().path() {
@@ -49,34 +49,34 @@ impl Extension {
                     path if works && document.has_v3 && path.starts_with("/openapi/v3") => {
                         Response::new(Full::from(v3(path).to_string()))
                     }
-                    _ => answer(request, works).await,
+                    _ => handle(request, works).await,
                 }
             }
         });
-        Self { https: https.await, works, document, asked }
+        Self { https: https.await, works, document, received }
     }
 
     /// Starts a server with a certificate that the cluster trusts, and creates its APIService without a
     /// Service.
     async fn of(kubectl: &Kubectl) -> Self {
-        let extension = Self::start(&authority(kubectl)).await;
+        let extension = Self::start(&ca(kubectl)).await;
         register(kubectl, &extension.https);
         extension
     }
 
     /// Waits until `times` requests got a response with this status.
-    async fn until_asked(&self, status: u16, times: usize) {
-        eventually(&format!("it was asked {times} times for what is {status}"), async || {
-            let asked = self.asked.borrow().clone();
-            let found = asked.iter().filter(|(other, _)| *other == status).count();
-            if found >= times { Ok(()) } else { Err(format!("{asked:?}")) }
+    async fn until_called(&self, status: u16, times: usize) {
+        eventually(&format!("it was called {times} times for what is {status}"), async || {
+            let received = self.received.borrow().clone();
+            let found = received.iter().filter(|(other, _)| *other == status).count();
+            if found >= times { Ok(()) } else { Err(format!("{received:?}")) }
         })
         .await;
     }
 }
 
 /// The CA of the certificate that the cluster presents to other servers.
-fn authority(kubectl: &Kubectl) -> String {
+fn ca(kubectl: &Kubectl) -> String {
     let path = "jsonpath={.data.requestheader-client-ca-file}";
     kubectl
         .run(&["get", "configmap", "-n", "kube-system", "extension-apiserver-authentication", "-o", path])
@@ -119,7 +119,7 @@ fn describe(
     if !document.etag.is_empty() {
         response.headers_mut().insert(header::ETAG, document.etag.parse().expect("a tag"));
     }
-    tell.send_modify(|asked| asked.push((status.as_u16(), header("x-remote-user"))));
+    tell.send_modify(|received| received.push((status.as_u16(), header("x-remote-user"))));
     response
 }
 
@@ -180,7 +180,7 @@ fn v3(path: &str) -> Value {
 const CARTS: &str = "/apis/shop.example.com/v1/namespaces/{namespace}/carts/{name}";
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-async fn answer(request: Request<Incoming>, works: bool) -> Response<Full<Bytes>> {
+async fn handle(request: Request<Incoming>, works: bool) -> Response<Full<Bytes>> {
     let (parts, body) = request.into_parts();
     let said = |name: &str| {
         let values = parts.headers.get_all(name).into_iter();
@@ -274,8 +274,8 @@ async fn an_aggregated_api_group_works_like_a_built_in_one() {
     condition("False FailedDiscoveryCheck").await;
     kubectl.run(&["delete", "apiservice", "v1.shop.example.com"]).ok();
     eventually("the group is gone", async || {
-        let answer = kubectl.run(&["get", "--raw", "/apis/shop.example.com"]);
-        if answer.stderr.contains("NotFound") { Ok(()) } else { Err(answer.stdout) }
+        let response = kubectl.run(&["get", "--raw", "/apis/shop.example.com"]);
+        if response.stderr.contains("NotFound") { Ok(()) } else { Err(response.stdout) }
     })
     .await;
 }
@@ -294,13 +294,13 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
         .ok();
 
     // A server without a document leaves ours unchanged.
-    extension.until_asked(404, 1).await;
+    extension.until_called(404, 1).await;
     let unchanged = api.get(V2).await;
     assert_eq!(unchanged.expect(200), ours);
 
     // The document of a changed APIService is requested at once, and then regularly.
     let mut priority = 15;
-    let mut asked_again = || {
+    let mut called_again = || {
         priority += 1;
         let patch = format!("{{\"spec\":{{\"versionPriority\":{priority}}}}}");
         kubectl.run(&["patch", "apiservice", "v1.shop.example.com", "--type=merge", "-p", &patch]).ok();
@@ -318,7 +318,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
         extension.document.send_replace(Document { status: StatusCode::OK, etag, body, has_v3: false });
     };
     say("\"one\"", "A cart.");
-    asked_again();
+    called_again();
     let merged = described("A cart.").await;
     let document = merged.json();
     assert!(document["paths"][CARTS]["get"].is_object());
@@ -334,7 +334,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
             assert_eq!(document[section].get(name), Some(item), "{name}");
         }
     }
-    let users: Vec<String> = extension.asked.borrow().iter().map(|(_, user)| user.clone()).collect();
+    let users: Vec<String> = extension.received.borrow().iter().map(|(_, user)| user.clone()).collect();
     assert!(users.iter().all(|user| user == "system:aggregator"), "{users:?}");
 
     // The ETag lets clients validate their cached document, in both formats.
@@ -357,14 +357,14 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     let url = v3_url().await;
     assert_eq!(v3_url().await, url, "a hash that changes by itself");
     let document = api.get(&url).await.expect(200);
-    let answer = &document["paths"][CARTS]["get"]["responses"]["200"]["content"]["application/json"];
-    assert_eq!(answer["schema"]["$ref"], "#/components/schemas/com.example.shop.v1.Cart");
+    let response = &document["paths"][CARTS]["get"]["responses"]["200"]["content"]["application/json"];
+    assert_eq!(response["schema"]["$ref"], "#/components/schemas/com.example.shop.v1.Cart");
     for kubectl in cluster.kubectls() {
         let told = kubectl.run(&["explain", "carts.items"]).ok();
         assert!(told.contains("What is in the cart."), "{told}");
     }
     extension.document.send_modify(|document| document.has_v3 = true);
-    asked_again();
+    called_again();
     eventually("its hash is ours", async || {
         let url = v3_url().await;
         if url == "/openapi/v3/apis/shop.example.com/v1?hash=C0FFEE" { Ok(()) } else { Err(url) }
@@ -376,8 +376,8 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     }
 
     // Requests have the ETag of the server's last document. A changed document is merged automatically.
-    asked_again();
-    extension.until_asked(304, 1).await;
+    called_again();
+    extension.until_called(304, 1).await;
     say("\"two\"", "A bigger cart.");
     let changed = described("A bigger cart.").await;
     assert_ne!(changed.header("etag"), tag);
@@ -390,12 +390,12 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
         (StatusCode::INTERNAL_SERVER_ERROR, "{}"),
     ];
     for (status, body) in broken {
-        let before = extension.asked.borrow().len();
+        let before = extension.received.borrow().len();
         extension.document.send_replace(Document { status, etag: "", body: body.into(), has_v3: true });
-        asked_again();
-        eventually("it was asked", async || {
-            let asked = extension.asked.borrow().len();
-            if asked > before { Ok(()) } else { Err(asked) }
+        called_again();
+        eventually("it was called", async || {
+            let received = extension.received.borrow().len();
+            if received > before { Ok(()) } else { Err(received) }
         })
         .await;
         assert_eq!(api.get(V2).await.expect(200), changed.json(), "{status} {body}");
@@ -403,7 +403,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
 
     // A withdrawn document is removed, and so is that of a server whose APIService was deleted.
     extension.document.send_replace(Document::none());
-    asked_again();
+    called_again();
     let gone = async || {
         eventually("the document is ours alone", async || {
             let document = api.get(V2).await.expect(200);
@@ -413,7 +413,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     };
     gone().await;
     say("\"three\"", "A cart.");
-    asked_again();
+    called_again();
     described("A cart.").await;
     kubectl.run(&["delete", "apiservice", "v1.shop.example.com"]).ok();
     gone().await;
@@ -485,8 +485,8 @@ async fn each_group_has_an_apiservice() {
     let kubectl = cluster.kubectl();
     let column = async |name: &str| {
         eventually(&format!("{name} is there"), async || {
-            let answer = kubectl.run(&["get", "apiservice", name, "--no-headers"]);
-            if answer.code == 0 { Ok(answer.stdout) } else { Err(answer.stderr) }
+            let response = kubectl.run(&["get", "apiservice", name, "--no-headers"]);
+            if response.code == 0 { Ok(response.stdout) } else { Err(response.stderr) }
         })
         .await
     };
@@ -510,8 +510,8 @@ spec:
     column("v1.example.com").await;
     kubectl.run(&["delete", "crd", "trees.example.com"]).ok();
     eventually("its APIService is gone with it", async || {
-        let answer = kubectl.run(&["get", "apiservice", "v1.example.com"]);
-        if answer.stderr.contains("NotFound") { Ok(()) } else { Err(answer.stdout) }
+        let response = kubectl.run(&["get", "apiservice", "v1.example.com"]);
+        if response.stderr.contains("NotFound") { Ok(()) } else { Err(response.stdout) }
     })
     .await;
 }

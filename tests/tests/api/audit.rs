@@ -30,7 +30,7 @@ rules:
 ";
 
 fn start() -> (Cluster, PathBuf) {
-    let dir = tempfile::Builder::new().prefix("naru-audit-").tempdir().expect("a folder").keep();
+    let dir = tempfile::Builder::new().prefix("naru-audit-").tempdir().expect("a directory").keep();
     let (policy, log) = (dir.join("policy.yaml"), dir.join("audit.log"));
     std::fs::write(&policy, POLICY).expect("a policy");
     let flag = |name: &str, value: &PathBuf| format!("--audit-{name}={}", value.display());
@@ -144,7 +144,7 @@ async fn the_audit_log_has_the_events_that_the_policy_selects() {
 
 #[test]
 fn the_server_does_not_start_with_an_invalid_audit_policy() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let policy = dir.path().join("policy.yaml");
     let start = |log: &str| {
         let output = std::process::Command::new(naru_binary())

@@ -71,11 +71,11 @@ fn every_use_of_a_deprecated_crd_version_is_warned_of() {
     for verb in [&["get"][..], &["get", "one"], &["label", "one", "a=b"], &["delete", "one"]] {
         let with = |resource| kubectl.run(&[&verb[..1], &[resource], &verb[1..]].concat());
         if verb[0] != "delete" {
-            let answer = with(new);
-            assert!(answer.code == 0 && !answer.stderr.contains("Warning"), "{verb:?}: {answer:?}");
+            let response = with(new);
+            assert!(response.code == 0 && !response.stderr.contains("Warning"), "{verb:?}: {response:?}");
         }
-        let answer = with(old);
-        assert!(answer.code == 0 && answer.stderr.contains(WARNING), "{verb:?}: {answer:?}");
+        let response = with(old);
+        assert!(response.code == 0 && response.stderr.contains(WARNING), "{verb:?}: {response:?}");
     }
 }
 

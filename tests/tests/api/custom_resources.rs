@@ -53,7 +53,7 @@ spec:
         required: [spec]
         properties:
           spec:
-            description: What is asked for.
+            description: What is requested.
             type: object
             required: [secretName, issuerRef]
             properties:
@@ -230,7 +230,7 @@ fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
     for kubectl in cluster.kubectls() {
         let explained = kubectl.run(&["explain", "cert.spec"]).ok();
         assert!(
-            explained.contains("What is asked for.") && explained.contains("secretName\t<string> -required-"),
+            explained.contains("What is requested.") && explained.contains("secretName\t<string> -required-"),
             "{explained}"
         );
         let resources = kubectl.run(&["api-resources", "--api-group=certs.example.com"]).ok();

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use naru_tests::{Cluster, Options, eventually, machines::Network, naru_binary};
+use naru_tests::{Cluster, Options, eventually, hosts::Network, naru_binary};
 
 const PLAIN: &str = "tr0ub4dor-and-3-horses";
 
@@ -33,9 +33,9 @@ fn holders(cluster: &Cluster, text: &str) -> Vec<PathBuf> {
     files_with(&cluster.data_dir().join("server/store"), text)
 }
 
-fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
+fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
     fn visit(dir: &Path, text: &[u8], found: &mut Vec<PathBuf>) {
-        for entry in std::fs::read_dir(dir).expect("a folder").flatten() {
+        for entry in std::fs::read_dir(dir).expect("a directory").flatten() {
             let path = entry.path();
             if path.is_dir() {
                 visit(&path, text, found);
@@ -49,7 +49,7 @@ fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
         }
     }
     let mut found = Vec::new();
-    visit(folder, text.as_bytes(), &mut found);
+    visit(dir, text.as_bytes(), &mut found);
     found
 }
 
@@ -75,7 +75,7 @@ fn make_secret(cluster: &Cluster) {
 }
 
 /// The error of `naru server` when it cannot start on the cluster's data.
-fn refusal(cluster: &Cluster, file: Option<&Path>) -> String {
+fn rejection(cluster: &Cluster, file: Option<&Path>) -> String {
     let mut command = std::process::Command::new(naru_binary());
     command.args(["server", "--listen", "127.0.0.1:0", "--data-dir"]).arg(cluster.data_dir());
     if let Some(file) = file {
@@ -90,7 +90,7 @@ fn refusal(cluster: &Cluster, file: Option<&Path>) -> String {
 
 #[tokio::test]
 async fn secrets_are_encrypted_on_disk_and_survive_restarts_and_key_changes() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let keys = dir.path().join("keys.yaml");
     let identity = || "  - identity: {}\n".to_owned();
     write_keys(&keys, &[aesgcm("one", 7)]);
@@ -99,7 +99,7 @@ async fn secrets_are_encrypted_on_disk_and_survive_restarts_and_key_changes() {
     cluster.kubectl().run(&["create", "configmap", "plain", "--from-literal=word=in-the-open"]).ok();
     is_hidden(&cluster).expect("it is hidden in the log");
     assert!(!holders(&cluster, "k8s:enc:aesgcm:v1:one:").is_empty());
-    assert!(!holders(&cluster, "in-the-open").is_empty(), "only what is asked for is encrypted");
+    assert!(!holders(&cluster, "in-the-open").is_empty(), "only what is requested is encrypted");
     cluster.kill();
     cluster.up();
     assert_eq!(password(&cluster), PLAIN);
@@ -134,12 +134,12 @@ async fn secrets_are_encrypted_on_disk_and_survive_restarts_and_key_changes() {
 
     // With a missing key, a wrong one or none at all, the server does not start and destroys nothing.
     write_keys(&keys, &[aesgcm("three", 9)]);
-    let error = refusal(&cluster, Some(&keys));
+    let error = rejection(&cluster, Some(&keys));
     assert!(error.contains("is encrypted with key \"two\" of secretbox, which"), "{error}");
     write_keys(&keys, &[secretbox("two", 9)]);
-    let error = refusal(&cluster, Some(&keys));
+    let error = rejection(&cluster, Some(&keys));
     assert!(error.contains("cannot be decrypted with key \"two\" of secretbox"), "{error}");
-    let error = refusal(&cluster, None);
+    let error = rejection(&cluster, None);
     assert!(error.contains("start with --encryption-provider-config"), "{error}");
     assert_eq!(error.lines().count(), 1, "{error}");
     write_keys(&keys, &[secretbox("two", 8)]);
@@ -149,7 +149,7 @@ async fn secrets_are_encrypted_on_disk_and_survive_restarts_and_key_changes() {
 
 #[tokio::test]
 async fn encryption_can_be_turned_on_and_off_for_existing_secrets() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let keys = dir.path().join("keys.yaml");
     write_keys(&keys, &["  - identity: {}\n".into()]);
     let mut cluster = start(&keys);
@@ -157,7 +157,7 @@ async fn encryption_can_be_turned_on_and_off_for_existing_secrets() {
     is_hidden(&cluster).expect_err("it is not encrypted yet");
     cluster.stop();
     write_keys(&keys, &[aesgcm("one", 7)]);
-    let error = refusal(&cluster, Some(&keys));
+    let error = rejection(&cluster, Some(&keys));
     assert!(error.contains("is stored unencrypted") && error.contains("identity"), "{error}");
     write_keys(&keys, &[aesgcm("one", 7), "  - identity: {}\n".into()]);
     cluster.up();
@@ -175,7 +175,7 @@ async fn encryption_can_be_turned_on_and_off_for_existing_secrets() {
 #[tokio::test]
 async fn a_member_that_joins_with_a_token_encrypts_as_the_others_do() {
     let mut network = Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     let keys = amber.dir().join("keys.yaml");
     write_keys(&keys, &[aesgcm("one", 7)]);
     amber.serve(&["--encryption-provider-config", &keys.display().to_string()]).await;

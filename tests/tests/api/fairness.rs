@@ -85,8 +85,8 @@ async fn create(client: &Client, name: &str) -> (StatusCode, http::HeaderMap) {
         .header("content-type", "application/json")
         .body(kube::client::Body::from(body))
         .expect("a request");
-    let answer = client.send(request).await.expect("an answer");
-    (answer.status(), answer.headers().clone())
+    let response = client.send(request).await.expect("a response");
+    (response.status(), response.headers().clone())
 }
 
 fn namespace(cluster: &Cluster) {
@@ -180,12 +180,12 @@ async fn requests_beyond_the_queue_limit_are_refused_with_429() {
         connection.send("POST", "/api/v1/namespaces/shop/configmaps", "application/json", body)
     });
     let (mut created, mut refused) = (0, 0);
-    for answer in futures::future::join_all(crowd).await {
-        match answer.status() {
+    for response in futures::future::join_all(crowd).await {
+        match response.status() {
             StatusCode::CREATED => created += 1,
             StatusCode::TOO_MANY_REQUESTS => {
-                assert_eq!(answer.headers()["retry-after"], "1");
-                assert!(answer.headers().contains_key("x-kubernetes-pf-prioritylevel-uid"));
+                assert_eq!(response.headers()["retry-after"], "1");
+                assert!(response.headers().contains_key("x-kubernetes-pf-prioritylevel-uid"));
                 refused += 1;
             }
             other => panic!("{other}"),
@@ -231,8 +231,8 @@ async fn requests_with_slow_bodies_occupy_no_seats() {
     for mut stream in slow {
         stream.write_all(&[*last]).await.expect("it is taken");
         stream.flush().await.expect("it is sent");
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).await.expect("an answer");
-        assert_eq!(&answer, b"HTTP/1.1 201");
+        let mut response = [0; 12];
+        stream.read_exact(&mut response).await.expect("a response");
+        assert_eq!(&response, b"HTTP/1.1 201");
     }
 }

@@ -93,29 +93,29 @@ async fn slow_heads_and_bodies_are_cut_off_while_others_are_served() {
         tokio::spawn(async move {
             let (mut reader, mut writer) = tokio::io::split(target.tls(&[b"http/1.1"]).await);
             writer.write_all(start.as_bytes()).await.expect("the start is sent");
-            let pause = if more.len() > 1 { Duration::ZERO } else { Duration::from_millis(500) };
+            let delay = if more.len() > 1 { Duration::ZERO } else { Duration::from_millis(500) };
             let drip = async {
                 // Sends until the server closes the connection.
                 while !more.is_empty()
                     && writer.write_all(&more).await.is_ok()
                     && writer.flush().await.is_ok()
                 {
-                    tokio::time::sleep(pause).await;
+                    tokio::time::sleep(delay).await;
                 }
                 std::future::pending::<()>().await;
             };
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             let read = async {
                 // The connection may be reset after the response.
-                while reader.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {}
+                while reader.read_buf(&mut response).await.is_ok_and(|read| read > 0) {}
             };
             tokio::select! {
                 () = read => (),
                 () = drip => (),
                 () = tokio::time::sleep(Duration::from_secs(110)) => panic!("{name} was not cut off"),
             }
-            let answer = String::from_utf8_lossy(&answer).into_owned();
-            assert!(answer.contains(expected), "{name}: {answer}");
+            let response = String::from_utf8_lossy(&response).into_owned();
+            assert!(response.contains(expected), "{name}: {response}");
         })
     });
     let is_done = || attacks.iter().all(tokio::task::JoinHandle::is_finished);
@@ -172,11 +172,11 @@ async fn an_http2_rapid_reset_attack_ends_the_connection() {
         }
         std::future::pending::<()>().await;
     });
-    let mut answer = Vec::new();
-    let read = async { while reader.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {} };
+    let mut response = Vec::new();
+    let read = async { while reader.read_buf(&mut response).await.is_ok_and(|read| read > 0) {} };
     tokio::time::timeout(Duration::from_mins(1), read).await.expect("the server ends the connection");
     attack.abort();
-    let mut rest = &answer[..];
+    let mut rest = &response[..];
     let mut kinds = Vec::new();
     while rest.len() >= 9 {
         let len = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;

@@ -311,11 +311,11 @@ fn prunes(kubectl: &Kubectl, namespace: &str) {
 }
 
 #[test]
-fn kustomize_folders_are_applied_diffed_and_deleted() {
+fn kustomize_directories_are_applied_diffed_and_deleted() {
     let cluster = started();
-    let folder = cluster.temp_dir().join("kustom");
-    std::fs::create_dir(&folder).expect("a folder");
-    let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).expect("a file");
+    let dir = cluster.temp_dir().join("kustom");
+    std::fs::create_dir(&dir).expect("a directory");
+    let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("a file");
     write(
         "web.yaml",
         "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  replicas: 0\n  selector: {matchLabels: {app: web}}\n  template:\n    metadata: {labels: {app: web}}\n    spec: {containers: [{name: c, image: hello:v1}]}\n",
@@ -324,7 +324,7 @@ fn kustomize_folders_are_applied_diffed_and_deleted() {
         "kustomization.yaml",
         "resources: [web.yaml]\nnamePrefix: my-\nlabels: [{pairs: {env: test}}]\nconfigMapGenerator:\n- {name: settings, literals: [color=red]}\nimages: [{name: hello, newTag: v2}]\n",
     );
-    let path = folder.to_str().expect("UTF-8");
+    let path = dir.to_str().expect("UTF-8");
     for kubectl in cluster.kubectls() {
         assert_eq!(kubectl.run(&["diff", "-k", path]).code, 1);
         let said = ok(&kubectl, &format!("apply -k {path}"));

@@ -1,13 +1,13 @@
 //! Admission policies in CEL, as administrators of a shared cluster write them and as its users see them.
 
-use naru_tests::{Answer, Cluster, Kubectl};
+use naru_tests::{Cluster, CommandOutput, Kubectl};
 
 fn namespace(kubectl: &Kubectl, name: &str, label: &str) {
     kubectl.run(&["create", "namespace", name]).ok();
     kubectl.run(&["label", "namespace", name, label]).ok();
 }
 
-fn create(kubectl: &Kubectl, namespace: &str, replicas: u32) -> Answer {
+fn create(kubectl: &Kubectl, namespace: &str, replicas: u32) -> CommandOutput {
     let (name, count) = (format!("web{replicas}"), format!("--replicas={replicas}"));
     kubectl.run(&["-n", namespace, "create", "deployment", &name, "--image=hello:v1", &count])
 }

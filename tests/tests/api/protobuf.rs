@@ -312,7 +312,7 @@ fn open<T: Message + Default>(bytes: &[u8], api_version: &str, kind: &str) -> T 
 }
 
 /// Decodes a protobuf response, which must have this status and kind of object.
-fn answer<T: Message + Default>(reply: &Reply, status: u16, api_version: &str, kind: &str) -> T {
+fn parse_response<T: Message + Default>(reply: &Reply, status: u16, api_version: &str, kind: &str) -> T {
     assert_eq!((reply.status, reply.header("content-type")), (status, PROTOBUF), "{:?}", reply.json());
     open(&reply.bytes, api_version, kind)
 }
@@ -384,7 +384,7 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
     assert_eq!(watch.content_type, format!("{PROTOBUF};stream=watch"));
     let sent = deployment("web");
     let reply = send(&api, "POST", DEPLOYMENTS, envelope("apps/v1", "Deployment", &sent)).await;
-    let made: Deployment = answer(&reply, 201, "apps/v1", "Deployment");
+    let made: Deployment = parse_response(&reply, 201, "apps/v1", "Deployment");
     let meta = made.metadata.clone().expect("metadata");
     assert_eq!((meta.generation, meta.labels.get("app").map(String::as_str)), (Some(1), Some("web")));
     assert!(
@@ -413,32 +413,42 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
 
     // The Deployment's scale, its status, and the object itself.
     let web = format!("{DEPLOYMENTS}/web");
-    let mut scale: Scale =
-        answer(&send(&api, "GET", &format!("{web}/scale"), vec![]).await, 200, "autoscaling/v1", "Scale");
+    let mut scale: Scale = parse_response(
+        &send(&api, "GET", &format!("{web}/scale"), vec![]).await,
+        200,
+        "autoscaling/v1",
+        "Scale",
+    );
     scale.spec = Some(ScaleSpec { replicas: Some(1) });
     let body = envelope("autoscaling/v1", "Scale", &scale);
     // The controller writes as well: a scale that it made stale is refused, as any other.
     eventually("the scale is set", async || {
-        let mut scale: Scale =
-            answer(&send(&api, "GET", &format!("{web}/scale"), vec![]).await, 200, "autoscaling/v1", "Scale");
+        let mut scale: Scale = parse_response(
+            &send(&api, "GET", &format!("{web}/scale"), vec![]).await,
+            200,
+            "autoscaling/v1",
+            "Scale",
+        );
         scale.spec = Some(ScaleSpec { replicas: Some(1) });
         let reply =
             send(&api, "PUT", &format!("{web}/scale"), envelope("autoscaling/v1", "Scale", &scale)).await;
         if reply.status == 200 { Ok(()) } else { Err(reply.status) }
     })
     .await;
-    let stale: Status = answer(&send(&api, "PUT", &format!("{web}/scale"), body).await, 409, "v1", "Status");
+    let stale: Status =
+        parse_response(&send(&api, "PUT", &format!("{web}/scale"), body).await, 409, "v1", "Status");
     assert_eq!((stale.reason.as_deref(), stale.code), (Some("Conflict"), Some(409)));
     eventually("the status is set", async || {
         let mut live: Deployment =
-            answer(&send(&api, "GET", &web, vec![]).await, 200, "apps/v1", "Deployment");
+            parse_response(&send(&api, "GET", &web, vec![]).await, 200, "apps/v1", "Deployment");
         live.status = Some(DeploymentStatus { collision_count: Some(3), ..live.status.unwrap_or_default() });
         let body = envelope("apps/v1", "Deployment", &live);
         let reply = send(&api, "PUT", &format!("{web}/status"), body).await;
         if reply.status == 200 { Ok(()) } else { Err(reply.status) }
     })
     .await;
-    let live: Deployment = answer(&send(&api, "GET", &web, vec![]).await, 200, "apps/v1", "Deployment");
+    let live: Deployment =
+        parse_response(&send(&api, "GET", &web, vec![]).await, 200, "apps/v1", "Deployment");
     assert_eq!(live.status.and_then(|status| status.collision_count), Some(3));
     assert_eq!(live.spec.and_then(|spec| spec.replicas), Some(1));
 
@@ -449,14 +459,14 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
     };
     // Every group has its own name for the same options.
     let body = envelope("apps/v1", "DeleteOptions", &options("other"));
-    let refused: Status = answer(&send(&api, "DELETE", &web, body).await, 409, "v1", "Status");
+    let refused: Status = parse_response(&send(&api, "DELETE", &web, body).await, 409, "v1", "Status");
     assert!(
         refused
             .message
             .is_some_and(|text| text.contains("the UID in the precondition (other) does not match"))
     );
     let body = envelope("apps/v1", "DeleteOptions", &options(meta.uid.as_deref().expect("a uid")));
-    let done: Status = answer(&send(&api, "DELETE", &web, body).await, 200, "v1", "Status");
+    let done: Status = parse_response(&send(&api, "DELETE", &web, body).await, 200, "v1", "Status");
     assert_eq!(done.status.as_deref(), Some("Success"));
     loop {
         let event = WatchEvent::decode(watch.message().await.expect("an event")).expect("an event");
@@ -478,7 +488,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
             string_data: HashMap::from([("text".into(), "hi".into())]),
         };
         let reply = send(&api, "POST", SECRETS, envelope("v1", "Secret", &secret)).await;
-        let made: Secret = answer(&reply, 201, "v1", "Secret");
+        let made: Secret = parse_response(&reply, 201, "v1", "Secret");
         assert_eq!(
             (made.data["raw"].as_slice(), made.data["text"].as_slice()),
             (&[0, 159, 146, 150][..], &b"hi"[..])
@@ -487,7 +497,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
     }
     let page = async |query: &str| {
         let path = format!("{SECRETS}?limit=2{query}");
-        answer::<SecretList>(&send(&api, "GET", &path, vec![]).await, 200, "v1", "SecretList")
+        parse_response::<SecretList>(&send(&api, "GET", &path, vec![]).await, 200, "v1", "SecretList")
     };
     let first = page("").await;
     let meta = first.metadata.expect("metadata");
@@ -502,7 +512,8 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
     let reply =
         send(&api, "POST", path, envelope("authorization.k8s.io/v1", "SelfSubjectAccessReview", &review))
             .await;
-    let review: AccessReview = answer(&reply, 201, "authorization.k8s.io/v1", "SelfSubjectAccessReview");
+    let review: AccessReview =
+        parse_response(&reply, 201, "authorization.k8s.io/v1", "SelfSubjectAccessReview");
     assert_eq!(review.status.and_then(|status| status.allowed), Some(true));
 
     // Errors for unreadable bodies name the expected format.
@@ -513,7 +524,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
         (envelope("v1", "ConfigMap", &Status::default()), 400),
     ] {
         let reply = send(&api, "POST", SECRETS, body).await;
-        let refused: Status = answer(&reply, code, "v1", "Status");
+        let refused: Status = parse_response(&reply, code, "v1", "Status");
         assert!(refused.message.is_some_and(|text| !text.is_empty()));
     }
     // Custom resources have no protobuf encoding.

@@ -91,7 +91,7 @@ fn applied_objects_have_owners(kubectl: &Kubectl) {
         })
     );
     let yaml = kubectl.run(&["get", "deploy", "web", "-o", "yaml"]).ok();
-    assert!(!yaml.contains("managedFields"), "hidden unless asked for: {yaml}");
+    assert!(!yaml.contains("managedFields"), "hidden unless requested: {yaml}");
 
     // The controller owns what it reports, in a subresource; applying again changes nothing.
     kubectl
@@ -116,14 +116,14 @@ fn applied_objects_have_owners(kubectl: &Kubectl) {
     let all = managers(kubectl, "deploy/web");
     let scaler = all.iter().find(|entry| entry["subresource"] == "scale").expect("a scaler");
     assert_eq!(scaler["fieldsV1"], json!({ "f:spec": { "f:replicas": {} } }));
-    let refusal = apply(WEB, &[]).refused();
+    let error = apply(WEB, &[]).refused();
     // The default manager name of a client is its program's name.
     let conflict = format!(
         "Apply failed with 1 conflict: conflict with {} with subresource \"scale\" using apps/v1: .spec.replicas",
         scaler["manager"]
     );
-    assert!(refusal.contains(&conflict), "{refusal}");
-    assert!(refusal.contains("--force-conflicts"), "kubectl understands the conflict: {refusal}");
+    assert!(error.contains(&conflict), "{error}");
+    assert!(error.contains("--force-conflicts"), "kubectl understands the conflict: {error}");
     apply(WEB, &["--force-conflicts"]).ok();
     let replicas = kubectl.run(&["get", "deploy", "web", "-o", "jsonpath={.spec.replicas}"]).ok();
     assert_eq!(replicas, "2");
@@ -156,8 +156,8 @@ spec:
     assert_eq!(names(), "web");
 
     // An object that violates the schema is refused with the field path.
-    let refusal = apply(&WEB.replace("replicas:", "replica:"), &[]).refused();
-    assert!(refusal.contains(".spec.replica: field not declared in schema"), "{refusal}");
+    let error = apply(&WEB.replace("replicas:", "replica:"), &[]).refused();
+    assert!(error.contains(".spec.replica: field not declared in schema"), "{error}");
     let clear = r#"[{"op":"replace","path":"/metadata/managedFields","value":[{}]}]"#;
     kubectl.run(&["patch", "deploy", "web", "--type=json", "-p", clear]).ok();
     eventually_settles(kubectl);

@@ -44,7 +44,7 @@ fn version(object: &Value) -> u64 {
 }
 
 #[tokio::test]
-async fn a_list_shows_the_state_that_is_asked_for() {
+async fn a_list_shows_the_state_that_is_requested() {
     let (_cluster, api) = start().await;
     let list = async |query: &str| api.get(&format!("{MAPS}?labelSelector=app&{query}")).await;
     let (one, two) = (create(&api, "a").await, create(&api, "b").await);

@@ -20,7 +20,7 @@ fn maps() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_behind_a_service_is_asked_under_the_service_s_name() {
+async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
     let server = ReviewServer::start_as("hooks.default.svc", |_, request| {
         json!({ "allowed": request["object"]["data"]["color"] != "red", "status": { "message": "no red" } })
     })
@@ -51,8 +51,8 @@ async fn a_webhook_behind_a_service_is_asked_under_the_service_s_name() {
     server.https.behind_service(&kubectl, "default", "hooks", 8443);
     let serves = async || {
         eventually("the service serves", async || {
-            let answer = kubectl.run(&["create", "configmap", "probe", "--dry-run=server"]);
-            if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+            let response = kubectl.run(&["create", "configmap", "probe", "--dry-run=server"]);
+            if response.code == 0 { Ok(()) } else { Err(response.stderr) }
         })
         .await;
     };
@@ -115,7 +115,7 @@ async fn a_webhook_that_takes_too_long_is_not_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_webhook_is_asked_in_its_own_version() {
+async fn an_older_webhook_is_called_in_its_own_version() {
     // Webhooks for `v1beta1` may omit the uid and the patch type.
     let server = ReviewServer::start(|_, _| {
         let patch = r#"[{"op":"add","path":"/metadata/labels","value":{"old":"yes"}}]"#;
@@ -135,9 +135,9 @@ async fn an_older_webhook_is_asked_in_its_own_version() {
     kubectl.run(&["create", "configmap", "labelled"]).ok();
     let label = ["get", "configmap", "labelled", "-o", "jsonpath={.metadata.labels.old}"];
     assert_eq!(kubectl.run(&label).ok(), "yes");
-    let asked = server.reviews();
-    assert!(asked.iter().all(|review| review["apiVersion"] == "admission.k8s.io/v1beta1"), "{asked:?}");
-    assert_eq!(asked.len(), 1);
+    let received = server.reviews();
+    assert!(received.iter().all(|review| review["apiVersion"] == "admission.k8s.io/v1beta1"), "{received:?}");
+    assert_eq!(received.len(), 1);
     // With `v1`, the same response is invalid.
     hook("Mutating", &["v1", "v1beta1"]).ok();
     let refused = kubectl.run(&["create", "configmap", "strict"]).refused();

@@ -72,7 +72,7 @@ struct Images {
 impl Images {
     fn new(linux: &LinuxCluster) -> Self {
         let dir = linux.cluster.temp_dir().join("made");
-        fs::create_dir(&dir).expect("a folder");
+        fs::create_dir(&dir).expect("a directory");
         let busybox = linux.cluster.temp_dir().join("images/busybox.tar");
         run("tar", &["-xf", &busybox.to_string_lossy(), "-C", &dir.to_string_lossy()]);
         Self { dir }
@@ -170,7 +170,7 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     assert!(log.contains("done\n") && log.matches("No such file").count() == 2, "{log}");
 
     volumes_and_groups_of_an_image_give_nothing_more(&linux, &images).await;
-    links_of_an_image_lead_nowhere_on_the_machine(&kubectl, &images).await;
+    links_of_an_image_lead_nowhere_on_the_host(&kubectl, &images).await;
 
     // First nothing listens, then the connection repeatedly breaks in the middle of layers. The pod is created only
     // now, because the back-off doubles.
@@ -203,7 +203,7 @@ async fn begin_slow_pull(linux: &LinuxCluster, images: &Images) -> SlowRegistry 
     linux.cluster.kubectl().apply(&pod("slow", &format!("{}/slow:v1", SlowRegistry::ADDRESS), ""));
     let partial = linux.cluster.data_dir().join("nodes/naru/runtime/images/partial");
     eventually("both layers have begun", async || {
-        let files = fs::read_dir(&partial).expect("a folder").flatten();
+        let files = fs::read_dir(&partial).expect("a directory").flatten();
         let begun = files.filter(|file| file.metadata().is_ok_and(|file| file.len() > 2000)).count();
         if begun == 2 { Ok(()) } else { Err(begun) }
     })
@@ -211,10 +211,10 @@ async fn begin_slow_pull(linux: &LinuxCluster, images: &Images) -> SlowRegistry 
     registry
 }
 
-async fn links_of_an_image_lead_nowhere_on_the_machine(kubectl: &Kubectl, images: &Images) {
-    let folder = images.dir.join("target");
-    fs::create_dir(&folder).and_then(|()| fs::write(folder.join("secret"), "untouched")).expect("a file");
-    let target = folder.display();
+async fn links_of_an_image_lead_nowhere_on_the_host(kubectl: &Kubectl, images: &Images) {
+    let dir = images.dir.join("target");
+    fs::create_dir(&dir).and_then(|()| fs::write(dir.join("secret"), "untouched")).expect("a file");
+    let target = dir.display();
     let through_link = |path: &str| {
         format!(
             "ln -s {target} root/out; echo x > root/a; tar -C root --transform 's,^a$,{path},' -cf hostile.tar out a"
@@ -266,12 +266,12 @@ async fn links_of_an_image_lead_nowhere_on_the_machine(kubectl: &Kubectl, images
     );
     let found = run("find", &[&target.to_string(), "-mindepth", "1", "-printf", "%f has %n link\n"]);
     assert_eq!(found, "secret has 1 link\n");
-    assert_eq!(fs::read_to_string(folder.join("secret")).expect("a file"), "untouched");
+    assert_eq!(fs::read_to_string(dir.join("secret")).expect("a file"), "untouched");
 }
 
 async fn volumes_and_groups_of_an_image_give_nothing_more(linux: &LinuxCluster, images: &Images) {
     let (kubectl, outside) = (linux.cluster.kubectl(), images.dir.join("outside"));
-    fs::create_dir(&outside).expect("a folder");
+    fs::create_dir(&outside).expect("a directory");
     fs::write(outside.join("secret"), "").expect("a file");
     let script = format!(
         "cd root; mkdir seeded empty etc; echo seed > seeded/file; chown 7:8 empty; chmod 750 empty; ln -s / top
@@ -288,7 +288,7 @@ async fn volumes_and_groups_of_an_image_give_nothing_more(linux: &LinuxCluster, 
              volumeMounts: [{{name: data, mountPath: /data}}], resources: {{limits: {{ephemeral-storage: 5Mi}}}}"
         )
     };
-    let fill = |folder: &str| main(&format!("head -c 10000000 /dev/zero > /{folder}/big; exec sleep 1000"));
+    let fill = |dir: &str| main(&format!("head -c 10000000 /dev/zero > /{dir}/big; exec sleep 1000"));
     let strict = "  securityContext: {supplementalGroupsPolicy: Strict}\n  restartPolicy";
     let pods = [
         pod("merged", &image("volumes"), &main(script)),
@@ -399,9 +399,9 @@ async fn long_error_texts_reach_their_pod_and_disturb_no_other() {
     kubectl.run_with(&["create", "-f", "-"], &pods.concat()).ok();
     kubectl.eventually_event("probed", "Readiness probe").await;
     assert!(!kubectl.events("probed").contains("h2 protocol error"), "{}", kubectl.events("probed"));
-    let ended = ".status.containerStatuses[0].state.terminated";
-    kubectl.eventually_field("unknown", &format!("{ended}.reason"), "StartError").await;
-    let message = kubectl.pod_field("unknown", &format!("{ended}.message"));
+    let terminated = ".status.containerStatuses[0].state.terminated";
+    kubectl.eventually_field("unknown", &format!("{terminated}.reason"), "StartError").await;
+    let message = kubectl.pod_field("unknown", &format!("{terminated}.message"));
     assert!(message.contains("executable file not found"), "{message}");
 
     assert_eq!(hook_process(), process);
@@ -410,7 +410,7 @@ async fn long_error_texts_reach_their_pod_and_disturb_no_other() {
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_only_what_needs_room_until_there_is_some() {
+async fn a_full_disk_stops_only_what_needs_space_until_there_is_some() {
     let mut disk = None;
     let linux = LinuxCluster::start_with(&[], |cluster| {
         disk = Some(SmallDisk::mount(&cluster.data_dir(), "size=500m,mode=0755"));
@@ -431,7 +431,7 @@ async fn a_full_disk_stops_only_what_needs_room_until_there_is_some() {
 
     // There is no disk space for a new pod now. The API may not even accept the pod or its events, since its own disk
     // is full, too.
-    eventually("somebody says that there is no room", async || {
+    eventually("somebody says that there is no space", async || {
         let started = kubectl.run_with(&["apply", "-f", "-"], &pod("late", &image("nginx"), ""));
         let events = kubectl.events("late");
         let is_told = started.stderr.contains("disk") || events.contains("No space left on device");
@@ -476,7 +476,7 @@ async fn an_almost_full_disk_costs_the_pod_that_fills_it_and_no_other() {
     kubectl.eventually_field("fills", ".status.reason", "Evicted").await;
     kubectl.eventually_event("fills", "The node was low on resource: ephemeral-storage").await;
     let data_dir = linux.cluster.data_dir();
-    eventually("there is room again", async || {
+    eventually("there is space again", async || {
         let disk = rustix::fs::statvfs(&data_dir).expect("a disk");
         let percent = disk.f_bavail * 100 / disk.f_blocks;
         if percent > 40 { Ok(()) } else { Err(percent) }

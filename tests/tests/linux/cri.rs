@@ -39,7 +39,7 @@ macro_rules! call {
 /// A runtime process without an agent.
 struct Runtime {
     process: Child,
-    folder: PathBuf,
+    dir: PathBuf,
     cgroup: String,
     pods: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
@@ -53,7 +53,7 @@ struct Pod {
 }
 
 #[tokio::test]
-async fn the_runtime_answers_every_call() {
+async fn the_runtime_handles_every_call() {
     let mut linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);
     linux.cluster.naru(&["image", "push", "hello:v1", &image("hello")]).ok();
@@ -74,17 +74,17 @@ async fn the_runtime_answers_every_call() {
 }
 
 impl Runtime {
-    async fn start(folder: PathBuf) -> Self {
-        fs::create_dir_all(folder.join("logs")).expect("a folder");
+    async fn start(dir: PathBuf) -> Self {
+        fs::create_dir_all(dir.join("logs")).expect("a directory");
         run("ip", &["route", "add", "local", "10.99.0.0/16", "dev", "lo"]);
-        let socket = folder.join("runtime.sock");
+        let socket = dir.join("runtime.sock");
         let mut command = Command::new(naru_binary());
-        command.arg("runtime").arg("--socket").arg(&socket).arg("--data-dir").arg(folder.join("data"));
+        command.arg("runtime").arg("--socket").arg(&socket).arg("--data-dir").arg(dir.join("data"));
         let process = command.args(["--host-address", "10.99.0.1"]).spawn().expect("naru starts");
         let endpoint = Endpoint::try_from(format!("unix://{}", socket.display())).expect("an address");
         let channel = eventually("the runtime serves", async || endpoint.connect().await).await;
         let (pods, images) = (RuntimeServiceClient::new(channel.clone()), ImageServiceClient::new(channel));
-        Self { process, folder, cgroup: format!("/naru-test-cri-{}", std::process::id()), pods, images }
+        Self { process, dir, cgroup: format!("/naru-test-cri-{}", std::process::id()), pods, images }
     }
 
     async fn describes_itself(&self) {
@@ -128,7 +128,7 @@ impl Runtime {
         let sandbox = cri::PodSandboxConfig {
             metadata: Some(cri::PodSandboxMetadata { name, uid, namespace, attempt: 0 }),
             hostname: "mixed".into(),
-            log_directory: self.folder.join("logs").display().to_string(),
+            log_directory: self.dir.join("logs").display().to_string(),
             labels: label("mixed"),
             linux: Some(cri::LinuxPodSandboxConfig {
                 cgroup_parent: self.cgroup.clone(),
@@ -207,8 +207,8 @@ impl Runtime {
         self.types(pod, "attached\n").await;
 
         eventually("the guest serves", async || {
-            let answer = self.exec(&pod.linux, "wget -qO- 127.0.0.1:8080").await;
-            if answer.exit_code == 0 { Ok(()) } else { Err(format!("{answer:?}")) }
+            let response = self.exec(&pod.linux, "wget -qO- 127.0.0.1:8080").await;
+            if response.exit_code == 0 { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
         let forward =
@@ -229,7 +229,7 @@ impl Runtime {
         let limit = "cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes";
         assert_eq!(self.exec(&pod.linux, limit).await.stdout, b"67108864\n");
 
-        let [log, rotated] = ["busybox.log", "rotated"].map(|name| self.folder.join("logs").join(name));
+        let [log, rotated] = ["busybox.log", "rotated"].map(|name| self.dir.join("logs").join(name));
         fs::rename(&log, &rotated).expect("a log");
         call!(self.pods, reopen_container_log, ReopenContainerLogRequest { container_id: &pod.linux });
         self.types(pod, "later\n").await;
@@ -240,11 +240,11 @@ impl Runtime {
         })
         .await;
 
-        let location = self.folder.join("checkpoint.tar").display().to_string();
+        let location = self.dir.join("checkpoint.tar").display().to_string();
         let request =
             cri::CheckpointContainerRequest { container_id: pod.wasm.clone(), location, timeout: 0 };
-        let refusal = self.pods.clone().checkpoint_container(request).await.expect_err("it is wasm");
-        assert!(refusal.message().contains("only Linux containers have checkpoints"), "{refusal}");
+        let error = self.pods.clone().checkpoint_container(request).await.expect_err("it is wasm");
+        assert!(error.message().contains("only Linux containers have checkpoints"), "{error}");
     }
 
     async fn measures(&self, pod: &Pod) {
@@ -296,7 +296,7 @@ impl Runtime {
         assert_eq!(gone.code(), Code::NotFound);
         assert_eq!(call!(self.pods, list_containers, ListContainersRequest {}).containers, []);
         eventually("nothing is left of the pod", async || {
-            let left = leftovers(&self.folder);
+            let left = leftovers(&self.dir);
             if left.is_empty() { Ok(()) } else { Err(format!("{left:#?}")) }
         })
         .await;

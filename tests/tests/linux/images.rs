@@ -48,7 +48,7 @@ async fn a_container_sees_the_files_that_its_layers_describe() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
     let files = linux.build_context().join("files");
-    fs::create_dir(&files).expect("a folder");
+    fs::create_dir(&files).expect("a directory");
     fs::write(files.join("marked"), "").expect("a file");
     rustix::fs::setxattr(files.join("marked"), "user.colour", b"red", XattrFlags::empty())
         .expect("it is ours");
@@ -297,14 +297,14 @@ async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_st
     drop(disk);
 }
 
-fn percent_used(folder: &Path) -> u64 {
-    let disk = rustix::fs::statvfs(folder).expect("a disk");
+fn percent_used(dir: &Path) -> u64 {
+    let disk = rustix::fs::statvfs(dir).expect("a disk");
     100 - disk.f_bavail * 100 / disk.f_blocks
 }
 
 /// Adds a file to the directory that fills its disk to `percent`.
-fn fill(folder: &Path, percent: u64) {
-    let disk = rustix::fs::statvfs(folder).expect("a disk");
+fn fill(dir: &Path, percent: u64) {
+    let disk = rustix::fs::statvfs(dir).expect("a disk");
     let bytes = (disk.f_bavail - disk.f_blocks * (100 - percent) / 100) * disk.f_frsize;
-    run("fallocate", &["--length", &bytes.to_string(), &folder.join("filling").to_string_lossy()]);
+    run("fallocate", &["--length", &bytes.to_string(), &dir.join("filling").to_string_lossy()]);
 }

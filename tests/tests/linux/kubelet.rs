@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Stdio};
 
 use naru_tests::{
-    Answer, Kubectl, eventually,
+    CommandOutput, Kubectl, eventually,
     kubelet::{Kubelet, NODE, checkpoint_tool},
     linux::{LinuxCluster, get, image, leftovers, own_mounts, run},
 };
@@ -37,13 +37,13 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     usage_is_reported(&kubectl).await;
     a_linux_container_has_checkpoints(&kubectl).await;
     let routes = run("ip", &["route", "show", "table", "all"]);
-    assert!(!routes.contains("10.4.0.0/"), "the runtime has claimed the machine's network: {routes}");
+    assert!(!routes.contains("10.4.0.0/"), "the runtime has claimed the host's network: {routes}");
     kubectl.eventually_field("greedy", ".status.reason", "Evicted").await;
 
     // As if the runtime was killed during a checkpoint.
     let id = kubectl.pod_field("saved", ".status.containerStatuses[0].containerID").replace("naru://", "");
-    let work = kubelet.folder.join(format!("runtime/linux/containers/containers/{id}/checkpoint-work-1-1"));
-    fs::create_dir(&work).expect("a folder");
+    let work = kubelet.dir.join(format!("runtime/linux/containers/containers/{id}/checkpoint-work-1-1"));
+    fs::create_dir(&work).expect("a directory");
     kubelet.restart_runtime();
     let restarts = |name| format!(".status.containerStatuses[?(@.name=='{name}')].restartCount");
     kubectl.eventually_field("mixed", &restarts("front"), "1").await;
@@ -53,7 +53,7 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
 
     kubectl.run(&["delete", "pods", "--all"]).ok();
     eventually("nothing is left of the pods", async || {
-        let mut left = leftovers(&kubelet.folder.join("runtime"));
+        let mut left = leftovers(&kubelet.dir.join("runtime"));
         left.retain(|line| !line.starts_with("machine ") && !line.starts_with("pods "));
         if left.is_empty() { Ok(()) } else { Err(format!("{left:#?}")) }
     })
@@ -94,9 +94,9 @@ fn create_pods(kubectl: &Kubectl) {
 }
 
 async fn the_guest_reaches_a_service_by_name(kubectl: &Kubectl) {
-    eventually("the front has an answer of the back", async || {
-        let answer = kubectl.run(&["exec", "mixed", "-c", "main", "--", "wget", "-qO-", "127.0.0.1:8080"]);
-        if answer.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(format!("{answer:?}")) }
+    eventually("the front has a response of the back", async || {
+        let response = kubectl.run(&["exec", "mixed", "-c", "main", "--", "wget", "-qO-", "127.0.0.1:8080"]);
+        if response.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
 }
@@ -111,9 +111,9 @@ async fn streams_work(kubectl: &Kubectl) {
         .expect("kubectl starts");
     let connect = async || std::net::TcpStream::connect("127.0.0.1:8071");
     eventually("the port is forwarded", connect).await;
-    let answer = std::panic::catch_unwind(|| get("127.0.0.1:8071"));
-    forward.kill().and_then(|()| forward.wait()).expect("kubectl ends");
-    assert!(answer.expect("an answer").contains("Hello from WebAssembly"));
+    let response = std::panic::catch_unwind(|| get("127.0.0.1:8071"));
+    forward.kill().and_then(|()| forward.wait()).expect("kubectl exits");
+    assert!(response.expect("a response").contains("Hello from WebAssembly"));
 }
 
 /// The limits of `main` are not those of the whole pod, since `front` has none.
@@ -158,18 +158,18 @@ async fn usage_is_reported(kubectl: &Kubectl) {
     }
 }
 
-fn checkpoint(kubectl: &Kubectl, container: &str) -> Answer {
+fn checkpoint(kubectl: &Kubectl, container: &str) -> CommandOutput {
     let path = format!("/api/v1/nodes/{NODE}/proxy/checkpoint/default/{container}");
     kubectl.run_with(&["create", "--raw", &path, "-f", "-"], "")
 }
 
 async fn a_linux_container_has_checkpoints(kubectl: &Kubectl) {
-    let refusal = checkpoint(kubectl, "mixed/front").refused();
-    assert!(refusal.contains("only Linux containers have checkpoints"), "{refusal}");
+    let error = checkpoint(kubectl, "mixed/front").refused();
+    assert!(error.contains("only Linux containers have checkpoints"), "{error}");
 
     kubectl.eventually_field("saved", ".status.containerStatuses[0].ready", "true").await;
-    let answer: Value = serde_json::from_str(&checkpoint(kubectl, "saved/main").ok()).expect("JSON");
-    let archive = answer["items"][0].as_str().expect("a path");
+    let response: Value = serde_json::from_str(&checkpoint(kubectl, "saved/main").ok()).expect("JSON");
+    let archive = response["items"][0].as_str().expect("a path");
     assert_eq!(fs::metadata(archive).expect("an archive").permissions().mode() & 0o777, 0o600);
     let reader = checkpoint_tool("checkpointctl");
     let report = run(&reader.to_string_lossy(), &["inspect", "--ps-tree-env", archive]);
@@ -182,7 +182,7 @@ async fn a_linux_container_has_checkpoints(kubectl: &Kubectl) {
 
     fs::remove_file(archive).expect("the archive");
     in_pod(kubectl, "saved", "truncate -s 8000G /sparse");
-    let refusal = checkpoint(kubectl, "saved/main").refused();
-    assert!(refusal.contains("more than half of the free space"), "{refusal}");
-    assert!(fs::read_dir("/var/lib/kubelet/checkpoints").expect("a folder").next().is_none());
+    let error = checkpoint(kubectl, "saved/main").refused();
+    assert!(error.contains("more than half of the free space"), "{error}");
+    assert!(fs::read_dir("/var/lib/kubelet/checkpoints").expect("a directory").next().is_none());
 }

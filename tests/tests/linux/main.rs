@@ -94,9 +94,9 @@ async fn nginx_runs_as_a_deployment_and_kubectl_works_on_it() {
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
 
     let address = field(&kubectl, "service/web", ".spec.clusterIP");
-    eventually("the Service answers", async || {
-        let answer = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}/")]);
-        if answer.contains("Welcome to nginx!") { Ok(()) } else { Err(answer) }
+    eventually("the Service responds", async || {
+        let response = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}/")]);
+        if response.contains("Welcome to nginx!") { Ok(()) } else { Err(response) }
     })
     .await;
     let port = field(&kubectl, "service/web", ".spec.ports[0].nodePort");
@@ -177,8 +177,8 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
     assert_eq!(shell("printf 'PING\\r\\n' | nc -w 1 127.0.0.1 6379").ok(), "+PONG\r\n");
     eventually("WebAssembly reaches the Linux server", async || {
-        let answer = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}:8081/")]);
-        if answer.contains("In stock: made by Linux") { Ok(()) } else { Err(answer) }
+        let response = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}:8081/")]);
+        if response.contains("In stock: made by Linux") { Ok(()) } else { Err(response) }
     })
     .await;
     eventually("each has read the other's line", async || {
@@ -192,13 +192,13 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     let mut forwarder = pods.portforward("mixed", &[6379]).await.expect("a connection");
     let mut stream = forwarder.take_stream(6379).expect("a stream");
     stream.write_all(b"PING\r\n").await.expect("a request");
-    let mut answer = [0; 7];
-    stream.read_exact(&mut answer).await.expect("an answer");
-    assert_eq!(&answer, b"+PONG\r\n");
+    let mut response = [0; 7];
+    stream.read_exact(&mut response).await.expect("a response");
+    assert_eq!(&response, b"+PONG\r\n");
 }
 
 #[tokio::test]
-async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_machine() {
+async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_host() {
     let linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["shop-front"]);
     let kubectl = linux.cluster.kubectl();
@@ -210,8 +210,8 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
     create_pod(&kubectl, "mixed", &json!({"hostNetwork": true, "containers": containers}), &json!({}));
     ready(&kubectl, "mixed");
     eventually("each reaches the other", async || {
-        let answer = kubectl.run(&["exec", "mixed", "-c", "back", "--", "wget", "-qO-", "127.0.0.1:8080"]);
-        if answer.stdout.contains("made by Linux") { Ok(()) } else { Err(format!("{answer:?}")) }
+        let response = kubectl.run(&["exec", "mixed", "-c", "back", "--", "wget", "-qO-", "127.0.0.1:8080"]);
+        if response.stdout.contains("made by Linux") { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
     let address = field(&kubectl, "pod/mixed", ".status.podIP");
@@ -235,7 +235,7 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
 }
 
 #[tokio::test]
-async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_machine_has_its_port() {
+async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_host_has_its_port() {
     let linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);
     linux.cluster.naru(&["image", "push", "hello:v1", &image("hello")]).ok();
@@ -285,7 +285,7 @@ async fn kubectl_debug_brings_a_linux_shell_into_a_running_wasm_pod() {
     let script = "wget -qO- http://localhost:8080/; sleep 1000";
     let debug = ["debug", "web", &busybox, "-c", "shell", "--attach=false", "--", "sh", "-c", script];
     kubectl.run(&debug).ok();
-    eventually("the shell has asked", async || {
+    eventually("the shell has sent its request", async || {
         let log = kubectl.run(&["logs", "web", "-c", "shell"]);
         if log.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(log.stderr) }
     })
@@ -324,8 +324,8 @@ async fn security_contexts_and_limits_act_on_linux_containers() {
             LIMITED.replace("NAME", name).replace("BUSYBOX", &image("busybox")).replace("SCRIPT", script);
         kubectl.apply(&pod);
     };
-    let ended = async |name: &str| -> Value {
-        eventually("the container has ended", async || {
+    let terminated = async |name: &str| -> Value {
+        eventually("the container has exited", async || {
             let text = kubectl.run(&["get", "pod", name, "-o", "json"]).ok();
             let pod: Value = serde_json::from_str(&text).expect("JSON");
             let state = pod["status"]["containerStatuses"][0]["state"].clone();
@@ -338,7 +338,7 @@ async fn security_contexts_and_limits_act_on_linux_containers() {
         "id; touch /file; touch /shared/file && ls -ln /shared; grep -E CapEff\\|Seccomp:\\|NoNew /proc/self/status; df /memory | tail -1; echo bye > /dev/termination-log; exit 3",
     );
     start("greedy", "tail /dev/zero");
-    let told = ended("told").await;
+    let told = terminated("told").await;
     assert_eq!((told["exitCode"].as_i64(), told["message"].as_str()), (Some(3), Some("bye\n")), "{told}");
     let log = kubectl.run(&["logs", "told"]).ok();
     for expected in [
@@ -352,7 +352,7 @@ async fn security_contexts_and_limits_act_on_linux_containers() {
     ] {
         assert!(log.contains(expected), "{expected} is missing:\n{log}");
     }
-    let greedy = ended("greedy").await;
+    let greedy = terminated("greedy").await;
     assert_eq!((greedy["exitCode"].as_i64(), greedy["reason"].as_str()), (Some(137), Some("OOMKilled")));
 }
 
@@ -378,7 +378,7 @@ spec:
 ";
 
 #[tokio::test]
-async fn linux_containers_mount_parts_of_volumes_and_folders_of_the_host() {
+async fn linux_containers_mount_parts_of_volumes_and_directories_of_the_host() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
     let host = linux.cluster.temp_dir().join("host");
@@ -430,8 +430,8 @@ async fn root_where_it_is_forbidden_and_missing_programs_are_reported_as_in_kube
     })
     .await;
     kubectl.run(&["wait", "--for=condition=Failed", "job/mistyped", "--timeout=60s"]).ok();
-    let ended = ".items[0].status.containerStatuses[0].state.terminated.exitCode";
-    let pods = ["get", "pods", "-l", "job-name=mistyped", "-o", &format!("jsonpath={{{ended}}}")];
+    let terminated = ".items[0].status.containerStatuses[0].state.terminated.exitCode";
+    let pods = ["get", "pods", "-l", "job-name=mistyped", "-o", &format!("jsonpath={{{terminated}}}")];
     assert_eq!(kubectl.run(&pods).ok(), "128");
 }
 
@@ -500,9 +500,9 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     let shell = |pod: &str, script: &str| kubectl.run(&["exec", pod, "--", "sh", "-c", script]);
     let log = || kubectl.run(&["logs", "server", "-c", "web"]).ok();
     let address = |pod: &str| field(&kubectl, &format!("pod/{pod}"), ".status.podIP");
-    eventually("the Service answers", async || {
-        let answer = shell("client", "wget -qO- http://web/client");
-        if answer.stderr.contains("404") { Ok(()) } else { Err(answer.stderr) }
+    eventually("the Service responds", async || {
+        let response = shell("client", "wget -qO- http://web/client");
+        if response.stderr.contains("404") { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     assert!(log().contains(&format!("{} - - ", address("client"))), "{}", log());
@@ -518,36 +518,36 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
 
     // A Service must not expose what this host serves only locally.
     for refused in ["mistyped", "empty", "registry-of-the-machine"] {
-        let answer = shell("client", &format!("wget -qO- http://{refused}/"));
-        assert!(answer.stderr.contains("Connection refused"), "{refused}: {}", answer.stderr);
+        let response = shell("client", &format!("wget -qO- http://{refused}/"));
+        assert!(response.stderr.contains("Connection refused"), "{refused}: {}", response.stderr);
     }
     // The node's name server, as an endpoint over UDP.
     let names = field(&kubectl, "service/names", ".spec.clusterIP");
     let port = field(&kubectl, "service/names", ".spec.ports[0].nodePort");
     for server in [format!("{names}:5353"), format!("{node}:{port}")] {
-        let answer = shell("client", &format!("nslookup web.default.svc.cluster.local {server}"));
-        assert!(answer.stdout.contains("Name:\tweb.default.svc.cluster.local"), "{answer:?}");
+        let response = shell("client", &format!("nslookup web.default.svc.cluster.local {server}"));
+        assert!(response.stdout.contains("Name:\tweb.default.svc.cluster.local"), "{response:?}");
     }
     let web = field(&kubectl, "service/web", ".spec.clusterIP");
     for (query, expected) in [
         ("-type=SRV _http._tcp.web.default.svc.cluster.local", " 80 web.default.svc.cluster.local"),
         (&web, "name = web.default.svc.cluster.local"),
     ] {
-        let answer = shell("client", &format!("nslookup {query}"));
-        assert!(answer.stdout.contains(expected), "{answer:?}");
+        let response = shell("client", &format!("nslookup {query}"));
+        assert!(response.stdout.contains(expected), "{response:?}");
     }
 
     // A connection through the Service survives without the runtime.
     let script = format!(
-        "(sleep 3; printf 'GET /later HTTP/1.0\\r\\n\\r\\n') | nc {web} 80 > /tmp/answer & sleep 0.3; echo open"
+        "(sleep 3; printf 'GET /later HTTP/1.0\\r\\n\\r\\n') | nc {web} 80 > /tmp/response & sleep 0.3; echo open"
     );
     assert_eq!(shell("client", &script).ok(), "open\n");
     let pid = linux.cluster.data_dir().join("nodes/naru/runtime/runtime.pid");
     let pid = std::fs::read_to_string(pid).expect("the runtime's id").trim().parse().expect("a number");
     naru_tests::signal(pid, rustix::process::Signal::KILL);
-    eventually("the answer has come", async || {
-        let answer = shell("client", "cat /tmp/answer");
-        if answer.stdout.contains("404 Not Found") { Ok(()) } else { Err(answer.stderr) }
+    eventually("the response has come", async || {
+        let response = shell("client", "cat /tmp/response");
+        if response.stdout.contains("404 Not Found") { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     assert!(shell("client", "wget -qO- http://web/").ok().contains("Welcome to nginx!"));
@@ -610,9 +610,9 @@ async fn pods_and_services_have_ipv6_addresses_too() {
         ["linux", "wasm"].map(|name| field(&kubectl, &format!("pod/{name}"), ".status.podIPs[1].ip"));
     assert!(redis.contains(':') && hello_pod.contains(':'), "{redis} {hello_pod}");
 
-    eventually("the Service answers", async || {
-        let answer = shell(&format!("wget -qO- 'http://[{hello}]/'"));
-        if answer.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(answer.stderr) }
+    eventually("the Service responds", async || {
+        let response = shell(&format!("wget -qO- 'http://[{hello}]/'"));
+        if response.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     assert!(get(&format!("http://[{hello}]/")).contains("Hello from WebAssembly"));
@@ -637,12 +637,12 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     assert!(names.contains(&six) && !names.contains("Address: 10."), "{names}");
     ready(&kubectl, "front");
     let front = field(&kubectl, "pod/front", ".status.podIP");
-    let answer = get(&format!("http://{front}:8080/"));
-    assert!(answer.contains("Hello from WebAssembly"), "{answer}");
+    let response = get(&format!("http://{front}:8080/"));
+    assert!(response.contains("Hello from WebAssembly"), "{response}");
 }
 
 #[tokio::test]
-async fn the_machine_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
+async fn the_host_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
     let linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello", "shop-front"]);
     let kubectl = linux.cluster.kubectl();
@@ -668,13 +668,13 @@ async fn the_machine_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6(
             let front = format!("to-{}-{family}", name.to_lowercase());
             let env = json!([{"name": "BACK_URL", "value": server}]);
             start_pod(&kubectl, &front, &json!({}), &guest("shop-front:v1", env));
-            let answers = [
+            let responses = [
                 get(&format!("http://{server}/")),
                 in_pod(&kubectl, "client", &format!("wget -qO- 'http://{server}/'")),
                 get(&format!("http://{}:8080/", kubectl.pod_field(&front, ".status.podIP"))),
             ];
-            let is_right = |answer: &String| answer.contains(&format!("Hello from {name}"));
-            assert!(answers.iter().all(is_right), "{server}: {answers:?}");
+            let is_right = |response: &String| response.contains(&format!("Hello from {name}"));
+            assert!(responses.iter().all(is_right), "{server}: {responses:?}");
         }
     }
 }

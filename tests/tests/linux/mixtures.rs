@@ -47,21 +47,21 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
     start_pod(&kubectl, "mixed", &json!({"containers": containers, "volumes": volumes}), &json!({}));
 
     let address = kubectl.pod_field("mixed", ".status.podIP");
-    let ask =
+    let send_request =
         |task: &str, path: &str| run("curl", &["-sS", &format!("http://{address}:8080/{task}-file/{path}")]);
-    let read = |path: &str| [in_pod(&kubectl, "mixed", &format!("cat /{path}")), ask("read", path)];
+    let read = |path: &str| [in_pod(&kubectl, "mixed", &format!("cat /{path}")), send_request("read", path)];
     for (volume, text) in
         [("settings", "first"), ("secret", "hidden"), ("downward", "mixed"), ("projected", "hidden")]
     {
         assert_eq!(read(&format!("{volume}/file")), [text; 2]);
         in_pod(&kubectl, "mixed", &format!("! touch /{volume}/new"));
-        assert_ne!(ask("write", &format!("{volume}/new")), "", "{volume} is read-only");
+        assert_ne!(send_request("write", &format!("{volume}/new")), "", "{volume} is read-only");
     }
     let [token, same] = read("projected/token");
     assert!(token.starts_with("ey") && token == same, "{token} {same}");
     for volume in ["empty", "memory", "host", "claim", "ephemeral"] {
         in_pod(&kubectl, "mixed", &format!("printf Linux > /{volume}/linux"));
-        assert_eq!(ask("write", &format!("{volume}/wasm")), "");
+        assert_eq!(send_request("write", &format!("{volume}/wasm")), "");
         assert_eq!(read(&format!("{volume}/linux")), ["Linux"; 2]);
         assert_eq!(read(&format!("{volume}/wasm")), ["written"; 2]);
     }
@@ -76,7 +76,7 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
 }
 
 #[tokio::test]
-async fn both_kinds_of_containers_start_restart_and_end_by_the_same_rules() {
+async fn both_kinds_of_containers_start_restart_and_stop_by_the_same_rules() {
     let linux = LinuxCluster::start().await;
     let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
     cluster.import(&guest("service02"), "service:v1");
@@ -222,28 +222,32 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
     }
     let mut names: BTreeSet<_> = (KILLS - 3..KILLS).map(|round| format!("pod-{round}")).collect();
     names.insert("steady".to_owned());
-    all_answer(&linux.cluster.kubectl(), &names).await;
+    all_respond(&linux.cluster.kubectl(), &names).await;
     assert_eq!(in_pod(&linux.cluster.kubectl(), "steady", started), before);
 
     linux.reboot();
     let kubectl = linux.cluster.kubectl();
-    all_answer(&kubectl, &names).await;
+    all_respond(&kubectl, &names).await;
     assert_ne!(in_pod(&kubectl, "steady", started), before);
     kubectl.run(&["delete", "pods", "--all"]).ok();
     leaves_nothing(&kubectl, linux.cluster.temp_dir()).await;
 }
 
 /// Waits until there are just these pods, and in each the Linux container reaches the guest.
-async fn all_answer(kubectl: &Kubectl, names: &BTreeSet<String>) {
+async fn all_respond(kubectl: &Kubectl, names: &BTreeSet<String>) {
     eventually("the deleted pods are gone", async || {
         let found = field(kubectl, "pods", ".items[*].metadata.name");
         if found.split(' ').eq(names) { Ok(()) } else { Err(found) }
     })
     .await;
     for name in names {
-        eventually(&format!("{name} answers"), async || {
-            let answer = kubectl.run(&["exec", name, "-c", "main", "--", "wget", "-qO-", "127.0.0.1:8080"]);
-            if answer.stdout.contains("Hello") { Ok(()) } else { Err(answer.stderr + &kubectl.events(name)) }
+        eventually(&format!("{name} responds"), async || {
+            let response = kubectl.run(&["exec", name, "-c", "main", "--", "wget", "-qO-", "127.0.0.1:8080"]);
+            if response.stdout.contains("Hello") {
+                Ok(())
+            } else {
+                Err(response.stderr + &kubectl.events(name))
+            }
         })
         .await;
         eventually(&format!("{name} is ready"), async || {

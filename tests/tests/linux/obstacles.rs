@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::{create_pod, own_mounts_for_crun, ready};
 
 /// The runtime's directory for Linux containers.
-const FOLDER: &str = "nodes/naru/runtime/linux";
+const DIR: &str = "nodes/naru/runtime/linux";
 
 #[tokio::test]
 async fn the_reason_is_told_and_wasm_runs_until_linux_containers_can_run_too() {
@@ -41,7 +41,7 @@ async fn the_reason_is_told_and_wasm_runs_until_linux_containers_can_run_too() {
     cluster.up();
     ready(&cluster.kubectl(), "linux");
     assert_eq!(output(cluster).lines().count(), 1, "{}", output(cluster));
-    let of_crun = fs::read_dir(cluster.data_dir().join(FOLDER).join("containers/oci/crun"));
+    let of_crun = fs::read_dir(cluster.data_dir().join(DIR).join("containers/oci/crun"));
     assert!(of_crun.expect("crun was called").next().is_some(), "crun has no container");
 }
 
@@ -51,25 +51,23 @@ async fn without_root_the_reason_is_told_and_wasm_runs() {
     leave_network();
     own_mounts(MsFlags::MS_PRIVATE);
     let cluster = Cluster::prepare(Options::default());
-    let folder = cluster.temp_dir().display().to_string();
+    let dir = cluster.temp_dir().display().to_string();
     // The binary may be in a directory that only root can enter.
-    let program = format!("{folder}/naru");
+    let program = format!("{dir}/naru");
     run("touch", &[&program]);
-    run("chown", &["-R", &NOBODY.to_string(), &folder]);
+    run("chown", &["-R", &NOBODY.to_string(), &dir]);
     run("mount", &["--bind", &naru_binary().to_string_lossy(), &program]);
     let mut up = Command::new(&program);
     up.args(["up", "--listen", "127.0.0.1:0", "--data-dir"]).arg(cluster.data_dir()).args(ANY_DISK);
-    up.uid(NOBODY).gid(NOBODY).current_dir(&folder).env("HOME", &folder);
-    let up = Up(up
-        .stdout(fs::File::create(format!("{folder}/out")).expect("a file"))
-        .spawn()
-        .expect("naru starts"));
+    up.uid(NOBODY).gid(NOBODY).current_dir(&dir).env("HOME", &dir);
+    let up =
+        Up(up.stdout(fs::File::create(format!("{dir}/out")).expect("a file")).spawn().expect("naru starts"));
     eventually("naru is ready", async || {
         output(&cluster).starts_with("naru is ready").then_some(()).ok_or("not yet")
     })
     .await;
 
-    run(&checkout("samples/build-linux.sh").to_string_lossy(), &[&folder, "busybox"]);
+    run(&checkout("samples/build-linux.sh").to_string_lossy(), &[&dir, "busybox"]);
     cluster.import(&cluster.temp_dir().join("busybox.tar"), "busybox:v1");
     cluster.import_samples(&["hello"]);
     create_pod(&cluster.kubectl(), "linux", &json!({}), &json!({"image": "busybox:v1"}));
@@ -94,9 +92,9 @@ impl Drop for Up {
 /// another one.
 fn put_on_overlay(cluster: &Cluster) {
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| cluster.temp_dir().join(name));
-    let target = cluster.data_dir().join(FOLDER);
-    for folder in [&lower, &upper, &work, &target] {
-        fs::create_dir_all(folder).expect("a folder");
+    let target = cluster.data_dir().join(DIR);
+    for dir in [&lower, &upper, &work, &target] {
+        fs::create_dir_all(dir).expect("a directory");
     }
     let options =
         format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());

@@ -77,12 +77,12 @@ impl Runtime {
 
     async fn runs_pods(self) {
         self.a_mixed_pod_shares_localhost_and_volumes_also_after_a_restart().await;
-        self.commands_have_streams_and_end_with_their_probe().await;
+        self.commands_have_streams_and_stop_with_their_probe().await;
         self.terminals_have_the_size_of_the_users();
         self.security_contexts_act().await;
         self.limits_hold_and_change().await;
-        self.ends_are_reported().await;
-        self.containers_end_with_their_monitor().await;
+        self.exits_are_reported().await;
+        self.containers_exit_with_their_monitor().await;
         let kubectl = self.kubectl();
         kubectl.run(&["delete", "pods", "--all"]).ok();
         leaves_nothing(&kubectl, self.linux.cluster.temp_dir()).await;
@@ -108,7 +108,7 @@ impl Runtime {
         let id = kubectl.pod_field("mixed", &format!("{main}.containerID")).replace("naru://", "");
         let notes =
             self.linux.cluster.data_dir().join("nodes/naru/runtime/linux/containers/oci").join(self.name);
-        let mut notes = std::fs::read_dir(notes).expect("the OCI runtime has a folder").flatten();
+        let mut notes = std::fs::read_dir(notes).expect("the OCI runtime has a directory").flatten();
         assert!(notes.any(|note| note.file_name().to_string_lossy().starts_with(&id)));
 
         kubectl.run(&["label", "pod", "mixed", "app=mixed"]).ok();
@@ -116,9 +116,9 @@ impl Runtime {
         kubectl.run(&["exec", "mixed", "-c", "back", "--", "touch", "/data/stop"]).ok();
         kubectl.eventually_field("mixed", &format!("{main}.restartCount"), "1").await;
         for (url, text) in [("127.0.0.1:8080", "made by Linux"), ("mixed.default", "Welcome to nginx!")] {
-            eventually(&format!("{url} answers"), async || {
-                let answer = kubectl.run(&["exec", "mixed", "-c", "main", "--", "wget", "-qO-", url]);
-                if answer.stdout.contains(text) { Ok(()) } else { Err(answer.stderr) }
+            eventually(&format!("{url} responds"), async || {
+                let response = kubectl.run(&["exec", "mixed", "-c", "main", "--", "wget", "-qO-", url]);
+                if response.stdout.contains(text) { Ok(()) } else { Err(response.stderr) }
             })
             .await;
         }
@@ -134,7 +134,7 @@ impl Runtime {
         .await;
     }
 
-    async fn commands_have_streams_and_end_with_their_probe(&self) {
+    async fn commands_have_streams_and_stop_with_their_probe(&self) {
         let kubectl = self.kubectl();
         let script = "echo >> /tmp/probes; test -e /tmp/well || exec sleep 777";
         let probe =
@@ -152,10 +152,10 @@ impl Runtime {
             if processes.contains("sleep 777") { Err(processes) } else { Ok(()) }
         })
         .await;
-        let answer = kubectl
+        let response = kubectl
             .run_with(&["exec", "-i", "probed", "--", "sh", "-c", "cat; echo $WORD >&2; exit 7"], "in\n");
-        assert_eq!((&*answer.stdout, answer.code), ("in\n", 7), "{answer:?}");
-        assert!(answer.stderr.starts_with("own\n"), "{answer:?}");
+        assert_eq!((&*response.stdout, response.code), ("in\n", 7), "{response:?}");
+        assert!(response.stderr.starts_with("own\n"), "{response:?}");
         assert!(kubectl.run(&["exec", "probed", "--", "mistyped"]).refused().contains("mistyped"));
     }
 
@@ -182,11 +182,11 @@ impl Runtime {
     }
 
     async fn security_contexts_act(&self) {
-        let (kubectl, folder) = (self.kubectl(), self.linux.cluster.kubelet_dir().join("seccomp"));
+        let (kubectl, dir) = (self.kubectl(), self.linux.cluster.kubelet_dir().join("seccomp"));
         let refused = json!({"names": ["symlink", "symlinkat"], "action": "SCMP_ACT_ERRNO"});
         let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [refused]});
-        std::fs::create_dir(&folder).expect("a folder");
-        std::fs::write(folder.join("no-links.json"), profile.to_string()).expect("a profile");
+        std::fs::create_dir(&dir).expect("a directory");
+        std::fs::write(dir.join("no-links.json"), profile.to_string()).expect("a profile");
         let script = "exec 2>&1; id; grep CapEff /proc/self/status; touch /data/file; ln -sf file /data/link; echo done";
         let check = async |pod: &str, profile: Value, links: &str| {
             let spec = json!({
@@ -254,9 +254,9 @@ impl Runtime {
         assert_eq!(kubectl.pod_field("resized", ".status.containerStatuses[0].restartCount"), "0");
     }
 
-    async fn ends_are_reported(&self) {
+    async fn exits_are_reported(&self) {
         let kubectl = self.kubectl();
-        let ended = |name: &str| format!(".status.containerStatuses[0].state.terminated.{name}");
+        let terminated = |name: &str| format!(".status.containerStatuses[0].state.terminated.{name}");
         let script = "trap 'echo bye > /dev/termination-log; exit 3' TERM; echo waiting; sleep 1000 & wait";
         let spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 30});
         self.start("asked", spec, &json!({"command": ["sh", "-c", script]}));
@@ -266,17 +266,17 @@ impl Runtime {
         })
         .await;
         kubectl.run(&["patch", "pod", "asked", "-p", r#"{"spec":{"activeDeadlineSeconds":1}}"#]).ok();
-        kubectl.eventually_field("asked", &ended("exitCode"), "3").await;
-        assert_eq!(kubectl.pod_field("asked", &ended("message")), "bye\n");
+        kubectl.eventually_field("asked", &terminated("exitCode"), "3").await;
+        assert_eq!(kubectl.pod_field("asked", &terminated("message")), "bye\n");
 
         self.create("mistyped", json!({"restartPolicy": "Never"}), &json!({"command": ["no-such-program"]}));
-        kubectl.eventually_field("mistyped", &ended("exitCode"), "128").await;
-        let message = kubectl.pod_field("mistyped", &ended("message"));
+        kubectl.eventually_field("mistyped", &terminated("exitCode"), "128").await;
+        let message = kubectl.pod_field("mistyped", &terminated("message"));
         assert!(message.contains("no-such-program"), "{message}");
     }
 
     /// Only the OCI runtime's `state` tells whether a container that lost its monitor still runs or has exited.
-    async fn containers_end_with_their_monitor(&self) {
+    async fn containers_exit_with_their_monitor(&self) {
         let kubectl = self.kubectl();
         let start = |pod: &str| {
             self.start(pod, json!({"restartPolicy": "Never"}), &json!({}));
@@ -287,25 +287,25 @@ impl Runtime {
             monitor.parse::<u32>().expect("a process id")
         };
         let ends_with = async |pod: &str, code: &str, reason: &str, message: &str| {
-            let ended = |name: &str| format!(".status.containerStatuses[0].state.terminated.{name}");
-            kubectl.eventually_field(pod, &ended("exitCode"), code).await;
-            assert_eq!(kubectl.pod_field(pod, &ended("reason")), reason);
-            let found = kubectl.pod_field(pod, &ended("message"));
+            let terminated = |name: &str| format!(".status.containerStatuses[0].state.terminated.{name}");
+            kubectl.eventually_field(pod, &terminated("exitCode"), code).await;
+            assert_eq!(kubectl.pod_field(pod, &terminated("reason")), reason);
+            let found = kubectl.pod_field(pod, &terminated("message"));
             assert!(found.contains(message), "{found}");
         };
-        let have_ended = async |processes: &[u32]| {
+        let have_exited = async |processes: &[u32]| {
             assert!(!processes.is_empty());
             // gVisor takes a zombie for a running sandbox.
             let runs = |pid: &&u32| std::fs::exists(format!("/proc/{pid}")).expect("a path");
-            let ended = async || processes.iter().find(runs).map_or(Ok(()), Err);
-            eventually("the container's processes have ended", ended).await;
+            let terminated = async || processes.iter().find(runs).map_or(Ok(()), Err);
+            eventually("the container's processes have exited", terminated).await;
         };
 
         let monitor = start("orphan");
         let processes = children(monitor);
         signal(monitor, Signal::KILL);
         ends_with("orphan", "137", "Error", "container-monitor").await;
-        have_ended(&processes).await;
+        have_exited(&processes).await;
 
         let monitor = start("unseen");
         let runtime =
@@ -315,7 +315,7 @@ impl Runtime {
         signal(runtime, Signal::STOP);
         signal(monitor, Signal::STOP);
         processes.iter().chain([&monitor]).for_each(|process| signal(*process, Signal::KILL));
-        have_ended(&processes).await;
+        have_exited(&processes).await;
         signal(runtime, Signal::CONT);
         ends_with("unseen", "255", "Unknown", "exit code is unknown").await;
     }

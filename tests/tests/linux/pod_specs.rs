@@ -21,14 +21,14 @@ const RESOLV_CONF: &str = "nameserver 127.0.0.53\nsearch corp.example\noptions e
 const CLUSTER_SEARCHES: &str = "default.svc.cluster.local svc.cluster.local cluster.local corp.example";
 
 #[tokio::test]
-async fn names_and_namespaces_are_those_that_the_pod_asks_for() {
+async fn names_and_namespaces_are_those_that_the_pod_requests() {
     own_mounts(MsFlags::MS_PRIVATE);
     let linux = LinuxCluster::start_with(&[], use_local_resolver).await;
     let kubectl = linux.cluster.kubectl();
     dns_policies_act(&kubectl);
-    guests_ask_the_name_servers_of_their_pod(&linux.cluster).await;
+    guests_query_the_name_servers_of_their_pod(&linux.cluster).await;
     the_host_name_can_be_the_full_one(&kubectl).await;
-    namespaces_can_be_those_of_the_machine(&kubectl);
+    namespaces_can_be_those_of_the_host(&kubectl);
     containers_can_see_each_others_processes(&kubectl).await;
     sysctls_let_all_users_listen_unless_the_pod_has_others(&kubectl);
     kubectl.run(&["delete", "pods", "--all"]).ok();
@@ -48,12 +48,12 @@ fn use_local_resolver(cluster: &Cluster) {
         let mut query = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut query) {
             let (id, question) = (&query[..2], &query[12..length]);
-            let answer = if question.starts_with(QUESTION) {
+            let response = if question.starts_with(QUESTION) {
                 [id, &[0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0], QUESTION, ANSWER].concat()
             } else {
                 [id, &[0x81, 0x80], &query[4..12], question].concat()
             };
-            socket.send_to(&answer, client).expect("an answer");
+            socket.send_to(&response, client).expect("a response");
         }
     });
 }
@@ -95,8 +95,8 @@ fn dns_policies_act(kubectl: &Kubectl) {
         ("default", "printer", "192.0.2.7"),
         ("on-host", "printer", "192.0.2.7"),
     ] {
-        let answer = resolve(pod, name);
-        assert!(answer.contains(&format!("({address})")), "{name} in {pod}: {answer}");
+        let response = resolve(pod, name);
+        assert!(response.contains(&format!("({address})")), "{name} in {pod}: {response}");
     }
 }
 
@@ -110,7 +110,9 @@ fn serve_own_names(server: &str, address: Ipv4Addr) {
         let mut query = [0; 512];
         while let Ok((length, client)) = datagrams.recv_from(&mut query) {
             let flags = if query[12..length] == *QUESTION { [0x83, 0x80] } else { [0x81, 0x83] };
-            datagrams.send_to(&[&query[..2], &flags, &query[4..length]].concat(), client).expect("an answer");
+            datagrams
+                .send_to(&[&query[..2], &flags, &query[4..length]].concat(), client)
+                .expect("a response");
         }
     });
     std::thread::spawn(move || {
@@ -119,13 +121,13 @@ fn serve_own_names(server: &str, address: Ipv4Addr) {
             stream.read_exact(&mut query).expect("a query");
             let (header, record) =
                 ([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0], [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
-            let answer = [&query[2..4], &header, QUESTION, &record, &address.octets()].concat();
-            stream.write_all(&[&[0, answer.len() as u8], &answer[..]].concat()).expect("an answer");
+            let response = [&query[2..4], &header, QUESTION, &record, &address.octets()].concat();
+            stream.write_all(&[&[0, response.len() as u8], &response[..]].concat()).expect("a response");
         }
     });
 }
 
-async fn guests_ask_the_name_servers_of_their_pod(cluster: &Cluster) {
+async fn guests_query_the_name_servers_of_their_pod(cluster: &Cluster) {
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello", "shop-front"]);
     kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose"]).ok();
@@ -141,7 +143,7 @@ async fn guests_ask_the_name_servers_of_their_pod(cluster: &Cluster) {
     let on_host = json!({"dnsPolicy": "None", "dnsConfig": local, "hostNetwork": true});
     for (pod, spec, name, expected) in [
         ("asks-own", &own, "printer", "Hello from WebAssembly"),
-        ("asks-cluster", &own, "back.default.svc.cluster.local", "does not answer"),
+        ("asks-cluster", &own, "back.default.svc.cluster.local", "does not respond"),
         ("asks-machine", &on_host, "printer", "Hello from WebAssembly"),
     ] {
         let env = json!([{"name": "BACK_URL", "value": format!("{name}:8080")}]);
@@ -149,8 +151,8 @@ async fn guests_ask_the_name_servers_of_their_pod(cluster: &Cluster) {
         start_pod(&kubectl, pod, spec, &main);
         let url = format!("http://{}:8080/", kubectl.pod_field(pod, ".status.podIP"));
         eventually(&format!("{pod} says {expected:?}"), async || {
-            let answer = run("curl", &["-sS", "--max-time", "30", &url]);
-            if answer.contains(expected) { Ok(()) } else { Err(answer) }
+            let response = run("curl", &["-sS", "--max-time", "30", &url]);
+            if response.contains(expected) { Ok(()) } else { Err(response) }
         })
         .await;
     }
@@ -163,7 +165,7 @@ async fn the_host_name_can_be_the_full_one(kubectl: &Kubectl) {
     kubectl.eventually_event("long", "is too long: 71 characters").await;
 }
 
-fn namespaces_can_be_those_of_the_machine(kubectl: &Kubectl) {
+fn namespaces_can_be_those_of_the_host(kubectl: &Kubectl) {
     start_pod(kubectl, "inside", &json!({"hostNetwork": true, "hostPID": true, "hostIPC": true}), &json!({}));
     for kind in ["net", "pid", "ipc", "uts"] {
         let own = fs::read_link(format!("/proc/thread-self/ns/{kind}")).expect("a namespace");
@@ -214,7 +216,7 @@ fn sysctls_let_all_users_listen_unless_the_pod_has_others(kubectl: &Kubectl) {
 }
 
 #[tokio::test]
-async fn containers_run_and_end_as_the_pod_asks() {
+async fn containers_run_and_stop_as_the_pod_specifies() {
     own_mounts_for_crun();
     let mut linux = LinuxCluster::start().await;
     linux.start_private_registry().await;
@@ -232,7 +234,7 @@ async fn containers_run_and_end_as_the_pod_asks() {
 }
 
 async fn hooks_run_and_a_failed_probe_restarts(cluster: &Cluster) {
-    let (kubectl, folder) = (cluster.kubectl(), cluster.temp_dir().join("hooks"));
+    let (kubectl, dir) = (cluster.kubectl(), cluster.temp_dir().join("hooks"));
     let exec = |script: &str| json!({"exec": {"command": ["sh", "-c", script]}});
     let mut probe = exec("test ! -e /sick");
     (probe["periodSeconds"], probe["failureThreshold"], probe["timeoutSeconds"]) =
@@ -243,12 +245,12 @@ async fn hooks_run_and_a_failed_probe_restarts(cluster: &Cluster) {
         "livenessProbe": probe,
         "volumeMounts": [{"name": "hooks", "mountPath": "/hooks"}],
     });
-    let volumes = json!([{"name": "hooks", "hostPath": {"path": folder, "type": "DirectoryOrCreate"}}]);
+    let volumes = json!([{"name": "hooks", "hostPath": {"path": dir, "type": "DirectoryOrCreate"}}]);
     start_pod(&kubectl, "probed", &json!({"terminationGracePeriodSeconds": 30, "volumes": volumes}), &main);
     in_pod(&kubectl, "probed", "touch /sick");
     kubectl.eventually_field("probed", ".status.containerStatuses[0].restartCount", "1").await;
     eventually("the hooks have run", async || {
-        let log = fs::read_to_string(folder.join("log")).unwrap_or_default();
+        let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
         if log == "start\nstop\nstart\n" { Ok(()) } else { Err(log) }
     })
     .await;
@@ -278,15 +280,15 @@ fn logs_are_followed_and_exec_has_a_terminal(kubectl: &Kubectl) {
 }
 
 fn a_seccomp_profile_of_the_node_acts(cluster: &Cluster) {
-    let (kubectl, folder) = (cluster.kubectl(), cluster.kubelet_dir().join("seccomp"));
+    let (kubectl, dir) = (cluster.kubectl(), cluster.kubelet_dir().join("seccomp"));
     let refused = json!({"names": ["symlink", "symlinkat"], "action": "SCMP_ACT_ERRNO"});
-    fs::create_dir(&folder).expect("a folder");
+    fs::create_dir(&dir).expect("a directory");
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [refused]});
-    fs::write(folder.join("no-links.json"), profile.to_string()).expect("a profile");
+    fs::write(dir.join("no-links.json"), profile.to_string()).expect("a profile");
     let context = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "no-links.json"}});
     start_pod(&kubectl, "filtered", &json!({"securityContext": context}), &json!({}));
-    let answer = in_pod(&kubectl, "filtered", "touch /file && ! ln -s /file /link 2>&1");
-    assert!(answer.contains("Operation not permitted"), "{answer}");
+    let response = in_pod(&kubectl, "filtered", "touch /file && ! ln -s /file /link 2>&1");
+    assert!(response.contains("Operation not permitted"), "{response}");
 }
 
 async fn a_user_namespace_is_refused(kubectl: &Kubectl) {
@@ -297,17 +299,17 @@ async fn a_user_namespace_is_refused(kubectl: &Kubectl) {
 }
 
 fn a_host_path_has_its_mounts_unless_it_is_recursively_read_only(cluster: &Cluster) {
-    let (kubectl, folder) = (cluster.kubectl(), cluster.temp_dir().join("host"));
-    let inner = folder.join("inner").display().to_string();
-    fs::create_dir_all(&inner).expect("a folder");
+    let (kubectl, dir) = (cluster.kubectl(), cluster.temp_dir().join("host"));
+    let inner = dir.join("inner").display().to_string();
+    fs::create_dir_all(&inner).expect("a directory");
     run("mount", &["-t", "tmpfs", "tmpfs", &inner]);
     let mount =
         json!({"name": "host", "mountPath": "/host", "readOnly": true, "recursiveReadOnly": "Enabled"});
-    let volumes = json!([{"name": "host", "hostPath": {"path": folder}}]);
+    let volumes = json!([{"name": "host", "hostPath": {"path": dir}}]);
     start_pod(&kubectl, "reader", &json!({"volumes": volumes}), &json!({"volumeMounts": [mount]}));
-    let answer = in_pod(&kubectl, "reader", "! touch /host/inner/file 2>&1");
-    assert!(answer.contains("Read-only file system"), "{answer}");
-    fs::write(folder.join("inner/file"), "mounted").expect("a file");
+    let response = in_pod(&kubectl, "reader", "! touch /host/inner/file 2>&1");
+    assert!(response.contains("Read-only file system"), "{response}");
+    fs::write(dir.join("inner/file"), "mounted").expect("a file");
     let mount = json!({"name": "host", "mountPath": "/host"});
     start_pod(&kubectl, "all-mounts", &json!({"volumes": volumes}), &json!({"volumeMounts": [mount]}));
     assert_eq!(in_pod(&kubectl, "all-mounts", "cat /host/inner/file"), "mounted");
@@ -318,8 +320,8 @@ async fn the_volume_of_an_image_is_writable(kubectl: &Kubectl) {
     let main = json!({"image": image("redis"), "command": null, "securityContext": {"readOnlyRootFilesystem": true}});
     start_pod(kubectl, "redis", &json!({}), &main);
     eventually("Redis saves its data", async || {
-        let answer = in_pod(kubectl, "redis", "redis-cli save 2>&1; ls /data");
-        if answer == "OK\ndump.rdb\n" { Ok(()) } else { Err(answer) }
+        let response = in_pod(kubectl, "redis", "redis-cli save 2>&1; ls /data");
+        if response == "OK\ndump.rdb\n" { Ok(()) } else { Err(response) }
     })
     .await;
     in_pod(kubectl, "redis", "! touch /file");
@@ -350,7 +352,7 @@ async fn a_private_registry_needs_a_pull_secret(kubectl: &Kubectl) {
 }
 
 #[tokio::test]
-async fn a_container_has_the_privileges_and_devices_that_it_asks_for_and_no_others() {
+async fn a_container_has_the_privileges_and_devices_that_it_requests_and_no_others() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
     let aliases = json!({"hostAliases": [{"ip": "127.0.0.7", "hostnames": ["printer"]}]});
@@ -437,7 +439,7 @@ async fn a_pod_gets_a_new_sandbox_when_its_shared_pid_namespace_ends() {
         &json!({}),
     );
     let sandboxes = linux.cluster.data_dir().join("nodes/naru/runtime/linux/containers/namespaces");
-    let sandbox = fs::read_dir(sandboxes).expect("a folder").flatten().next().expect("a sandbox");
+    let sandbox = fs::read_dir(sandboxes).expect("a directory").flatten().next().expect("a sandbox");
     let pause = fs::read_to_string(sandbox.path().join("init.pid")).expect("it has a first process");
     naru_tests::signal(pause.parse().expect("a process id"), rustix::process::Signal::KILL);
 
@@ -451,7 +453,7 @@ async fn a_pod_gets_a_new_sandbox_when_its_shared_pid_namespace_ends() {
 }
 
 #[tokio::test]
-async fn a_missing_program_ends_its_container_at_once() {
+async fn a_missing_program_terminates_its_container_at_once() {
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
     let container =
@@ -467,6 +469,6 @@ async fn a_missing_program_ends_its_container_at_once() {
         .eventually_field("half", ".status.containerStatuses[0].state.terminated.reason", "StartError")
         .await;
 
-    let answer = linux.cluster.naru(&["run", &image("busybox"), "--", "mistyped"]);
-    assert!(answer.code != 0 && answer.stderr.contains("executable file not found"), "{answer:?}");
+    let response = linux.cluster.naru(&["run", &image("busybox"), "--", "mistyped"]);
+    assert!(response.code != 0 && response.stderr.contains("executable file not found"), "{response:?}");
 }

@@ -100,13 +100,13 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     }
 
     let small = path("small");
-    fs::create_dir(&small).expect("a folder");
+    fs::create_dir(&small).expect("a directory");
     let _disk = SmallDisk::mount(small.as_ref(), "size=5m");
     fs::write(path("small/earlier.tar"), "earlier").expect("a file");
     run("mknod", &[&path("small/full"), "c", "1", "7"]);
     for file in ["small/new.tar", "small/earlier.tar", "small/full"].map(path) {
-        let refusal = cluster.naru(&["image", "save", "large:v1", &file]).refused();
-        assert!(refusal.contains(&file) && refusal.contains("No space left on device"), "{refusal}");
+        let error = cluster.naru(&["image", "save", "large:v1", &file]).refused();
+        assert!(error.contains(&file) && error.contains("No space left on device"), "{error}");
     }
     assert_eq!(run("ls", &["-A", &small]), "earlier.tar\nfull\n");
     assert_eq!(fs::read_to_string(path("small/earlier.tar")).expect("a file"), "earlier");

@@ -44,10 +44,8 @@ fn own_etc(cluster: &Cluster) {
 
 /// Writes a file of the settings for a registry. Only after [`own_etc`].
 fn configure(registry: &str, file: &str, text: &str) {
-    let folder = Path::new("/etc/naru/certs.d").join(registry);
-    fs::create_dir_all(&folder)
-        .and_then(|()| fs::write(folder.join(file), text))
-        .expect("it is the test's own");
+    let dir = Path::new("/etc/naru/certs.d").join(registry);
+    fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join(file), text)).expect("it is the test's own");
 }
 
 fn copy(from: &str, to: &str) {
@@ -63,19 +61,18 @@ async fn is_refused(kubectl: &Kubectl, pod: &str, image: &str, reason: &str) {
 
 /// Starts [`SECURE_REGISTRY`] and its token server. Returns the certificate of their CA, as PEM.
 async fn start_secure_registry(linux: &mut LinuxCluster) -> String {
-    let mut authority = CertificateParams::default();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.distinguished_name.push(DnType::CommonName, "authority");
-    let authority =
-        CertifiedIssuer::self_signed(authority, KeyPair::generate().expect("a key")).expect("a certificate");
+    let mut ca = CertificateParams::default();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.distinguished_name.push(DnType::CommonName, "authority");
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().expect("a key")).expect("a certificate");
     let signing_key = KeyPair::generate().expect("a key");
     let names = CertificateParams::new(["registry.test".to_owned()]).expect("a name");
-    let cert = names.signed_by(&signing_key, &authority).expect("a certificate");
+    let cert = names.signed_by(&signing_key, &ca).expect("a certificate");
     let identity = Arc::new(CertifiedKey { cert, signing_key });
 
     let signer = identity.clone();
-    let answer = move |request| give_token(request, signer.clone());
-    let port = HttpsServer::start_as(&identity, None, answer).await.port;
+    let response = move |request| give_token(request, signer.clone());
+    let port = HttpsServer::start_as(&identity, None, response).await.port;
     let write = |name: &str, text: String| {
         let file = linux.cluster.temp_dir().join(name);
         fs::write(&file, text).expect("a file");
@@ -83,14 +80,14 @@ async fn start_secure_registry(linux: &mut LinuxCluster) -> String {
     };
     let certificate = write("registry.crt", identity.cert.pem());
     let key = write("registry.key", identity.signing_key.serialize_pem());
-    let roots = write("authority.crt", authority.pem());
+    let roots = write("authority.crt", ca.pem());
     let tls = format!(", tls: {{certificate: {certificate}, key: {key}}}");
     let realm = format!("https://registry.test:{port}/token");
     let auth = format!(
         "auth: {{token: {{realm: '{realm}', service: images, issuer: tokens, rootcertbundle: {roots}}}}}\n"
     );
     linux.start_registry(SECURE_REGISTRY, &tls, &auth).await;
-    authority.pem()
+    ca.pem()
 }
 
 /// Anybody may pull `busybox`. The user `ada` may do everything, with the password `secret` or the refresh token `a+b`.
@@ -109,8 +106,8 @@ async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair
             .map(|login| *login == format!("Basic {}", BASE64.encode("ada:secret")))
     };
     if login == Some(false) {
-        let refusal = Response::builder().status(StatusCode::UNAUTHORIZED);
-        return refusal.body("wrong password".into()).expect("a response");
+        let rejection = Response::builder().status(StatusCode::UNAUTHORIZED);
+        return rejection.body("wrong password".into()).expect("a response");
     }
     let scope = parameter("scope");
     let scope = scope.rsplit(' ').next().unwrap_or_default();
@@ -130,14 +127,14 @@ async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair
 
 // The token server needs a thread of its own while kubectl runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_it_and_may() {
+async fn a_registry_with_a_private_ca_and_tokens_serves_those_who_trust_it_and_may() {
     let mut linux = LinuxCluster::start_with(&[], own_etc).await;
-    let authority = start_secure_registry(&mut linux).await;
+    let ca = start_secure_registry(&mut linux).await;
     let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
     let secure = |name: &str| format!("{SECURE_REGISTRY}/{name}:v1");
 
     is_refused(&kubectl, "distrustful", &secure("busybox"), "invalid peer certificate").await;
-    configure(SECURE_REGISTRY, "ca.crt", &authority);
+    configure(SECURE_REGISTRY, "ca.crt", &ca);
     start_pod(&kubectl, "public", &json!({}), &json!({"image": secure("busybox")}));
 
     is_refused(&kubectl, "stranger", &secure("nginx"), "unauthorized").await;
@@ -174,7 +171,7 @@ async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_i
     );
 
     // The registry is also the mirror of another, whose settings name the CA.
-    configure("elsewhere.test", "mirror.pem", &authority);
+    configure("elsewhere.test", "mirror.pem", &ca);
     configure(
         "elsewhere.test",
         "hosts.toml",
@@ -184,21 +181,21 @@ async fn a_registry_with_a_private_authority_and_tokens_serves_those_who_trust_i
 }
 
 #[tokio::test]
-async fn a_registry_may_sign_its_own_certificate_and_ask_for_one_or_for_a_header() {
+async fn a_registry_may_sign_its_own_certificate_and_require_one_or_a_header() {
     let mut linux = LinuxCluster::start_with(&[], own_etc).await;
     let kubectl = linux.cluster.kubectl();
     // The usual recipe, which marks each certificate as a CA.
-    let folder = linux.cluster.temp_dir().display().to_string();
+    let dir = linux.cluster.temp_dir().display().to_string();
     for name in ["server", "client"] {
         let request = format!(
-            "cd {folder}; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
+            "cd {dir}; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
              -addext subjectAltName=DNS:localhost,DNS:mirror.test"
         );
         run("sh", &["-c", &request]);
     }
-    let read = |name: &str| fs::read_to_string(format!("{folder}/{name}")).expect("a file");
+    let read = |name: &str| fs::read_to_string(format!("{dir}/{name}")).expect("a file");
     let tls = format!(
-        ", tls: {{certificate: {folder}/server.crt, key: {folder}/server.key, clientcas: [{folder}/client.crt]}}"
+        ", tls: {{certificate: {dir}/server.crt, key: {dir}/server.key, clientcas: [{dir}/client.crt]}}"
     );
     linux.start_registry("localhost:5443", &tls, "").await;
     configure("localhost:5443", "ca.crt", &read("server.crt"));
@@ -206,9 +203,8 @@ async fn a_registry_may_sign_its_own_certificate_and_ask_for_one_or_for_a_header
     configure("localhost:5443", "client.key", &read("client.key"));
     start_pod(&kubectl, "as-docker", &json!({}), &json!({"image": "localhost:5443/busybox:v1"}));
 
-    let mirror = format!(
-        "[host.'https://mirror.test:5443']\nclient = [['{folder}/client.crt', '{folder}/client.key']]\n"
-    );
+    let mirror =
+        format!("[host.'https://mirror.test:5443']\nclient = [['{dir}/client.crt', '{dir}/client.key']]\n");
     configure("one.test", "hosts.toml", &mirror);
     is_refused(&kubectl, "distrustful", "one.test/redis:v1", "the mirror https://mirror.test:5443 failed")
         .await;
@@ -319,7 +315,7 @@ async fn layers_come_in_parallel_and_go_on_where_they_broke_off_also_after_a_res
     create_pod(&linux.cluster.kubectl(), "large", &json!({}), &json!({"image": large}));
     let partial = linux.cluster.data_dir().join("nodes/naru/runtime/images/partial");
     eventually("the beginnings of three layers are on the disk", async || {
-        let files = fs::read_dir(&partial).expect("a folder").flatten();
+        let files = fs::read_dir(&partial).expect("a directory").flatten();
         let sizes: Vec<_> = files.filter_map(|file| Some(file.metadata().ok()?.len())).collect();
         let begun = sizes.iter().filter(|size| **size > UnreliableProxy::PIECE * 9 / 10).count();
         if begun == 3 { Ok(()) } else { Err(format!("{sizes:?}")) }

@@ -111,7 +111,7 @@ async fn classes_have_weights_and_oom_scores(kubectl: &Kubectl) {
     assert_eq!(weight_of("naru/besteffort"), Some(weight(2)));
     // The pods of other tests count, too.
     eventually("Burstable pods together weigh as much as they request", async || {
-        let pods = fs::read_dir(folder("cpu", "naru/burstable")).expect("the class").flatten();
+        let pods = fs::read_dir(dir("cpu", "naru/burstable")).expect("the class").flatten();
         let sum =
             pods.filter_map(|pod| weight_of(&format!("naru/burstable/{}", pod.file_name().display()))).sum();
         let found = weight_of("naru/burstable");
@@ -121,9 +121,9 @@ async fn classes_have_weights_and_oom_scores(kubectl: &Kubectl) {
 }
 
 fn processes_and_files_are_limited(kubectl: &Kubectl) {
-    let of_machine = fs::read_to_string("/proc/sys/kernel/pid_max").expect("a limit");
+    let of_host = fs::read_to_string("/proc/sys/kernel/pid_max").expect("a limit");
     let of_pods = number("pids", "naru", ["pids.max"; 2]).expect("all pods have a limit");
-    assert!(of_pods < of_machine.trim().parse().expect("a number"), "{of_pods}");
+    assert!(of_pods < of_host.trim().parse().expect("a number"), "{of_pods}");
     let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let files = own.unwrap_or(u64::MAX).min(1 << 20);
     assert_eq!(in_pod(kubectl, "modest", "ulimit -Sn; ulimit -Hn"), format!("{files}\n{files}\n"));
@@ -133,13 +133,13 @@ fn is_v2() -> bool {
     Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
 }
 
-fn folder(controller: &str, cgroup: &str) -> String {
+fn dir(controller: &str, cgroup: &str) -> String {
     format!("/sys/fs/cgroup/{}/{cgroup}", if is_v2() { "." } else { controller })
 }
 
 /// The number in a cgroup file, whose name differs between versions 1 and 2.
 fn number(controller: &str, cgroup: &str, names: [&str; 2]) -> Option<u64> {
-    let text = fs::read_to_string(format!("{}/{}", folder(controller, cgroup), names[usize::from(is_v2())]));
+    let text = fs::read_to_string(format!("{}/{}", dir(controller, cgroup), names[usize::from(is_v2())]));
     text.ok()?.split_whitespace().next()?.parse().ok()
 }
 

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use naru_tests::{
     api::{Api, JSON, names},
     eventually,
-    machines::{Machine, Network},
+    hosts::{Host, Network},
     members::{CONFIG_MAPS, NAMES, config_map, create, leader, leader_among, members, three_members},
     sample, web,
 };
@@ -37,8 +37,8 @@ impl Clients {
         let mut written = Vec::new();
         while !self.is_over.get() {
             let name = format!("by-{member}-{}", written.len());
-            self.ask(member, "POST", CONFIG_MAPS, &config_map(&name).to_string()).await;
-            self.ask((member + 1) % NAMES.len(), "GET", &format!("{CONFIG_MAPS}/{name}"), "").await;
+            self.send_request(member, "POST", CONFIG_MAPS, &config_map(&name).to_string()).await;
+            self.send_request((member + 1) % NAMES.len(), "GET", &format!("{CONFIG_MAPS}/{name}"), "").await;
             written.push(name);
             sleep(Duration::from_millis(20)).await; // The members need the CPU, too.
         }
@@ -46,7 +46,7 @@ impl Clients {
     }
 
     /// Sends a request to a member, or else to the next, until it succeeds.
-    async fn ask(&self, first: usize, method: &str, path: &str, body: &str) {
+    async fn send_request(&self, first: usize, method: &str, path: &str, body: &str) {
         let began = Instant::now();
         for member in (0..NAMES.len()).cycle().skip(first) {
             if self.away.get() == Some(member) {
@@ -56,8 +56,8 @@ impl Clients {
             let (name, time) = (NAMES[member], began.elapsed());
             let status = reply.as_ref().map(|reply| reply.status);
             assert_ne!(status, Some(404), "{name} lacks an acknowledged write: {path}");
-            let answer = reply.map_or("no answer".into(), |reply| reply.json().to_string());
-            assert!(time < LONGEST_WAIT, "{method} {path} took {time:?}, until {name} said: {answer}");
+            let response = reply.map_or("no response".into(), |reply| reply.json().to_string());
+            assert!(time < LONGEST_WAIT, "{method} {path} took {time:?}, until {name} said: {response}");
             // The object exists already if an earlier attempt got no response.
             if matches!(status, Some(200 | 201 | 409)) {
                 return;
@@ -69,20 +69,20 @@ impl Clients {
 
 #[tokio::test]
 async fn requests_go_on_while_members_are_restarted_one_by_one() {
-    let (_network, mut machines) = three_members().await;
+    let (_network, mut hosts) = three_members().await;
     let mut members = Vec::new();
-    for machine in &machines {
-        members.push(Api::with(&machine.kubeconfig()).await);
+    for host in &hosts {
+        members.push(Api::with(&host.kubeconfig()).await);
     }
     let clients = Clients { members, away: Cell::default(), is_over: Cell::default() };
     let restarts = async {
-        for (member, machine) in machines.iter_mut().enumerate() {
-            assert_eq!(machine.stop("server").await, 0);
+        for (member, host) in hosts.iter_mut().enumerate() {
+            assert_eq!(host.stop("server").await, 0);
             clients.away.set(Some(member));
-            let log = machine.log("server");
-            assert!(!log.contains("no other member has taken over"), "{} has not handed over", machine.name);
-            machine.start_again("server");
-            machine.server_is_ready().await;
+            let log = host.log("server");
+            assert!(!log.contains("no other member has taken over"), "{} has not handed over", host.name);
+            host.start_again("server");
+            host.server_is_ready().await;
             clients.away.set(None);
         }
         clients.is_over.set(true);
@@ -98,29 +98,29 @@ async fn requests_go_on_while_members_are_restarted_one_by_one() {
 }
 
 /// Starts a server with a copy of the data of each member, the leader among them.
-async fn check_copies_are_refused(network: &mut Network, machines: &mut [Machine]) {
-    let other = network.machine("dogwood");
-    let folder = other.dir().join("server").display().to_string();
-    for machine in &mut *machines {
+async fn check_copies_are_refused(network: &mut Network, hosts: &mut [Host]) {
+    let other = network.host("dogwood");
+    let dir = other.dir().join("server").display().to_string();
+    for host in &mut *hosts {
         // The copy is of a single point in time, like a disk snapshot.
-        machine.pause("server");
-        other.run("cp", &["-a", &machine.dir().join("server").display().to_string(), &folder]).ok();
-        machine.resume("server");
-        let refusal = other.naru(&other.server_arguments(&[])).refused();
+        host.pause("server");
+        other.run("cp", &["-a", &host.dir().join("server").display().to_string(), &dir]).ok();
+        host.resume("server");
+        let error = other.naru(&other.server_arguments(&[])).refused();
         let expected =
-            format!("copy of that of the member {}, which runs at {}:6443", machine.name, machine.address);
-        assert!(refusal.contains(&expected), "{refusal}");
-        std::fs::remove_dir_all(&folder).expect("the copy can be removed");
+            format!("copy of that of the member {}, which runs at {}:6443", host.name, host.address);
+        assert!(error.contains(&expected), "{error}");
+        std::fs::remove_dir_all(&dir).expect("the copy can be removed");
     }
-    let lines = members(&machines[0]).expect("a list").join("\n");
+    let lines = members(&hosts[0]).expect("a list").join("\n");
     assert!(!lines.contains(&other.address.to_string()), "{lines}");
 }
 
 #[tokio::test]
 async fn a_member_that_comes_back_with_another_address_is_found_there_but_no_copy_of_it() {
-    let (mut network, mut machines) = three_members().await;
-    check_copies_are_refused(&mut network, &mut machines).await;
-    let [amber, _, cedar] = &mut machines;
+    let (mut network, mut hosts) = three_members().await;
+    check_copies_are_refused(&mut network, &mut hosts).await;
+    let [amber, _, cedar] = &mut hosts;
     cedar.crash();
     network.give_address(cedar);
     // The others do not elect a member that lacks a write. Otherwise the moved member could become leader, and reach
@@ -142,70 +142,70 @@ async fn a_member_that_comes_back_with_another_address_is_found_there_but_no_cop
 }
 
 /// Waits until a server has exited by itself, with the given reason in its last message.
-async fn server_ends(machine: &mut Machine, reason: &str) {
-    eventually(&format!("{} ends with {reason:?}", machine.name), async || {
-        let log = machine.log("server");
+async fn server_exits(host: &mut Host, reason: &str) {
+    eventually(&format!("{} exits with {reason:?}", host.name), async || {
+        let log = host.log("server");
         let is_said = log.lines().any(|line| line.starts_with("naru: ") && line.contains(reason));
         if is_said { Ok(()) } else { Err(log) }
     })
     .await;
-    assert_eq!(machine.stop("server").await, 1);
+    assert_eq!(host.stop("server").await, 1);
 }
 
 /// Starts a server that must exit by itself, with the given reason in its output.
-fn check_start_fails(machine: &Machine, more: &[&str], reason: &str) {
-    let answer = machine.naru(&machine.server_arguments(more));
-    assert!(answer.code == 1 && answer.stderr.contains(reason), "{reason:?} is missing: {answer:#?}");
+fn check_start_fails(host: &Host, more: &[&str], reason: &str) {
+    let response = host.naru(&host.server_arguments(more));
+    assert!(response.code == 1 && response.stderr.contains(reason), "{reason:?} is missing: {response:#?}");
 }
 
 #[tokio::test]
-async fn a_leader_ends_when_a_copy_of_it_has_taken_its_place() {
-    let (mut network, machines) = three_members().await;
-    let mut machines = Vec::from(machines);
-    let mut original = machines.remove(leader_among(&machines).await);
-    let mut copy = network.machine("dogwood");
+async fn a_leader_exits_when_a_copy_of_it_has_taken_its_place() {
+    let (mut network, hosts) = three_members().await;
+    let mut hosts = Vec::from(hosts);
+    let mut original = hosts.remove(leader_among(&hosts).await);
+    let mut copy = network.host("dogwood");
     original.unplug();
     original.pause("server");
-    let [from, to] = [&original, &copy].map(|machine| machine.dir().join("server").display().to_string());
+    let [from, to] = [&original, &copy].map(|host| host.dir().join("server").display().to_string());
     copy.run("cp", &["-a", &from, &to]).ok();
     original.resume("server");
     copy.start(&copy.server_arguments(&[]));
     copy.server_is_ready().await;
-    machines.insert(0, copy);
+    hosts.insert(0, copy);
     // Make the copy the leader, so that the original hears of a later leader with its own id.
     for attempt in 0.. {
-        let leader = leader_among(&machines).await;
+        let leader = leader_among(&hosts).await;
         if leader == 0 {
             break;
         }
         assert!(attempt < 10, "the copy does not get the lead");
-        machines[leader].stop("server").await;
-        machines[leader].start_again("server");
-        machines[leader].server_is_ready().await;
+        hosts[leader].stop("server").await;
+        hosts[leader].start_again("server");
+        hosts[leader].server_is_ready().await;
     }
 
     original.plug_in();
-    let reason = format!("{} has moved to {}:6443 with a copy", original.name, machines[0].address);
-    server_ends(&mut original, &reason).await;
+    let reason = format!("{} has moved to {}:6443 with a copy", original.name, hosts[0].address);
+    server_exits(&mut original, &reason).await;
     check_start_fails(&original, &[], &reason);
-    write_succeeds(&machines[1], "afterwards").await;
-    machines[0].kubectl().run(&["get", "configmap", "afterwards"]).ok();
+    write_succeeds(&hosts[1], "afterwards").await;
+    hosts[0].kubectl().run(&["get", "configmap", "afterwards"]).ok();
 }
 
 const MISTYPED: [&str; 2] = ["--advertise-address", "10.0.0.77"];
 const NOT_REACHED: &str = "do not reach this one at 10.0.0.77:6443";
 const REMOVED: &str = "this member was removed";
 
-async fn restart_ends_as_removed(machine: &mut Machine) {
-    std::fs::write(machine.dir().join("server.log"), "").expect("the log can be emptied");
-    machine.start_again("server");
-    server_ends(machine, REMOVED).await;
-    let log = machine.log("server");
+async fn restart_exits_as_removed(host: &mut Host) {
+    std::fs::write(host.dir().join("server.log"), "").expect("the log can be emptied");
+    host.start_again("server");
+    server_exits(host, REMOVED).await;
+    let log = host.log("server");
     assert!(!log.contains("--force-new-cluster"), "{log}");
 }
 
 /// Lets two hosts join, each after a start that has registered it with an address that does not work.
-async fn join_after_mistakes(first: &Machine, mistyped: &mut Machine, busy: &mut Machine) {
+async fn join_after_mistakes(first: &Host, mistyped: &mut Host, busy: &mut Host) {
     let (url, token) = (first.url(), first.token("member"));
     let join = ["--join", &url, "--token", &token];
     let wrong = [&join[..], &MISTYPED].concat();
@@ -227,39 +227,39 @@ async fn join_after_mistakes(first: &Machine, mistyped: &mut Machine, busy: &mut
 }
 
 /// Lets a new member take the address of a dead voter, and removes both.
-async fn check_removed_members_end(first: &Machine, machine: &mut Machine) {
-    machine.stop("server").await;
-    let (folder, kept) = (machine.dir().join("server"), machine.dir().join("kept"));
-    std::fs::rename(&folder, &kept).expect("it is there");
+async fn check_removed_members_exit(first: &Host, host: &mut Host) {
+    host.stop("server").await;
+    let (dir, kept) = (host.dir().join("server"), host.dir().join("kept"));
+    std::fs::rename(&dir, &kept).expect("it is there");
     let (url, token) = (first.url(), first.token("member"));
-    let mut arguments = machine.server_arguments(&["--join", &url, "--token", &token, "--name", "heir"]);
-    arguments[2] = format!("{}:6444", machine.address);
-    machine.start(&arguments);
-    machine.server_is_ready().await;
+    let mut arguments = host.server_arguments(&["--join", &url, "--token", &token, "--name", "heir"]);
+    arguments[2] = format!("{}:6444", host.address);
+    host.start(&arguments);
+    host.server_is_ready().await;
     eventually("only the new member counts as reachable at the address", async || {
         let lines = members(first)?;
         let has =
             |name: &str, end: &str| lines.iter().any(|line| line.starts_with(name) && line.ends_with(end));
-        if has("heir", "yes") && has(&machine.name, "no") { Ok(()) } else { Err(lines.join("\n")) }
+        if has("heir", "yes") && has(&host.name, "no") { Ok(()) } else { Err(lines.join("\n")) }
     })
     .await;
 
     first.naru(&["member", "rm", "heir"]).ok();
-    server_ends(machine, REMOVED).await;
-    restart_ends_as_removed(machine).await;
+    server_exits(host, REMOVED).await;
+    restart_exits_as_removed(host).await;
 
-    first.naru(&["member", "rm", &machine.name]).ok();
-    std::fs::remove_dir_all(&folder).and_then(|()| std::fs::rename(&kept, &folder)).expect("both are there");
-    restart_ends_as_removed(machine).await;
+    first.naru(&["member", "rm", &host.name]).ok();
+    std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&kept, &dir)).expect("both are there");
+    restart_exits_as_removed(host).await;
 }
 
 #[tokio::test]
-async fn wrong_addresses_can_be_corrected_and_removed_members_end() {
+async fn wrong_addresses_can_be_corrected_and_removed_members_exit() {
     let mut network = Network::start();
-    let [mut amber, mut birch, mut cedar] = NAMES.map(|name| network.machine(name));
+    let [mut amber, mut birch, mut cedar] = NAMES.map(|name| network.host(name));
     amber.serve(&[]).await;
     join_after_mistakes(&amber, &mut birch, &mut cedar).await;
-    check_removed_members_end(&amber, &mut cedar).await;
+    check_removed_members_exit(&amber, &mut cedar).await;
 
     // Both of two voters are needed to change an address.
     birch.stop("server").await;
@@ -274,14 +274,14 @@ async fn wrong_addresses_can_be_corrected_and_removed_members_end() {
         if listed.contains("no leader") { Ok(()) } else { Err(listed) }
     })
     .await;
-    let refusal = amber.naru(&["image", "import", &sample("hello").display().to_string()]).refused();
-    assert!(refusal.contains("has no leader"), "{refusal}");
+    let error = amber.naru(&["image", "import", &sample("hello").display().to_string()]).refused();
+    assert!(error.contains("has no leader"), "{error}");
 }
 
 #[tokio::test]
 async fn a_member_goes_on_alone_when_all_others_are_lost() {
-    let (mut network, mut machines) = three_members().await;
-    let [amber, birch, cedar] = &mut machines;
+    let (mut network, mut hosts) = three_members().await;
+    let [amber, birch, cedar] = &mut hosts;
     birch.kubectl().run(&["create", "configmap", "early"]).ok();
     amber.crash();
     cedar.crash();
@@ -296,12 +296,12 @@ async fn a_member_goes_on_alone_when_all_others_are_lost() {
     kubectl.run(&["get", "configmap", "early"]).ok();
     kubectl.run(&["create", "configmap", "late"]).ok();
 
-    let mut new = network.machine("dogwood");
+    let mut new = network.host("dogwood");
     new.join_as_member(&birch.url(), &birch.token("member")).await;
     new.kubectl().run(&["get", "configmap", "early", "late"]).ok();
 
     // One of the lost hosts comes back, and searches for its old cluster.
-    let waits = |machine: &Machine| machine.log("server").matches("waiting for the other members").count();
+    let waits = |host: &Host| host.log("server").matches("waiting for the other members").count();
     let before = waits(cedar);
     cedar.boot();
     cedar.start_again("server");
@@ -332,40 +332,40 @@ async fn objects(member: &Api) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn new_members_of_a_restored_cluster_have_all_objects() {
-    let (mut network, mut machines) = three_members().await;
-    let birch = &machines[1];
+    let (mut network, mut hosts) = three_members().await;
+    let birch = &hosts[1];
     let api = Api::with(&birch.kubeconfig()).await;
     create(&api, "early").await.expect("it is written");
     let before = objects(&api).await;
     let file = birch.dir().join("snapshot").display().to_string();
     birch.naru(&["snapshot", "save", &file]).ok();
-    for machine in &mut machines {
-        machine.crash();
+    for host in &mut hosts {
+        host.crash();
     }
 
-    let mut first = network.machine("dogwood");
-    let folder = first.dir().join("server").display().to_string();
-    first.naru(&["snapshot", "restore", &file, "--data-dir", &folder]).ok();
+    let mut first = network.host("dogwood");
+    let dir = first.dir().join("server").display().to_string();
+    first.naru(&["snapshot", "restore", &file, "--data-dir", &dir]).ok();
     first.start(&first.server_arguments(&[]));
     first.server_is_ready().await;
     let (url, token) = (first.url(), first.token("member"));
-    let mut others = ["elm", "fir"].map(|name| network.machine(name));
-    for machine in &mut others {
-        machine.join_as_member(&url, &token).await;
-        let after = objects(&Api::with(&machine.kubeconfig()).await).await;
+    let mut others = ["elm", "fir"].map(|name| network.host(name));
+    for host in &mut others {
+        host.join_as_member(&url, &token).await;
+        let after = objects(&Api::with(&host.kubeconfig()).await).await;
         let missing: Vec<_> = before.difference(&after).collect();
-        assert!(missing.is_empty(), "{} lacks {missing:#?}", machine.name);
+        assert!(missing.is_empty(), "{} lacks {missing:#?}", host.name);
     }
 }
 
 /// The names of the files with the content of images that a member has.
-fn image_files(member: &Machine) -> BTreeSet<OsString> {
+fn image_files(member: &Host) -> BTreeSet<OsString> {
     let files = std::fs::read_dir(member.dir().join("server/server/images/blobs/sha256"));
     files.into_iter().flatten().flatten().map(|file| file.file_name()).collect()
 }
 
 /// Imports a sample as `NAME:v1`. Returns true if there was no warning of too few copies.
-fn is_import_copied(member: &Machine, name: &str) -> bool {
+fn is_import_copied(member: &Host, name: &str) -> bool {
     let (file, image) = (sample(name).display().to_string(), format!("{name}:v1"));
     let imported = member.naru(&["image", "import", &file, "--name", &image]);
     assert_eq!(imported.code, 0, "{imported:?}");
@@ -373,10 +373,10 @@ fn is_import_copied(member: &Machine, name: &str) -> bool {
 }
 
 /// Only `holder` has the content of `shop-front:v1`.
-fn check_only_copy_is_kept(holder: &Machine, other: &Machine) {
-    for asked in [holder, other] {
-        let refusal = asked.naru(&["member", "rm", &holder.name]).refused();
-        assert!(refusal.contains("has the content of the image shop-front:v1"), "{refusal}");
+fn check_only_copy_is_kept(holder: &Host, other: &Host) {
+    for queried in [holder, other] {
+        let error = queried.naru(&["member", "rm", &holder.name]).refused();
+        assert!(error.contains("has the content of the image shop-front:v1"), "{error}");
     }
     let [blobs, hidden] = ["server/server/images/blobs", "hidden"].map(|path| holder.dir().join(path));
     std::fs::rename(&blobs, &hidden).expect("it is there");
@@ -389,13 +389,13 @@ fn check_only_copy_is_kept(holder: &Machine, other: &Machine) {
 }
 
 #[tokio::test]
-async fn an_image_outlives_the_machine_through_which_it_was_imported() {
-    let (_network, mut machines) = three_members().await;
-    let [amber, birch, cedar] = &mut machines;
+async fn an_image_outlives_the_host_through_which_it_was_imported() {
+    let (_network, mut hosts) = three_members().await;
+    let [amber, birch, cedar] = &mut hosts;
     // A file in the place of a directory keeps the other members from copying.
     let uploads = [&*amber, &*birch].map(|member| member.dir().join("server/server/images/uploads"));
     for path in &uploads {
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
         std::fs::write(path, "").expect("nothing was uploaded yet");
     }
     assert!(!is_import_copied(cedar, "shop-front"));
@@ -432,9 +432,9 @@ async fn an_image_outlives_the_machine_through_which_it_was_imported() {
 async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     const REPLICAS: usize = 1000;
-    let (_network, mut machines) = three_members().await;
-    let old = leader_among(&machines).await;
-    let (of_old, of_other) = (machines[old].kubeconfig(), machines[(old + 1) % NAMES.len()].kubeconfig());
+    let (_network, mut hosts) = three_members().await;
+    let old = leader_among(&hosts).await;
+    let (of_old, of_other) = (hosts[old].kubeconfig(), hosts[(old + 1) % NAMES.len()].kubeconfig());
     let (of_old, of_other) = (Api::with(&of_old).await, Api::with(&of_other).await);
     let spec = json!({ "containers": [{ "name": "web", "image": "hello:v1" }] });
     let labels = json!({ "app": "web" });
@@ -448,7 +448,7 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     let mut events = of_old.watch(&format!("{PODS}?watch=1"), JSON).await;
     of_other.post("/apis/apps/v1/namespaces/default/replicasets", &set).await.expect(201);
     events.event().await;
-    machines[old].pause("server");
+    hosts[old].pause("server");
     let so_far = of_other.get(&format!("{PODS}?resourceVersion=0")).await.expect(200);
     println!("the leader was paused after {} of {REPLICAS} pods", names(&so_far).len());
     let version = eventually("another leader has created the other pods", async || {
@@ -462,7 +462,7 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     .await;
 
     let mut events = of_other.watch(&format!("{PODS}?watch=1&resourceVersion={version}"), JSON).await;
-    machines[old].resume("server");
+    hosts[old].resume("server");
     eventually("the old leader passes writes on", async || create(&of_old, "resumed").await).await;
     of_old.post(PODS, &json!({ "metadata": { "name": "last" }, "spec": spec })).await.expect(201);
     loop {
@@ -476,38 +476,37 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
 
 /// Lets `new` join with a token of `naru member add`, after a rejection and an interruption. Nobody else can use the
 /// token afterwards.
-async fn join_with_token_for_one(first: &Machine, new: &mut Machine, next: &Machine) {
+async fn join_with_token_for_one(first: &Host, new: &mut Host, next: &Host) {
     let command = first.naru(&["member", "add"]).ok();
     let join: Vec<_> = command.split_whitespace().skip(2).collect();
-    let refusal =
-        next.naru(&next.server_arguments(&[&join[..], &["--name", &first.name]].concat())).refused();
-    assert!(refusal.contains("already"), "{refusal}");
+    let error = next.naru(&next.server_arguments(&[&join[..], &["--name", &first.name]].concat())).refused();
+    assert!(error.contains("already"), "{error}");
 
     // The host has received the keys, and cannot store them.
     let obstacle = new.dir().join("server/server");
     std::fs::create_dir(new.dir().join("server"))
         .and_then(|()| std::fs::write(&obstacle, ""))
         .expect("a file");
-    let refusal = new.naru(&new.server_arguments(&join)).refused();
-    assert!(refusal.contains("cannot use the data directory"), "{refusal}");
+    let error = new.naru(&new.server_arguments(&join)).refused();
+    assert!(error.contains("cannot use the data directory"), "{error}");
     std::fs::remove_file(obstacle).expect("it is there");
     new.start(&new.server_arguments(&join));
     new.server_is_ready().await;
 
-    let refusal = next.naru(&next.server_arguments(&join)).refused();
-    assert!(refusal.contains(&format!("for one member, and {} has used it", new.name)), "{refusal}");
+    let error = next.naru(&next.server_arguments(&join)).refused();
+    assert!(error.contains(&format!("for one member, and {} has used it", new.name)), "{error}");
     let (tokens, id) = (first.naru(&["token", "ls"]).ok(), &join[3][..6]);
     let is_listed = |line: &str| line.starts_with(id) && line.ends_with(&format!("used by {}", new.name));
     assert!(tokens.lines().any(is_listed), "{tokens}");
 }
 
-async fn write_succeeds(member: &Machine, name: &str) {
+async fn write_succeeds(member: &Host, name: &str) {
     let api = Api::with(&member.kubeconfig()).await;
     eventually(&format!("{name} is written"), async || create(&api, name).await).await;
 }
 
 /// With pod ranges of size /16, there are only enough for three nodes.
-async fn check_fourth_node_gets_no_range(member: &Machine) {
+async fn check_fourth_node_gets_no_range(member: &Host) {
     let (api, kubectl) = (Api::with(&member.kubeconfig()).await, member.kubectl());
     for name in ["one", "two", "three", "four"] {
         api.post("/api/v1/nodes", &json!({ "metadata": { "name": name } })).await.expect(201);
@@ -525,8 +524,8 @@ async fn check_fourth_node_gets_no_range(member: &Machine) {
 #[tokio::test]
 async fn a_control_plane_grows_to_five_members_and_shrinks_to_one() {
     let mut network = Network::start();
-    let mut machines = ["amber", "birch", "cedar", "dogwood", "elm"].map(|name| network.machine(name));
-    let [amber, birch, cedar, dogwood, elm] = &mut machines;
+    let mut hosts = ["amber", "birch", "cedar", "dogwood", "elm"].map(|name| network.host(name));
+    let [amber, birch, cedar, dogwood, elm] = &mut hosts;
     amber.serve(&["--node-cidr-mask-size", "16"]).await;
     join_with_token_for_one(amber, birch, cedar).await;
     let (url, token) = (amber.url(), amber.token("member"));
@@ -545,19 +544,19 @@ async fn a_control_plane_grows_to_five_members_and_shrinks_to_one() {
     write_succeeds(cedar, "with-three-of-five").await;
     // The flag was given to a member that is dead now.
     check_fourth_node_gets_no_range(cedar).await;
-    let refusal = cedar.naru(&["member", "rm", "elm"]).refused();
-    assert!(refusal.contains("no majority") && refusal.contains("do not answer: amber, birch"), "{refusal}");
+    let error = cedar.naru(&["member", "rm", "elm"]).refused();
+    assert!(error.contains("no majority") && error.contains("do not respond: amber, birch"), "{error}");
     for dead in ["amber", "birch"] {
         cedar.naru(&["member", "rm", dead]).ok();
     }
 
-    let mut left: Vec<_> = machines.into_iter().skip(2).collect();
+    let mut left: Vec<_> = hosts.into_iter().skip(2).collect();
     while left.len() > 1 {
         let mut old = left.remove(leader_among(&left).await);
         left[0].naru(&["member", "rm", &old.name]).ok();
         write_succeeds(&left[0], &format!("without-{}", old.name)).await;
-        server_ends(&mut old, REMOVED).await;
-        restart_ends_as_removed(&mut old).await;
+        server_exits(&mut old, REMOVED).await;
+        restart_exits_as_removed(&mut old).await;
     }
     assert!(leader(&left[0], 1).await.starts_with(&left[0].name));
 }

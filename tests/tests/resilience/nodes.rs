@@ -23,13 +23,13 @@ use tokio::task::JoinHandle;
 const NAMES: [&str; 2] = ["amber", "birch"];
 
 /// A cluster of `naru server` and `naru node` processes.
-struct Parts {
+struct SplitCluster {
     dir: TempDir,
     server: Child,
     nodes: BTreeMap<&'static str, Child>,
 }
 
-impl Parts {
+impl SplitCluster {
     fn start(nodes: &[&'static str], server_args: &[&str]) -> Self {
         Self::start_in("loopback", nodes, server_args)
     }
@@ -41,11 +41,11 @@ impl Parts {
         let args = ["server", "--network", network, "--listen", "127.0.0.1:0", "--data-dir", text(&data)];
         let mut server = spawn(dir.path(), "server", &[&args, server_args].concat());
         wait_for_line(&dir.path().join("server.out"), "naru server is ready", &mut server);
-        let mut parts = Self { dir, server, nodes: BTreeMap::new() };
+        let mut cluster = Self { dir, server, nodes: BTreeMap::new() };
         for name in nodes {
-            parts.start_node(name);
+            cluster.start_node(name);
         }
-        parts
+        cluster
     }
 
     fn start_node(&mut self, name: &'static str) {
@@ -97,7 +97,7 @@ impl Parts {
     }
 }
 
-impl Drop for Parts {
+impl Drop for SplitCluster {
     fn drop(&mut self) {
         let runtimes: Vec<_> = NAMES.iter().filter_map(|name| self.runtime_pid(name)).collect();
         for child in self.nodes.values_mut().chain([&mut self.server]) {
@@ -139,7 +139,7 @@ fn spawn(dir: &Path, name: &str, args: &[&str]) -> Child {
 fn wait_for_line(file: &Path, start: &str, child: &mut Child) {
     let started = Instant::now();
     while !std::fs::read_to_string(file).unwrap_or_default().lines().any(|line| line.starts_with(start)) {
-        assert!(child.try_wait().unwrap().is_none(), "{start}: the process ended");
+        assert!(child.try_wait().unwrap().is_none(), "{start}: the process exited");
         assert!(started.elapsed() < Duration::from_mins(1), "{start}: not said");
         std::thread::sleep(Duration::from_millis(10)); // Another process can only be polled.
     }
@@ -147,10 +147,10 @@ fn wait_for_line(file: &Path, start: &str, child: &mut Child) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_agent_stops_no_request_and_restarts_no_container() {
-    let mut parts = Parts::start(&["amber"], &[]);
-    let kubectl = parts.kubectl();
-    parts.wait_for_nodes(1).await;
-    parts.import("hello");
+    let mut cluster = SplitCluster::start(&["amber"], &[]);
+    let kubectl = cluster.kubectl();
+    cluster.wait_for_nodes(1).await;
+    cluster.import("hello");
     kubectl.run(&["label", "node", "amber", "disk=ssd"]).ok();
     kubectl.apply(&web(3).replace("      containers:", "      nodeSelector: {disk: ssd}\n      containers:"));
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
@@ -158,14 +158,14 @@ async fn killing_the_agent_stops_no_request_and_restarts_no_container() {
     kubectl.run(&["label", "node", "amber", "disk-"]).ok();
     let ip = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let (client, url) = (new_client().build().unwrap(), format!("http://{ip}/"));
-    eventually("the service answers", async || get(&client, &url).await).await;
+    eventually("the service responds", async || get(&client, &url).await).await;
     let before = pods(&kubectl);
 
     let load = Load::start(client, url);
     for _ in 0..3 {
-        parts.kill_node("amber");
+        cluster.kill_node("amber");
         load.goes_on("without an agent").await;
-        parts.start_node("amber");
+        cluster.start_node("amber");
         // The agent has taken over when it reports again.
         let deleted = kubectl
             .run(&["get", "lease", "-n", "kube-node-lease", "amber", "-o", "jsonpath={.spec.renewTime}"])
@@ -189,8 +189,8 @@ async fn killing_the_agent_stops_no_request_and_restarts_no_container() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_with_a_token_and_needs_it_only_once() {
-    let mut parts = Parts::start(&[], &[]);
-    let (dir, kubeconfig) = (parts.dir.path().to_owned(), parts.kubeconfig());
+    let mut cluster = SplitCluster::start(&[], &[]);
+    let (dir, kubeconfig) = (cluster.dir.path().to_owned(), cluster.kubeconfig());
     // Standard output, or standard error of a command that fails.
     let naru = |args: &[&str]| {
         let ended =
@@ -213,8 +213,8 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
     let refused = run(&node(&create("member"), "amber", "amber")).unwrap_err();
     assert!(refused.contains("this token is only for a new member"), "{refused}");
     let flags = create("node");
-    parts.nodes.insert("amber", start(&node(&flags, "amber", "amber")));
-    parts.wait_for_nodes(1).await;
+    cluster.nodes.insert("amber", start(&node(&flags, "amber", "amber")));
+    cluster.wait_for_nodes(1).await;
     let said = std::fs::read_to_string(dir.join("amber.out")).unwrap();
     assert!(said.contains("`kubectl get node amber`") && said.lines().count() == 1, "{said}");
     let refused = run(&node(&flags, "amber", "elsewhere")).unwrap_err();
@@ -224,11 +224,11 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
     naru(&["token", "rm", token, "--kubeconfig", text(&kubeconfig)]).unwrap();
     let refused = run(&node(&flags, "birch", "birch")).unwrap_err();
     assert!(refused.contains("is wrong, expired or removed"), "{refused}");
-    parts.kill_node("amber");
-    let kubectl = parts.kubectl();
+    cluster.kill_node("amber");
+    let kubectl = cluster.kubectl();
     let path = ["get", "lease", "-n", "kube-node-lease", "amber", "-o", "jsonpath={.spec.renewTime}"];
     let before = kubectl.run(&path).ok();
-    parts.nodes.insert("amber", start(&node(&flags, "amber", "amber")));
+    cluster.nodes.insert("amber", start(&node(&flags, "amber", "amber")));
     eventually("the node is back without a token", async || {
         let renewed = kubectl.run(&path).ok();
         if renewed == before { Err(renewed) } else { Ok(()) }
@@ -238,10 +238,10 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runtime_that_dies_is_started_again_by_its_node() {
-    let mut parts = Parts::start(&["amber"], &[]);
-    let kubectl = parts.kubectl();
-    parts.wait_for_nodes(1).await;
-    parts.import("hello");
+    let mut cluster = SplitCluster::start(&["amber"], &[]);
+    let kubectl = cluster.kubectl();
+    cluster.wait_for_nodes(1).await;
+    cluster.import("hello");
     kubectl.apply(&web(3));
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
@@ -251,7 +251,7 @@ async fn a_runtime_that_dies_is_started_again_by_its_node() {
     let before = uids();
     // A runtime that this agent started, and one that it found running.
     for round in 1..=2 {
-        let runtime = parts.runtime_pid("amber").expect("a runtime");
+        let runtime = cluster.runtime_pid("amber").expect("a runtime");
         signal(runtime, rustix::process::Signal::KILL);
         eventually("every container was started again", async || {
             let path = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
@@ -259,19 +259,19 @@ async fn a_runtime_that_dies_is_started_again_by_its_node() {
             if counts == [round.to_string().as_str(); 3].join(" ") { Ok(()) } else { Err(counts) }
         })
         .await;
-        eventually("the service answers", async || get(&client, &url).await).await;
-        assert_ne!(parts.runtime_pid("amber"), Some(runtime));
-        parts.kill_node("amber");
-        parts.start_node("amber");
+        eventually("the service responds", async || get(&client, &url).await).await;
+        assert_ne!(cluster.runtime_pid("amber"), Some(runtime));
+        cluster.kill_node("amber");
+        cluster.start_node("amber");
     }
     assert_eq!(uids(), before, "the same pods");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_agent_stops_no_request_through_a_gateway() {
-    let mut parts = Parts::start(&["amber"], &[]);
-    let kubectl = parts.kubectl();
-    parts.wait_for_nodes(1).await;
+    let mut cluster = SplitCluster::start(&["amber"], &[]);
+    let kubectl = cluster.kubectl();
+    cluster.wait_for_nodes(1).await;
     let (one, two) = (Echo::start("one").await, Echo::start("two").await);
     kubectl.apply(&[one.service("one"), two.service("two")].concat());
     let identity = rcgen::generate_simple_self_signed(vec!["web.example.com".to_owned()]).unwrap();
@@ -312,9 +312,9 @@ spec:
 
     let load = Load::start(client.clone(), url.clone());
     for service in ["two", "one"] {
-        parts.kill_node("amber");
+        cluster.kill_node("amber");
         load.goes_on("without an agent").await;
-        parts.start_node("amber");
+        cluster.start_node("amber");
         // When the change takes effect, the new agent has sent all routes and certificates.
         lead_to(service);
         until_served_by(service).await;
@@ -326,31 +326,31 @@ spec:
 /// Sends requests back to back.
 struct Load {
     is_over: Arc<AtomicBool>,
-    answered: Arc<AtomicUsize>,
+    responded: Arc<AtomicUsize>,
     task: JoinHandle<Result<(), String>>,
 }
 
 impl Load {
     fn start(client: reqwest::Client, url: String) -> Self {
-        let (is_over, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (is_over, responded) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let task = tokio::spawn({
-            let (is_over, answered) = (is_over.clone(), answered.clone());
+            let (is_over, responded) = (is_over.clone(), responded.clone());
             async move {
                 while !is_over.load(Ordering::Relaxed) {
                     get(&client, &url).await?;
-                    answered.fetch_add(1, Ordering::Relaxed);
+                    responded.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok::<(), String>(())
             }
         });
-        Self { is_over, answered, task }
+        Self { is_over, responded, task }
     }
 
     /// Waits for 50 more responses.
     async fn goes_on(&self, when: &str) {
-        let least = self.answered.load(Ordering::Relaxed) + 50;
-        eventually(&format!("requests are answered {when}"), async || {
-            let now = self.answered.load(Ordering::Relaxed);
+        let least = self.responded.load(Ordering::Relaxed) + 50;
+        eventually(&format!("requests are served {when}"), async || {
+            let now = self.responded.load(Ordering::Relaxed);
             if now >= least { Ok(()) } else { Err(now) }
         })
         .await;
@@ -384,7 +384,7 @@ fn pods(kubectl: &Kubectl) -> String {
 }
 
 /// Three pods of `amber` that differ in how long they tolerate its silence, and a Deployment on both nodes.
-const PATIENCE: &str = "\
+const TOLERATIONS: &str = "\
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
@@ -426,11 +426,11 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
-    let mut parts = Parts::start(&NAMES, &["--node-monitor-grace-period", "15"]);
-    let kubectl = parts.kubectl();
-    parts.wait_for_nodes(2).await;
-    parts.import("hello");
-    kubectl.apply(PATIENCE);
+    let mut cluster = SplitCluster::start(&NAMES, &["--node-monitor-grace-period", "15"]);
+    let kubectl = cluster.kubectl();
+    cluster.wait_for_nodes(2).await;
+    cluster.import("hello");
+    kubectl.apply(TOLERATIONS);
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/usual", "pod/endless", "--timeout=60s"]).ok();
     // Name and address of the Deployment's pods on a node, except those being deleted.
@@ -446,7 +446,7 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
     assert_eq!((lost.len(), on("birch").len()), (1, 1));
     let (name, address) = &lost[0];
 
-    parts.kill_node("amber");
+    cluster.kill_node("amber");
     let of_amber =
         |path: &str| kubectl.run(&["get", "node", "amber", "-o", &format!("jsonpath={path}")]).ok();
     eventually("the node is not ready", async || {
@@ -494,8 +494,8 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
     }
 
     // The node reports again: its taint is removed, it finishes deletions, and its other pods become ready.
-    parts.start_node("amber");
-    parts.wait_for_nodes(2).await;
+    cluster.start_node("amber");
+    cluster.wait_for_nodes(2).await;
     kubectl.run(&["wait", "--for=delete", &format!("pod/{name}"), "--timeout=60s"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/usual", "pod/endless", "--timeout=60s"]).ok();
     assert_eq!(of_amber("{.spec.taints}"), "");
@@ -504,44 +504,44 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
 #[tokio::test]
 async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers() {
     linux::leave_network();
-    let mut parts = Parts::start_in("host", &["amber"], &[]);
-    let kubectl = parts.kubectl();
-    parts.wait_for_nodes(1).await;
-    let images = parts.dir.path().join("images");
+    let mut cluster = SplitCluster::start_in("host", &["amber"], &[]);
+    let kubectl = cluster.kubectl();
+    cluster.wait_for_nodes(1).await;
+    let images = cluster.dir.path().join("images");
     linux::run(text(&checkout("samples/build-linux.sh")), &[text(&images)]);
-    parts.import_file(&images.join("nginx.tar"), "nginx:v1");
+    cluster.import_file(&images.join("nginx.tar"), "nginx:v1");
     // The server exits even if this test fails.
     let command = ["--", "timeout", "300", "nginx", "-g", "daemon off;"];
     kubectl.run(&[&["create", "deployment", "web", "--image=nginx:v1"][..], &command].concat()).ok();
     kubectl.run(&["expose", "deployment", "web", "--port=80"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     let address = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
-    let answers = async || {
-        let answer = kubectl.run(&["exec", "deploy/web", "--", "wget", "-qO-", "http://web/"]);
-        if answer.stdout.contains("Welcome to nginx!") { Ok(()) } else { Err(answer.stderr) }
+    let responses = async || {
+        let response = kubectl.run(&["exec", "deploy/web", "--", "wget", "-qO-", "http://web/"]);
+        if response.stdout.contains("Welcome to nginx!") { Ok(()) } else { Err(response.stderr) }
     };
-    eventually("the Service answers", answers).await;
+    eventually("the Service responds", responses).await;
     assert!(kubectl.run(&["logs", "deploy/web"]).ok().contains("GET / HTTP/1.1"));
 
-    parts.kill_node("amber");
+    cluster.kill_node("amber");
     assert!(linux::get(&format!("http://{address}/")).contains("Welcome to nginx!"));
-    parts.start_node("amber");
-    parts.wait_for_nodes(1).await;
-    eventually("kubectl reaches the new agent", answers).await;
+    cluster.start_node("amber");
+    cluster.wait_for_nodes(1).await;
+    eventually("kubectl reaches the new agent", responses).await;
 
-    kill_the_agent_while_linux_pods_come_and_go(&mut parts).await;
+    kill_the_agent_while_linux_pods_come_and_go(&mut cluster).await;
     let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
     assert_eq!(kubectl.run(&["get", "pods", "-l", "app=web", "-o", restarts]).ok(), "0");
     assert!(linux::get(&format!("http://{address}/")).contains("Welcome to nginx!"));
 
     kubectl.run(&["delete", "deployments", "--all"]).ok();
-    linux::leaves_nothing(&kubectl, parts.dir.path()).await;
+    linux::leaves_nothing(&kubectl, cluster.dir.path()).await;
 }
 
 /// Each of 17 kills hits three stopping and three starting pods, which tests more than fifty points in a pod's
 /// lifecycle.
-async fn kill_the_agent_while_linux_pods_come_and_go(parts: &mut Parts) {
-    let kubectl = parts.kubectl();
+async fn kill_the_agent_while_linux_pods_come_and_go(cluster: &mut SplitCluster) {
+    let kubectl = cluster.kubectl();
     // The number tells the processes of this test from others.
     let sleep = format!("sleep 300.{}", std::process::id());
     let script = format!("trap exit TERM; {sleep} & wait");
@@ -561,8 +561,8 @@ async fn kill_the_agent_while_linux_pods_come_and_go(parts: &mut Parts) {
     for _ in 0..17 {
         kubectl.run(&["delete", "pods", "-l", "app=churn", "--grace-period=1", "--wait=false"]).ok();
         tokio::time::sleep(Duration::from_millis(rand::random_range(0..1200))).await;
-        parts.kill_node("amber");
-        parts.start_node("amber");
+        cluster.kill_node("amber");
+        cluster.start_node("amber");
     }
     eventually("three pods run, each once", async || {
         let pods = kubectl.run(&["get", "pods", "-l", "app=churn", "--no-headers"]).ok();

@@ -94,7 +94,7 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
     // A container's exit while no runtime is running is reported by the next runtime.
     node.kill();
     signal(process[0], Signal::KILL);
-    eventually("the container ends", async || life.is_over()).await;
+    eventually("the container exits", async || life.is_over()).await;
     node.start_runtime();
     client = node.client().await;
     let ended = async || match status(&mut client.clone(), &sleeper).await {
@@ -107,14 +107,14 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restart_of_the_machine_all_that_is_left_is_removed() {
+async fn after_a_restart_of_the_host_all_that_is_left_is_removed() {
     let Some(mut node) = Node::start().await else { return };
     let life = Life::new(&node, 0);
     let mut client = node.client().await;
     run_sleeper(&mut client, &life).await;
 
     node.kill();
-    node.lose_all_but_folders(&life).await;
+    node.lose_all_but_dirs(&life).await;
     node.start_runtime();
     client = node.client().await;
     let sandboxes = client.list_pod_sandbox(cri::ListPodSandboxRequest::default()).await.unwrap();
@@ -203,8 +203,8 @@ impl Life {
     async fn go_on(mut self, mut client: Client) -> Self {
         loop {
             let Err(error) = self.turn(&mut client).await else { continue };
-            let answer = client.version(cri::VersionRequest::default()).await;
-            assert!(answer.is_err(), "{}: {error:?}", self.name);
+            let response = client.version(cri::VersionRequest::default()).await;
+            assert!(response.is_err(), "{}: {error:?}", self.name);
             return self;
         }
     }
@@ -240,8 +240,8 @@ impl Life {
         let process = async || self.processes().first().copied().ok_or("no process");
         let process = eventually("the container runs", process).await;
         self.running = Some((container, process));
-        let pause = rand::rng().random_range(0..200);
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let delay = rand::rng().random_range(0..200);
+        tokio::time::sleep(Duration::from_millis(delay)).await;
         client.version(cri::VersionRequest::default()).await?; // On failure, the container keeps running.
         self.running = None;
         remove(client, sandbox).await
@@ -295,7 +295,7 @@ impl Node {
             client.update_runtime_config(request).await.map_err(|error| error.to_string())?;
             Ok::<_, String>(client)
         };
-        eventually("the runtime answers", connect).await
+        eventually("the runtime responds", connect).await
     }
 
     /// `kill -9`.
@@ -310,13 +310,13 @@ impl Node {
     }
 
     /// Simulates a reboot of the host.
-    async fn lose_all_but_folders(&mut self, life: &Life) {
-        self.end_everything();
-        eventually("the container ends", async || life.is_over()).await;
+    async fn lose_all_but_dirs(&mut self, life: &Life) {
+        self.kill_everything();
+        eventually("the container exits", async || life.is_over()).await;
         self.network = start_network().await;
     }
 
-    fn end_everything(&mut self) {
+    fn kill_everything(&mut self) {
         for child in [&mut self.runtime, &mut self.network] {
             let _ = child.kill(); // It may have exited already.
             let _ = child.wait();
@@ -348,8 +348,8 @@ impl Node {
         };
         eventually("no process is left", processes).await;
         assert_eq!(mounts(dir), [""; 0]);
-        for folder in ["sandboxes", "containers/containers", "containers/namespaces"] {
-            let left: Vec<_> = fs::read_dir(self.dir.join("data/linux").join(folder)).unwrap().collect();
+        for subdir in ["sandboxes", "containers/containers", "containers/namespaces"] {
+            let left: Vec<_> = fs::read_dir(self.dir.join("data/linux").join(subdir)).unwrap().collect();
             assert!(left.is_empty(), "{left:?}");
         }
         let mut links = in_network(&self.network, "ip");
@@ -377,7 +377,7 @@ impl Drop for Node {
                 fs::read_to_string(self.dir.join("log")).unwrap_or_default()
             );
         }
-        self.end_everything();
+        self.kill_everything();
     }
 }
 

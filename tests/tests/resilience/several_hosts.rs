@@ -13,10 +13,11 @@ use std::{
 };
 
 use naru_tests::{
-    Answer, DEADLINE, Kubectl,
+    CommandOutput, DEADLINE, Kubectl,
     api::{Api, Frames, JSON, names},
-    checkout, eventually, eventually_within, linux,
-    machines::{Machine, Network},
+    checkout, eventually, eventually_within,
+    hosts::{Host, Network},
+    linux,
     members::{CONFIG_MAPS, NAMES, config_map, create, leader, leader_among, members, three_members},
     naru_binary, web,
 };
@@ -30,17 +31,17 @@ async fn watch(member: &Api, after: &Value) -> Frames {
 }
 
 #[tokio::test]
-async fn every_member_answers_all_requests_and_goes_on_with_watches_of_others() {
-    let (_network, machines) = three_members().await;
-    for writer in &machines {
+async fn every_member_serves_all_requests_and_goes_on_with_watches_of_others() {
+    let (_network, hosts) = three_members().await;
+    for writer in &hosts {
         let name = format!("from-{}", writer.name);
         writer.kubectl().run(&["create", "configmap", &name]).ok();
-        for reader in &machines {
+        for reader in &hosts {
             reader.kubectl().run(&["get", "configmap", &name]).ok();
         }
     }
 
-    let [amber, birch, cedar] = machines.each_ref().map(Machine::kubeconfig);
+    let [amber, birch, cedar] = hosts.each_ref().map(Host::kubeconfig);
     let (amber, birch, cedar) = (Api::with(&amber).await, Api::with(&birch).await, Api::with(&cedar).await);
     let list = amber.get(CONFIG_MAPS).await.expect(200);
     let mut events = watch(&birch, &list).await;
@@ -54,17 +55,17 @@ async fn every_member_answers_all_requests_and_goes_on_with_watches_of_others() 
 
 #[tokio::test]
 async fn the_death_of_the_leader_costs_seconds_and_no_write() {
-    let (_network, mut machines) = three_members().await;
-    let dead = leader_among(&machines).await;
-    let survivor = (dead + 1) % machines.len();
-    let kubectl = machines[survivor].kubectl();
+    let (_network, mut hosts) = three_members().await;
+    let dead = leader_among(&hosts).await;
+    let survivor = (dead + 1) % hosts.len();
+    let kubectl = hosts[survivor].kubectl();
     kubectl.apply(&web(1));
 
-    let api = Api::with(&machines[survivor].kubeconfig()).await;
+    let api = Api::with(&hosts[survivor].kubeconfig()).await;
     let writes: Vec<_> = (0..60).map(|number| format!("write-{number}")).collect();
     for name in &writes {
         if name == "write-20" {
-            machines[dead].kill("server");
+            hosts[dead].kill("server");
         }
         // An election takes less than one second; the rest is for slow hosts.
         let limit = Duration::from_secs(10);
@@ -83,10 +84,10 @@ async fn the_death_of_the_leader_costs_seconds_and_no_write() {
     })
     .await;
 
-    machines[dead].start_again("server");
-    machines[dead].server_is_ready().await;
-    leader(&machines[dead], 3).await;
-    let api = Api::with(&machines[dead].kubeconfig()).await;
+    hosts[dead].start_again("server");
+    hosts[dead].server_is_ready().await;
+    leader(&hosts[dead], 3).await;
+    let api = Api::with(&hosts[dead].kubeconfig()).await;
     eventually("the member that was dead has the last write in its own memory", async || {
         let reply = api.get(&format!("{CONFIG_MAPS}/write-59?resourceVersion=0")).await;
         if reply.status == 200 { Ok(()) } else { Err(reply.json()) }
@@ -96,15 +97,19 @@ async fn the_death_of_the_leader_costs_seconds_and_no_write() {
 
 #[tokio::test]
 async fn without_a_majority_reads_go_on_and_writes_say_why_they_cannot() {
-    let (_network, mut machines) = three_members().await;
-    let [amber, birch, cedar] = &mut machines;
+    let (_network, mut hosts) = three_members().await;
+    let [amber, birch, cedar] = &mut hosts;
     let api = Api::with(&amber.kubeconfig()).await;
     create(&api, "early").await.expect("it is written");
     birch.kill("server");
     cedar.kill("server");
     eventually("a write is refused for want of a majority", async || {
-        let refusal = create(&api, "late").await.err().unwrap_or_default();
-        if ["leader", "majority"].iter().any(|word| refusal.contains(word)) { Ok(()) } else { Err(refusal) }
+        let rejection = create(&api, "late").await.err().unwrap_or_default();
+        if ["leader", "majority"].iter().any(|word| rejection.contains(word)) {
+            Ok(())
+        } else {
+            Err(rejection)
+        }
     })
     .await;
     api.get(&format!("{CONFIG_MAPS}/early?resourceVersion=0")).await.expect(200);
@@ -118,18 +123,18 @@ async fn without_a_majority_reads_go_on_and_writes_say_why_they_cannot() {
 
 #[tokio::test]
 async fn a_node_goes_on_without_the_server_that_it_has_joined() {
-    let (mut network, mut machines) = three_members().await;
-    let mut node = network.machine("dogwood");
-    node.join_as_node(&machines[0].url(), &machines[0].token("node"));
-    let kubectl = machines[1].kubectl();
+    let (mut network, mut hosts) = three_members().await;
+    let mut node = network.host("dogwood");
+    node.join_as_node(&hosts[0].url(), &hosts[0].token("node"));
+    let kubectl = hosts[1].kubectl();
     nodes_are_ready(&kubectl, 1).await;
-    machines[0].import_samples(&["hello"]);
+    hosts[0].import_samples(&["hello"]);
     eventually("the node knows all servers", async || {
         let known = std::fs::read_to_string(node.dir().join("node/api-servers")).unwrap_or_default();
         if known.lines().count() == 3 { Ok(()) } else { Err(known) }
     })
     .await;
-    machines[0].crash();
+    hosts[0].crash();
     eventually("a pod is accepted", async || {
         let applied = kubectl.run_with(&["apply", "-f", "-"], &web(1));
         if applied.code == 0 { Ok(()) } else { Err(applied.stderr) }
@@ -140,36 +145,36 @@ async fn a_node_goes_on_without_the_server_that_it_has_joined() {
 }
 
 #[tokio::test]
-async fn a_dead_member_is_replaced_by_another_machine_of_its_name() {
-    let (mut network, mut machines) = three_members().await;
-    let [amber, _, old] = &mut machines;
+async fn a_dead_member_is_replaced_by_another_host_of_its_name() {
+    let (mut network, mut hosts) = three_members().await;
+    let [amber, _, old] = &mut hosts;
     create(&Api::with(&amber.kubeconfig()).await, "early").await.expect("it is written");
     old.crash();
     eventually("the dead member is removed", async || {
-        let answer = amber.naru(&["member", "rm", &old.name]);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        let response = amber.naru(&["member", "rm", &old.name]);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     leader(amber, 2).await;
 
-    let mut new = network.machine(&old.name);
+    let mut new = network.host(&old.name);
     new.join_as_member(&amber.url(), &amber.token("member")).await;
     leader(&new, 3).await;
     new.kubectl().run(&["get", "configmap", "early"]).ok();
 }
 
 /// The one sentence with which `naru` has refused to start.
-fn sentence(answer: Answer) -> String {
-    let said: Vec<_> = answer.stderr.lines().filter_map(|line| line.strip_prefix("naru: ")).collect();
-    assert!(answer.code == 1 && said.len() == 1, "not refused in one sentence: {answer:#?}");
+fn sentence(response: CommandOutput) -> String {
+    let said: Vec<_> = response.stderr.lines().filter_map(|line| line.strip_prefix("naru: ")).collect();
+    assert!(response.code == 1 && said.len() == 1, "not refused in one sentence: {response:#?}");
     said[0].to_owned()
 }
 
 #[tokio::test]
 async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
     let mut network = Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
-    let namesake = network.machine("amber");
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
+    let namesake = network.host("amber");
     amber.serve(&[]).await;
     let (url, for_members, for_nodes) = (amber.url(), amber.token("member"), amber.token("node"));
 
@@ -182,12 +187,12 @@ async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
     let patch = r#"{"stringData":{"expiration":"2020-01-01T00:00:00Z"}}"#;
     amber.kubectl().run(&["patch", "secret", "--namespace=kube-system", &name, "--patch", patch]).ok();
 
-    let as_member = |machine: &Machine, token: &str| {
-        sentence(machine.naru(&machine.server_arguments(&["--join", &url, "--token", token])))
+    let as_member = |host: &Host, token: &str| {
+        sentence(host.naru(&host.server_arguments(&["--join", &url, "--token", token])))
     };
     let as_node = |token: &str| sentence(birch.naru(&birch.node_arguments(&url, token)));
-    let check = |refusal: String, expected: &str| {
-        assert!(refusal.contains(expected), "{expected:?} is missing: {refusal}");
+    let check = |rejection: String, expected: &str| {
+        assert!(rejection.contains(expected), "{expected:?} is missing: {rejection}");
     };
     for token in [&wrong_secret, &of_other_cluster, &expired, &for_nodes] {
         check(as_member(&birch, token), "token");
@@ -198,8 +203,8 @@ async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
     check(as_member(&namesake, &for_members), "amber");
     let other_network = ["--join", &url, "--token", &for_members, "--network", "loopback"];
     check(sentence(birch.naru(&birch.server_arguments(&other_network))), "the cluster has the network mode");
-    for machine in [&birch, &namesake] {
-        assert!(!machine.kubeconfig().exists(), "{} has a kubeconfig", machine.address);
+    for host in [&birch, &namesake] {
+        assert!(!host.kubeconfig().exists(), "{} has a kubeconfig", host.address);
     }
 
     // A host that has a cluster of its own keeps it.
@@ -214,24 +219,24 @@ async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
 }
 
 /// All of a host's network configuration that Naru might change.
-fn network_of(machine: &Machine) -> String {
+fn network_of(host: &Host) -> String {
     const SHOW: &str = "ip -brief address && ip route show table all && ip -6 route show table all && nft list ruleset && \
                         cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/all/rp_filter";
-    machine.run("sh", &["-c", SHOW]).ok()
+    host.run("sh", &["-c", SHOW]).ok()
 }
 
 #[tokio::test]
-async fn a_machine_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes() {
+async fn a_host_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes() {
     let mut network = Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     amber.serve(&[]).await;
     let (url, for_members, for_nodes) = (amber.url(), amber.token("member"), amber.token("node"));
     let kubectl = amber.kubectl();
     let as_node = birch.node_arguments(&url, &for_nodes);
-    let check = |expected: &str, join: &dyn Fn() -> Answer| {
+    let check = |expected: &str, join: &dyn Fn() -> CommandOutput| {
         let before = network_of(&birch);
-        let refusal = sentence(join());
-        assert!(refusal.contains(expected), "{expected:?} is missing: {refusal}");
+        let rejection = sentence(join());
+        assert!(rejection.contains(expected), "{expected:?} is missing: {rejection}");
         assert_eq!(network_of(&birch), before);
         assert_eq!(kubectl.run(&["get", "nodes", "--output=name"]).ok(), "");
         assert_eq!(members(&amber).expect("a list").len(), 1);
@@ -242,14 +247,14 @@ async fn a_machine_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes(
     let as_member = birch.server_arguments(&["--join", &url, "--token", &for_members]);
     for arguments in [&as_node, &as_member] {
         let command: Vec<_> = an_hour_ago.into_iter().chain(arguments.iter().map(String::as_str)).collect();
-        check("the clocks of the two machines differ by 3", &|| birch.run("timeout", &command));
+        check("the clocks of the two hosts differ by 3", &|| birch.run("timeout", &command));
     }
 
     // The first address of the cluster.
     let service = kubectl.run(&["get", "service/kubernetes", "--output=jsonpath={.spec.clusterIP}"]).ok();
     let ip = |args: &[&str]| birch.run("ip", args).ok();
     ip(&["route", "add", &service, "via", "10.0.0.254"]);
-    check("this machine has another network with addresses of 10.", &|| birch.naru(&as_node));
+    check("this host has another network with addresses of 10.", &|| birch.naru(&as_node));
     ip(&["route", "delete", &service]);
 
     let name = service.split('.').take(2).fold("vxlan".to_owned(), |name, number| name + "-" + number);
@@ -270,13 +275,11 @@ async fn a_machine_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes(
 }
 
 /// A host that has already joined keeps running with a wrong clock, and warns. The program exits with the host.
-async fn check_restart_with_wrong_clock(machine: &Machine, arguments: &[String]) {
-    let log = machine.dir().join(format!("late-{}.log", arguments[0])).display().to_string();
+async fn check_restart_with_wrong_clock(host: &Host, arguments: &[String]) {
+    let log = host.dir().join(format!("late-{}.log", arguments[0])).display().to_string();
     let naru = naru_binary().display().to_string();
     let start = ["-c", r#"faketime --exclude-monotonic '1 hour ago' "$@" > "$0" 2>&1 &"#, &log, &naru];
-    machine
-        .run("sh", &start.into_iter().chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>())
-        .ok();
+    host.run("sh", &start.into_iter().chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>()).ok();
     eventually(&format!("naru {} warns of its clock", arguments[0]), async || {
         let said = std::fs::read_to_string(&log).unwrap_or_default();
         if said.contains("and of the server 10.0.0.1 differ by 3") { Ok(()) } else { Err(said) }
@@ -302,13 +305,13 @@ fn pods_are_ready(kubectl: &Kubectl) {
 }
 
 /// Imports the images of the servers and clients below.
-fn import_images(member: &Machine) {
+fn import_images(member: &Host) {
     member.import_samples(&["hello", "shop-front"]);
     import_linux_image(member, "nginx");
 }
 
 /// Imports an image of `samples/build-linux.sh` as `NAME:v1`.
-fn import_linux_image(member: &Machine, name: &str) {
+fn import_linux_image(member: &Host, name: &str) {
     let images = member.dir().join("images");
     let script = checkout("samples/build-linux.sh");
     linux::run(&script.to_string_lossy(), &[&images.to_string_lossy(), name]);
@@ -360,14 +363,14 @@ const OF_LINUX: &str = "Welcome to nginx!";
 const OF_WASM: &str = "Hello from WebAssembly";
 
 /// Checks the routes between pods of two nodes. The first host is the control plane, the last two are the nodes.
-async fn check_pod_network(machines: &mut [Machine]) {
-    machines[0].serve(&[]).await;
-    let (url, token) = (machines[0].url(), machines[0].token("node"));
-    let first = machines.len() - 2;
-    for machine in &mut machines[first..] {
-        machine.join_as_node(&url, &token);
+async fn check_pod_network(hosts: &mut [Host]) {
+    hosts[0].serve(&[]).await;
+    let (url, token) = (hosts[0].url(), hosts[0].token("node"));
+    let first = hosts.len() - 2;
+    for host in &mut hosts[first..] {
+        host.join_as_node(&url, &token);
     }
-    let (member, one, other) = (&machines[0], &machines[first], &machines[first + 1]);
+    let (member, one, other) = (&hosts[0], &hosts[first], &hosts[first + 1]);
     let kubectl = member.kubectl();
     nodes_are_ready(&kubectl, 2).await;
 
@@ -377,13 +380,13 @@ async fn check_pod_network(machines: &mut [Machine]) {
     for (from, to) in [(one, other), (other, one)] {
         check_linux_client(&kubectl, from, to).await;
         check_wasm_clients(&kubectl, from, to).await;
-        check_machines_as_clients(&kubectl, from, to).await;
+        check_hosts_as_clients(&kubectl, from, to).await;
         check_local_policy(&kubectl, from, to).await;
     }
 }
 
 /// How pods reach the servers on a node: by addresses, and by the names of their Services.
-fn targets(kubectl: &Kubectl, node: &Machine) -> [(String, &'static str); 5] {
+fn targets(kubectl: &Kubectl, node: &Host) -> [(String, &'static str); 5] {
     let (linux, wasm) = (format!("linux-{}", node.name), format!("wasm-{}", node.name));
     [
         (kubectl.pod_field(&linux, ".status.podIP"), OF_LINUX),
@@ -394,13 +397,13 @@ fn targets(kubectl: &Kubectl, node: &Machine) -> [(String, &'static str); 5] {
     ]
 }
 
-async fn check_linux_client(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_linux_client(kubectl: &Kubectl, from: &Host, to: &Host) {
     let (client, server) = (format!("linux-{}", from.name), format!("linux-{}", to.name));
     let shell = |pod: &str, script: &str| kubectl.run(&["exec", pod, "--", "sh", "-c", script]);
     for (target, expected) in targets(kubectl, to) {
         eventually(&format!("{client} reaches {target}"), async || {
-            let answer = shell(&client, &format!("timeout 5 wget -qO- http://{target}/"));
-            if answer.stdout.contains(expected) { Ok(()) } else { Err(answer.stdout + &answer.stderr) }
+            let response = shell(&client, &format!("timeout 5 wget -qO- http://{target}/"));
+            if response.stdout.contains(expected) { Ok(()) } else { Err(response.stdout + &response.stderr) }
         })
         .await;
     }
@@ -420,7 +423,7 @@ async fn check_linux_client(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     assert_eq!(size.trim(), "300000", "from {client} to {server}");
 }
 
-async fn check_wasm_clients(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_wasm_clients(kubectl: &Kubectl, from: &Host, to: &Host) {
     let targets = targets(kubectl, to);
     let name = |number: usize| format!("client-{}-{number}", from.name);
     let clients = targets.iter().enumerate().map(|(number, (target, _))| {
@@ -431,15 +434,15 @@ async fn check_wasm_clients(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     for (number, (target, expected)) in targets.iter().enumerate() {
         let client = format!("{}:8080", kubectl.pod_field(&name(number), ".status.podIP"));
         eventually(&format!("WebAssembly on {} reaches {target}", from.name), async || {
-            let answer = from.get(&client)?;
-            if answer.contains(expected) { Ok(()) } else { Err(answer) }
+            let response = from.get(&client)?;
+            if response.contains(expected) { Ok(()) } else { Err(response) }
         })
         .await;
     }
 }
 
 /// Node ports respond on both nodes, to a host that belongs to the cluster and to one that doesn't.
-async fn check_machines_as_clients(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_hosts_as_clients(kubectl: &Kubectl, from: &Host, to: &Host) {
     let stranger =
         reqwest::Client::builder().timeout(Duration::from_secs(5)).build().expect("an HTTP client");
     for (service, expected) in [("linux", OF_LINUX), ("wasm", OF_WASM)] {
@@ -449,17 +452,17 @@ async fn check_machines_as_clients(kubectl: &Kubectl, from: &Machine, to: &Machi
         let of_nodes = [from, to].map(|node| format!("{}:{port}", node.address));
         for authority in of_nodes.iter().chain([&field(".spec.clusterIP")]) {
             eventually(&format!("{} reaches {service} at {authority}", from.name), async || {
-                let answer = from.get(authority)?;
-                if answer.contains(expected) { Ok(()) } else { Err(answer) }
+                let response = from.get(authority)?;
+                if response.contains(expected) { Ok(()) } else { Err(response) }
             })
             .await;
         }
         for authority in &of_nodes {
             eventually(&format!("a stranger reaches {service} at {authority}"), async || {
                 let response = stranger.get(format!("http://{authority}/")).send().await;
-                let answer = response.map_err(|error| format!("{error:?}"))?.text().await;
-                let answer = answer.map_err(|error| format!("{error:?}"))?;
-                if answer.contains(expected) { Ok(()) } else { Err(answer) }
+                let response = response.map_err(|error| format!("{error:?}"))?.text().await;
+                let response = response.map_err(|error| format!("{error:?}"))?;
+                if response.contains(expected) { Ok(()) } else { Err(response) }
             })
             .await;
         }
@@ -468,7 +471,7 @@ async fn check_machines_as_clients(kubectl: &Kubectl, from: &Machine, to: &Machi
 
 /// With `externalTrafficPolicy: Local`, a node without endpoints refuses external clients, but neither its pods nor
 /// itself.
-async fn check_local_policy(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_local_policy(kubectl: &Kubectl, from: &Host, to: &Host) {
     let server = format!("linux-{}", to.name);
     let policy = r#"{"spec": {"externalTrafficPolicy": "Local"}}"#;
     kubectl.run(&["patch", "service", &server, "-p", policy]).ok();
@@ -479,10 +482,10 @@ async fn check_local_policy(kubectl: &Kubectl, from: &Machine, to: &Machine) {
         Err(_) => Ok(()),
     })
     .await;
-    assert!(from.get(&without).expect("the machine gets an answer").contains(OF_LINUX));
+    assert!(from.get(&without).expect("the host gets a response").contains(OF_LINUX));
     let script = format!("timeout 5 wget -qO- http://{without}/");
-    let answer = kubectl.run(&["exec", &format!("linux-{}", from.name), "--", "sh", "-c", &script]);
-    assert!(answer.stdout.contains(OF_LINUX), "{answer:?}");
+    let response = kubectl.run(&["exec", &format!("linux-{}", from.name), "--", "sh", "-c", &script]);
+    assert!(response.stdout.contains(OF_LINUX), "{response:?}");
 
     let mut stranger = TcpStream::connect(&with).expect("the node with the server accepts strangers");
     stranger.write_all(b"GET /stranger HTTP/1.0\r\n\r\n").expect("the request is sent");
@@ -496,7 +499,7 @@ async fn check_local_policy(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     .await;
 }
 
-fn set_forwarding_policy_like_docker(host: &Machine) {
+fn set_forwarding_policy_like_docker(host: &Host) {
     for program in ["iptables", "ip6tables"] {
         host.run(program, &["--policy", "FORWARD", "DROP"]).ok();
     }
@@ -505,35 +508,35 @@ fn set_forwarding_policy_like_docker(host: &Machine) {
 #[tokio::test]
 async fn pods_of_nodes_on_one_segment_reach_each_other() {
     let mut network = Network::start();
-    let mut machines = NAMES.map(|name| network.machine(name));
-    machines.iter().for_each(set_forwarding_policy_like_docker);
-    check_pod_network(&mut machines).await;
+    let mut hosts = NAMES.map(|name| network.host(name));
+    hosts.iter().for_each(set_forwarding_policy_like_docker);
+    check_pod_network(&mut hosts).await;
 }
 
 #[tokio::test]
 async fn pods_of_nodes_behind_a_router_reach_each_other() {
     let mut network = Network::start();
-    let [amber, birch] = ["amber", "birch"].map(|name| network.machine(name));
-    let mut machines = [amber, birch, network.machine_behind_router("cedar")];
+    let [amber, birch] = ["amber", "birch"].map(|name| network.host(name));
+    let mut hosts = [amber, birch, network.host_behind_router("cedar")];
     // The tunnel's largest packets exceed the router's MTU.
     network.limit_router(1400);
-    machines.iter().for_each(set_forwarding_policy_like_docker);
-    check_pod_network(&mut machines).await;
-    across_nodes::check(&machines[0].kubectl(), &machines[1], &machines[2]).await;
+    hosts.iter().for_each(set_forwarding_policy_like_docker);
+    check_pod_network(&mut hosts).await;
+    across_nodes::check(&hosts[0].kubectl(), &hosts[1], &hosts[2]).await;
 }
 
 #[tokio::test]
 async fn a_node_beside_a_member_is_like_any_other() {
     let mut network = Network::start();
-    let mut machines = ["amber", "birch"].map(|name| network.machine(name));
-    for machine in &machines {
-        machine.run("ip", &["link", "set", "eth0", "mtu", "1400"]).ok();
+    let mut hosts = ["amber", "birch"].map(|name| network.host(name));
+    for host in &hosts {
+        host.run("ip", &["link", "set", "eth0", "mtu", "1400"]).ok();
     }
-    check_pod_network(&mut machines).await;
-    let kubectl = machines[0].kubectl();
+    check_pod_network(&mut hosts).await;
+    let kubectl = hosts[0].kubectl();
     let link = kubectl.run(&["exec", "linux-birch", "--", "ip", "link", "show", "eth0"]).ok();
     assert!(link.contains("mtu 1350"), "{link}");
-    across_nodes::check(&kubectl, &machines[0], &machines[1]).await;
+    across_nodes::check(&kubectl, &hosts[0], &hosts[1]).await;
 }
 
 /// A pod with wasm and Linux containers, and one with WebAssembly only, each with a Service.
@@ -592,9 +595,9 @@ fn given_out(addresses: &Path) -> BTreeSet<String> {
 #[tokio::test]
 async fn network_plugins_connect_the_pods_where_they_are_configured() {
     let mut network = Network::start();
-    let mut amber = network.machine("amber");
+    let mut amber = network.host("amber");
     let addresses = amber.dir().join("addresses");
-    std::fs::create_dir(amber.network_plugins()).expect("a folder");
+    std::fs::create_dir(amber.network_plugins()).expect("a directory");
     let config = amber.network_plugins().join("10-pods.conflist");
     std::fs::write(&config, plugin_network(&addresses).to_string()).expect("a configuration");
     amber.serve(&[]).await;
@@ -612,8 +615,8 @@ async fn network_plugins_connect_the_pods_where_they_are_configured() {
     for target in [format!("{wasm}:8080"), "wasm".to_owned()] {
         eventually(&format!("the mixed pod reaches {target}"), async || {
             let script = format!("timeout 5 wget -qO- http://{target}/");
-            let answer = kubectl.run(&["exec", "mixed", "-c", "web", "--", "sh", "-c", &script]);
-            if answer.stdout.contains(OF_WASM) { Ok(()) } else { Err(answer.stdout + &answer.stderr) }
+            let response = kubectl.run(&["exec", "mixed", "-c", "web", "--", "sh", "-c", &script]);
+            if response.stdout.contains(OF_WASM) { Ok(()) } else { Err(response.stdout + &response.stderr) }
         })
         .await;
     }
@@ -623,8 +626,8 @@ async fn network_plugins_connect_the_pods_where_they_are_configured() {
         pods_are_ready(&kubectl);
         let client = format!("{}:8080", kubectl.pod_field(name, ".status.podIP"));
         eventually(&format!("WebAssembly reaches {target}"), async || {
-            let answer = amber.get(&client)?;
-            if answer.contains(OF_LINUX) { Ok(()) } else { Err(answer) }
+            let response = amber.get(&client)?;
+            if response.contains(OF_LINUX) { Ok(()) } else { Err(response) }
         })
         .await;
     }
@@ -652,16 +655,16 @@ async fn network_plugins_connect_the_pods_where_they_are_configured() {
 }
 
 /// Tolerations for pods that are evicted soon from an unresponsive node.
-const IMPATIENT: &str = concat!(
+const SHORT_TOLERATIONS: &str = concat!(
     "      tolerations:\n",
     "      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 2}\n",
     "      containers:",
 );
 
 /// Loses a node's host, and checks that its pods run elsewhere, and only there when the host is back.
-async fn check_lost_node(lose: impl FnOnce(&mut Machine), bring_back: impl FnOnce(&mut Machine)) {
+async fn check_lost_node(lose: impl FnOnce(&mut Host), bring_back: impl FnOnce(&mut Host)) {
     let mut network = Network::start();
-    let [mut amber, mut birch, mut cedar] = NAMES.map(|name| network.machine(name));
+    let [mut amber, mut birch, mut cedar] = NAMES.map(|name| network.host(name));
     amber.serve(&["--node-monitor-grace-period", "8"]).await;
     let (url, token, kubectl) = (amber.url(), amber.token("node"), amber.kubectl());
     for node in [&mut birch, &mut cedar] {
@@ -669,7 +672,7 @@ async fn check_lost_node(lose: impl FnOnce(&mut Machine), bring_back: impl FnOnc
     }
     nodes_are_ready(&kubectl, 2).await;
     amber.import_samples(&["hello"]);
-    kubectl.apply(&web(2).replace("      containers:", IMPATIENT));
+    kubectl.apply(&web(2).replace("      containers:", SHORT_TOLERATIONS));
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
     let get = |args: &[&str], path: &str| {
         kubectl.run(&[&["get"][..], args, &["-o", &format!("jsonpath={path}")]].concat()).ok()
@@ -705,30 +708,30 @@ async fn check_lost_node(lose: impl FnOnce(&mut Machine), bring_back: impl FnOnc
         if ready == "True True " { Ok(()) } else { Err(ready) }
     })
     .await;
-    assert!(birch.get(&service).expect("the Service answers").contains(OF_WASM));
-    from_outside::ingress_answers_at(&amber, &[&birch]).await;
+    assert!(birch.get(&service).expect("the Service responds").contains(OF_WASM));
+    from_outside::ingress_responds_at(&amber, &[&birch]).await;
 
     bring_back(&mut cedar);
     nodes_are_ready(&kubectl, 2).await;
-    from_outside::ingress_answers_at(&amber, &[&birch, &cedar]).await;
+    from_outside::ingress_responds_at(&amber, &[&birch, &cedar]).await;
     kubectl.run(&["wait", "--for=delete", &format!("pod/{pod}"), "--timeout=60s"]).ok();
-    let answer = cedar.get(&format!("{address}:8080"));
-    assert!(answer.is_err(), "{pod} is deleted, and still runs: {answer:?}");
+    let response = cedar.get(&format!("{address}:8080"));
+    assert!(response.is_err(), "{pod} is deleted, and still runs: {response:?}");
     assert_eq!(get(&["pods"], "{.items[*].spec.nodeName}"), "birch birch");
 }
 
 #[tokio::test]
-async fn pods_of_a_dead_machine_run_elsewhere_and_not_twice_after_its_reboot() {
-    let bring_back = |machine: &mut Machine| {
-        machine.boot();
-        machine.start_again("node");
+async fn pods_of_a_dead_host_run_elsewhere_and_not_twice_after_its_reboot() {
+    let bring_back = |host: &mut Host| {
+        host.boot();
+        host.start_again("node");
     };
-    check_lost_node(Machine::crash, bring_back).await;
+    check_lost_node(Host::crash, bring_back).await;
 }
 
 #[tokio::test]
-async fn pods_of_a_machine_without_network_end_when_it_is_back() {
-    check_lost_node(|machine| machine.unplug(), |machine| machine.plug_in()).await;
+async fn pods_of_a_host_without_network_stop_when_it_is_back() {
+    check_lost_node(|host| host.unplug(), |host| host.plug_in()).await;
 }
 
 /// Servers on two nodes. The Linux one accepts a single connection, and echoes what it receives.
@@ -771,17 +774,17 @@ spec:
 
 /// Waits until the node responds to requests for its pod, and then until the client has received more data.
 async fn session_goes_on(kubectl: &Kubectl, pod: &str, after: &str) {
-    eventually(&format!("{pod} can be asked after {after}"), async || {
-        let answer = kubectl.run(&["exec", pod, "--", "true"]);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+    eventually(&format!("{pod} can be queried after {after}"), async || {
+        let response = kubectl.run(&["exec", pod, "--", "true"]);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     let echoed = || {
-        let answer = kubectl.run(&["exec", "on-birch", "--", "wc", "-c", "/tmp/echoed"]);
-        let count = answer.stdout.split_whitespace().next().and_then(|count| count.parse::<u64>().ok());
-        count.ok_or(answer.stderr)
+        let response = kubectl.run(&["exec", "on-birch", "--", "wc", "-c", "/tmp/echoed"]);
+        let count = response.stdout.split_whitespace().next().and_then(|count| count.parse::<u64>().ok());
+        count.ok_or(response.stderr)
     };
-    let before = eventually("the client can be asked", async || echoed()).await;
+    let before = eventually("the client can be queried", async || echoed()).await;
     eventually(&format!("the connection between the pods goes on after {after}"), async || {
         let now = echoed()?;
         if now > before { Ok(()) } else { Err(format!("{now} bytes have come back, as before")) }
@@ -790,56 +793,53 @@ async fn session_goes_on(kubectl: &Kubectl, pod: &str, after: &str) {
 }
 
 /// Sends a request to the WebAssembly program at the other end of an open connection.
-fn ask_again(connection: &mut TcpStream) {
+fn request_again(connection: &mut TcpStream) {
     connection.write_all(b"GET / HTTP/1.1\r\nHost: wasm\r\n\r\n").expect("the connection is open");
-    let (mut answer, mut piece) = (String::new(), [0; 4096]);
-    while !answer.contains(OF_WASM) {
-        let size = connection.read(&mut piece).expect("an answer in time");
-        assert!(size > 0, "the connection was closed after {answer:?}");
-        answer.push_str(&String::from_utf8_lossy(&piece[..size]));
+    let (mut response, mut piece) = (String::new(), [0; 4096]);
+    while !response.contains(OF_WASM) {
+        let size = connection.read(&mut piece).expect("a response in time");
+        assert!(size > 0, "the connection was closed after {response:?}");
+        response.push_str(&String::from_utf8_lossy(&piece[..size]));
     }
 }
 
 #[tokio::test]
 async fn restarts_of_agents_and_runtimes_cut_no_connections() {
     let mut network = Network::start();
-    let mut machines = ["amber", "birch"].map(|name| network.machine(name));
-    machines[0].serve(&[]).await;
-    let (url, token, kubectl) = (machines[0].url(), machines[0].token("node"), machines[0].kubectl());
-    for machine in &mut machines {
-        machine.join_as_node(&url, &token);
+    let mut hosts = ["amber", "birch"].map(|name| network.host(name));
+    hosts[0].serve(&[]).await;
+    let (url, token, kubectl) = (hosts[0].url(), hosts[0].token("node"), hosts[0].kubectl());
+    for host in &mut hosts {
+        host.join_as_node(&url, &token);
     }
     nodes_are_ready(&kubectl, 2).await;
-    machines[0].import_samples(&["hello"]);
-    import_linux_image(&machines[0], "busybox");
+    hosts[0].import_samples(&["hello"]);
+    import_linux_image(&hosts[0], "busybox");
     kubectl.apply(SESSION_SERVERS);
     pods_are_ready(&kubectl);
     kubectl.apply(&SESSION_CLIENT.replace("SERVER", &kubectl.pod_field("on-amber", ".status.podIP")));
     pods_are_ready(&kubectl);
     session_goes_on(&kubectl, "on-amber", "the start").await;
     let wasm = format!("{}:8080", kubectl.pod_field("wasm", ".status.podIP"));
-    let mut connection =
-        eventually("a machine reaches the WebAssembly program of the other one", async || {
-            machines[0].inside(|| TcpStream::connect(&wasm))
-        })
-        .await;
+    let mut connection = eventually("a host reaches the WebAssembly program of the other one", async || {
+        hosts[0].inside(|| TcpStream::connect(&wasm))
+    })
+    .await;
     connection.set_read_timeout(Some(DEADLINE)).expect("a time");
-    ask_again(&mut connection);
+    request_again(&mut connection);
 
-    for machine in &mut machines {
-        machine.stop("node").await;
-        machine.start_again("node");
-        let (pod, restart) =
-            (format!("on-{}", machine.name), format!("a restart of {}'s agent", machine.name));
+    for host in &mut hosts {
+        host.stop("node").await;
+        host.start_again("node");
+        let (pod, restart) = (format!("on-{}", host.name), format!("a restart of {}'s agent", host.name));
         session_goes_on(&kubectl, &pod, &restart).await;
-        ask_again(&mut connection);
+        request_again(&mut connection);
     }
-    for machine in &machines {
-        let pid = machine.dir().join("node/runtime/runtime.pid");
+    for host in &hosts {
+        let pid = host.dir().join("node/runtime/runtime.pid");
         let pid = std::fs::read_to_string(pid).expect("a runtime");
-        machine.run("sh", &["-c", &format!("kill -9 {pid}")]).ok();
-        let (pod, restart) =
-            (format!("on-{}", machine.name), format!("the end of {}'s runtime", machine.name));
+        host.run("sh", &["-c", &format!("kill -9 {pid}")]).ok();
+        let (pod, restart) = (format!("on-{}", host.name), format!("the end of {}'s runtime", host.name));
         session_goes_on(&kubectl, &pod, &restart).await;
     }
 }
@@ -847,7 +847,7 @@ async fn restarts_of_agents_and_runtimes_cut_no_connections() {
 #[tokio::test]
 async fn pods_are_ready_again_when_their_unreachable_node_returns() {
     let mut network = Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     amber.serve(&["--node-monitor-grace-period", "5"]).await;
     let mut arguments = birch.node_arguments(&amber.url(), &amber.token("node"));
     arguments.push("--heartbeat-interval=1".into());

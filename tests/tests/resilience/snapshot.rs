@@ -22,7 +22,7 @@ fn server(kubeconfig: &str) -> &str {
 
 #[tokio::test]
 async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (keys, file) = (dir.path().join("keys.yaml"), dir.path().join("snapshot"));
     let path = file.to_str().expect("text");
     let secret = BASE64.encode([7; 32]);
@@ -56,8 +56,8 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     let data = cluster.data_dir();
     let data_path = data.to_str().expect("text").to_owned();
     let restore = ["snapshot", "restore", path, "--data-dir", &data_path];
-    let refusal = cluster.naru(&restore).refused();
-    assert!(refusal.contains("is not empty") && refusal.lines().count() == 1, "{refusal}");
+    let error = cluster.naru(&restore).refused();
+    assert!(error.contains("is not empty") && error.lines().count() == 1, "{error}");
     fs::remove_dir_all(&data).expect("it is ours");
     let told = cluster.naru(&restore).ok();
     let restored_keys = data.join("encryption.yaml");

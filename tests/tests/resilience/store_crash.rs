@@ -217,7 +217,7 @@ fn store_writer() {
         }
         failure
     });
-    println!("failed {}", failure.expect("a writer ended"));
+    println!("failed {}", failure.expect("a writer exited"));
 }
 
 /// Runs operations in sequence, starting after `head`; returns why it stopped.
@@ -237,8 +237,8 @@ async fn write(store: &Store, writer: usize, head: u64) -> String {
         let head_draft = draft(head_key.name(), &number.to_string());
         let head = Op { key: head_key, precondition: Precondition::Any, change: Change::Put(head_draft) };
         match store.transact(vec![change("a"), head, change("b")]).await {
-            Ok(answers) => {
-                let revision = answers.iter().flatten().map(|entry| entry.revision.0).max().unwrap();
+            Ok(results) => {
+                let revision = results.iter().flatten().map(|entry| entry.revision.0).max().unwrap();
                 let line = format!("ack {writer} {number} {revision}\n");
                 std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
             }

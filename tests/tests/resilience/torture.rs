@@ -16,8 +16,8 @@ use naru_tests::{
     DEADLINE,
     api::{Api, Reply},
     eventually,
-    history::{Answer, Event, EventKind, History, Object, Operation, Request, Revision},
-    machines::{Machine, Network},
+    history::{Event, EventKind, History, Object, Operation, Request, Response, Revision},
+    hosts::{Host, Network},
     members::leader,
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -33,30 +33,30 @@ const LAST: &str = "last";
 /// How long faults are injected in each round.
 const ROUND: Duration = Duration::from_secs(15);
 /// The time after which a client gives up a request. Its outcome is unknown then.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Scripts for [`shell`].
 const FILL_DISK: &str = r#"dd if=/dev/zero of="$1/server/ballast" bs=64k 2>/dev/null; true"#;
 const FREE_DISK: &str = r#"rm "$1/server/ballast""#;
 
 #[tokio::test]
-async fn members_answer_like_one_server_whatever_happens_to_them() {
+async fn members_respond_like_one_server_whatever_happens_to_them() {
     let length = Duration::from_secs(setting("NARU_TORTURE_SECONDS").unwrap_or(300));
     let seed = setting("NARU_TORTURE_SEED").unwrap_or_else(rand::random);
     println!("NARU_TORTURE_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let mut network = Network::start();
-    let mut machines = ["amber", "birch", "cedar"].map(|name| network.machine(name));
-    let members = start(&mut machines).await;
+    let mut hosts = ["amber", "birch", "cedar"].map(|name| network.host(name));
+    let members = start(&mut hosts).await;
 
     let started = Instant::now();
     let (mut number, mut checked) = (0, 0);
     while started.elapsed() < length {
         number += 1;
         println!("round {number}");
-        let history = round(number, &members, &network, &mut machines, &mut rng).await;
+        let history = round(number, &members, &network, &mut hosts, &mut rng).await;
         let is_acknowledged =
-            |operation: &&Operation| matches!(operation.answer, Answer::Object(_) | Answer::Deleted(_));
+            |operation: &&Operation| matches!(operation.response, Response::Object(_) | Response::Deleted(_));
         let acknowledged = history.operations.iter().filter(is_acknowledged).count();
         println!("{acknowledged} of {} requests read or wrote an object", history.operations.len());
         assert!(acknowledged > 50, "the members did next to nothing in round {number}");
@@ -78,21 +78,21 @@ async fn members_answer_like_one_server_whatever_happens_to_them() {
 #[tokio::test]
 async fn a_leader_with_a_full_disk_lets_another_member_lead() {
     let mut network = Network::start();
-    let mut machines = ["amber", "birch", "cedar"].map(|name| network.machine(name));
-    let members = start(&mut machines).await;
+    let mut hosts = ["amber", "birch", "cedar"].map(|name| network.host(name));
+    let members = start(&mut hosts).await;
     let write = async |member: usize, name: &str| {
         let body = config_map(name, 1, None);
-        let reply = members[member].try_send("POST", CONFIG_MAPS, body, 2 * PATIENCE).await;
-        reply.map(|reply| (reply.status, reply.json())).expect("an answer")
+        let reply = members[member].try_send("POST", CONFIG_MAPS, body, 2 * TIMEOUT).await;
+        reply.map(|reply| (reply.status, reply.json())).expect("a response")
     };
-    assert!(leader(&machines[0], MEMBERS).await.contains(&machines[0].name));
+    assert!(leader(&hosts[0], MEMBERS).await.contains(&hosts[0].name));
     // A leader that has just started can write about 1 MB on a full disk.
-    shell(&machines[0], FILL_DISK);
+    shell(&hosts[0], FILL_DISK);
     let write_large = async |number: usize| {
         let text = "x".repeat(200_000);
         let body = json!({ "metadata": { "name": format!("large-{number}") }, "data": { "text": text } });
-        let reply = members[1].try_send("POST", CONFIG_MAPS, body.to_string(), 2 * PATIENCE).await;
-        reply.expect("an answer")
+        let reply = members[1].try_send("POST", CONFIG_MAPS, body.to_string(), 2 * TIMEOUT).await;
+        reply.expect("a response")
     };
     for number in 0..10 {
         write_large(number).await.expect(201);
@@ -101,24 +101,24 @@ async fn a_leader_with_a_full_disk_lets_another_member_lead() {
     assert!(status == 503 && text(&body["message"]).contains("disk of this server is full"), "{body}");
 
     // With most disks full, nothing can be written, but everything can be deleted.
-    shell(&machines[1], FILL_DISK);
+    shell(&hosts[1], FILL_DISK);
     let mut number = 10;
     while write_large(number).await.status == 201 {
         number += 1;
     }
     let path = format!("{CONFIG_MAPS}/large-0");
     eventually("an object is deleted", async || {
-        match members[2].try_send("DELETE", &path, "{}", 2 * PATIENCE).await {
+        match members[2].try_send("DELETE", &path, "{}", 2 * TIMEOUT).await {
             // The object may have been deleted by an attempt whose response was lost.
             Some(reply) if matches!(reply.status, 200 | 404) => Ok(()),
             Some(reply) => Err(reply.json().to_string()),
-            None => Err("no answer".to_owned()),
+            None => Err("no response".to_owned()),
         }
     })
     .await;
 
-    shell(&machines[0], FREE_DISK);
-    shell(&machines[1], FREE_DISK);
+    shell(&hosts[0], FREE_DISK);
+    shell(&hosts[1], FREE_DISK);
     eventually("the member takes part again", async || match write(0, "accepted").await {
         (201 | 409, _) => Ok(()),
         (_, body) => Err(body.to_string()),
@@ -132,28 +132,28 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// Starts a member on each host, with its data on a small disk. Returns their clients.
-async fn start(machines: &mut [Machine; MEMBERS]) -> Vec<Api> {
-    for machine in &*machines {
-        shell(machine, r#"mkdir "$1/server" && mount -t tmpfs -o size=256m tmpfs "$1/server""#);
+async fn start(hosts: &mut [Host; MEMBERS]) -> Vec<Api> {
+    for host in &*hosts {
+        shell(host, r#"mkdir "$1/server" && mount -t tmpfs -o size=256m tmpfs "$1/server""#);
     }
-    let [first, others @ ..] = &mut *machines;
+    let [first, others @ ..] = &mut *hosts;
     first.serve(&[]).await;
     for other in others {
         other.join_as_member(&first.url(), &first.token("member")).await;
     }
     let mut members = Vec::new();
-    for machine in &*machines {
+    for host in &*hosts {
         // Only the host itself sees the files on its disk.
-        shell(machine, r#"cp "$1/server/kubeconfig" "$1/kubeconfig""#);
-        members.push(Api::with(&machine.dir().join("kubeconfig")).await);
+        shell(host, r#"cp "$1/server/kubeconfig" "$1/kubeconfig""#);
+        members.push(Api::with(&host.dir().join("kubeconfig")).await);
     }
     members
 }
 
 /// Runs a shell script on a host. `$1` is the host's directory.
-fn shell(machine: &Machine, script: &str) {
-    let folder = machine.dir().display().to_string();
-    machine.run("sh", &["-c", script, "sh", &folder]).ok();
+fn shell(host: &Host, script: &str) {
+    let dir = host.dir().display().to_string();
+    host.run("sh", &["-c", script, "sh", &dir]).ok();
 }
 
 /// A fault that hits a member.
@@ -174,61 +174,60 @@ impl Trouble {
         [Self::Killed, Self::AllKilled, Self::Paused, Self::CutOff, Self::DiskFull, Self::LogCut];
 
     /// Injects the fault into one of the hosts for some time, and then fixes it.
-    async fn happen(self, network: &Network, machines: &mut [Machine], number: usize, time: Duration) {
+    async fn happen(self, network: &Network, hosts: &mut [Host], number: usize, time: Duration) {
         match self {
             Self::Killed => {
-                machines[number].kill("server");
+                hosts[number].kill("server");
                 sleep(time).await;
-                machines[number].start_again("server");
+                hosts[number].start_again("server");
             }
             Self::AllKilled => {
-                for machine in &mut *machines {
-                    machine.kill("server");
+                for host in &mut *hosts {
+                    host.kill("server");
                 }
-                for machine in machines {
-                    machine.start_again("server");
+                for host in hosts {
+                    host.start_again("server");
                 }
             }
             Self::Paused => {
-                machines[number].pause("server");
+                hosts[number].pause("server");
                 sleep(time).await;
-                machines[number].resume("server");
+                hosts[number].resume("server");
             }
             Self::CutOff => {
-                let (before, rest) = machines.split_at(number);
+                let (before, rest) = hosts.split_at(number);
                 let others: Vec<_> = before.iter().chain(&rest[1..]).collect();
                 network.partition(&[&rest[0]], &others);
                 sleep(time).await;
                 network.heal();
             }
             Self::DiskFull => {
-                let machine = &mut machines[number];
-                shell(machine, FILL_DISK);
+                let host = &mut hosts[number];
+                shell(host, FILL_DISK);
                 sleep(time).await;
-                shell(machine, FREE_DISK);
+                shell(host, FREE_DISK);
                 // A server that could not write its log has exited.
-                machine.kill("server");
-                machine.start_again("server");
+                host.kill("server");
+                host.start_again("server");
             }
-            Self::LogCut => cut_log(&mut machines[number]),
+            Self::LogCut => cut_log(&mut hosts[number]),
         }
     }
 }
 
 /// Removes the last write from the log of a member, which must notice it: others may rely on this write. Then restores
 /// the write, followed by a torn one, as after a crash.
-fn cut_log(machine: &mut Machine) {
+fn cut_log(host: &mut Host) {
     // The file `end` has the number of the last log file, and its length when it was last flushed.
     const FIND: &str = r#"cd "$(dirname "$(find "$1/server" -name end)")" && read -r file length rest < end"#;
-    machine.kill("server");
+    host.kill("server");
     let cut = r#"cp "$file.log" "$1/whole.log" && truncate -s "$(expr "$length" - 5)" "$file.log""#;
-    shell(machine, &format!("{FIND} && {cut}"));
-    let refusal = machine.naru(&machine.server_arguments(&[])).refused();
-    assert!(refusal.contains("the latest writes are missing"), "{refusal}");
-    let mend =
-        r#"truncate -s "$length" "$1/whole.log" && { cat "$1/whole.log"; printf NrF1; } > "$file.log""#;
-    shell(machine, &format!("{FIND} && {mend}"));
-    machine.start_again("server");
+    shell(host, &format!("{FIND} && {cut}"));
+    let rejection = host.naru(&host.server_arguments(&[])).refused();
+    assert!(rejection.contains("the latest writes are missing"), "{rejection}");
+    let fix = r#"truncate -s "$length" "$1/whole.log" && { cat "$1/whole.log"; printf NrF1; } > "$file.log""#;
+    shell(host, &format!("{FIND} && {fix}"));
+    host.start_again("server");
 }
 
 /// Has clients work and watch while one fault follows another, and until all are fixed.
@@ -236,7 +235,7 @@ async fn round(
     number: u32,
     members: &[Api],
     network: &Network,
-    machines: &mut [Machine],
+    hosts: &mut [Host],
     rng: &mut StdRng,
 ) -> History {
     let (round, from) = Round::begin(number, members).await;
@@ -249,11 +248,11 @@ async fn round(
             // The times are part of the test; nothing waits for a state here.
             sleep(Duration::from_millis(rng.random_range(0..1500))).await;
             let trouble = Trouble::ALL[rng.random_range(0..Trouble::ALL.len())];
-            let (machine, time) = (rng.random_range(0..MEMBERS), rng.random_range(100..5000));
-            println!("{:9.3} s {trouble:?}: member {machine}", round.began.elapsed().as_secs_f64());
-            trouble.happen(network, machines, machine, Duration::from_millis(time)).await;
+            let (host, time) = (rng.random_range(0..MEMBERS), rng.random_range(100..5000));
+            println!("{:9.3} s {trouble:?}: member {host}", round.began.elapsed().as_secs_f64());
+            trouble.happen(network, hosts, host, Duration::from_millis(time)).await;
         }
-        round.is_mended.set(true);
+        round.is_fixed.set(true);
     };
     let requests = async {
         let mut operations = join_all(clients).await.concat();
@@ -272,7 +271,7 @@ struct Round<'a> {
     path: String,
     began: Instant,
     /// Whether the last fault is fixed. Clients stop then.
-    is_mended: Cell<bool>,
+    is_fixed: Cell<bool>,
     /// When the last object had been written. Watches must see it soon.
     finished: Cell<Option<Instant>>,
     last_value: Cell<u64>,
@@ -294,7 +293,7 @@ impl<'a> Round<'a> {
             members,
             path,
             began: Instant::now(),
-            is_mended: Cell::new(false),
+            is_fixed: Cell::new(false),
             finished: Cell::new(None),
             last_value: Cell::new(0),
         };
@@ -306,9 +305,9 @@ impl<'a> Round<'a> {
         // The revisions of objects that this client saw last.
         let mut known = HashMap::new();
         let mut operations = Vec::new();
-        while !self.is_mended.get() {
-            let operation = self.ask(member, self.choose(&mut rng, &known)).await;
-            if let Answer::Object(object) = &operation.answer {
+        while !self.is_fixed.get() {
+            let operation = self.send_request(member, self.choose(&mut rng, &known)).await;
+            if let Response::Object(object) = &operation.response {
                 known.insert(object.name.clone(), object.revision);
             }
             operations.push(operation);
@@ -335,7 +334,7 @@ impl<'a> Round<'a> {
         self.last_value.get()
     }
 
-    async fn ask(&self, member: usize, request: Request) -> Operation {
+    async fn send_request(&self, member: usize, request: Request) -> Operation {
         let object = format!("{}/{}", self.path, request.name());
         let (method, path, body) = match &request {
             Request::Create { name, value } => ("POST", &self.path, config_map(name, *value, None)),
@@ -351,30 +350,30 @@ impl<'a> Round<'a> {
             Request::List => ("GET", &self.path, String::new()),
         };
         let began = self.began.elapsed();
-        let reply = self.members[member].try_send(method, path, body, PATIENCE).await;
+        let reply = self.members[member].try_send(method, path, body, TIMEOUT).await;
         let ended = self.began.elapsed();
-        let answer = reply.map_or(Answer::Unknown, |reply| answer(&request, &reply));
-        Operation { member, began, ended, request, answer }
+        let response = reply.map_or(Response::Unknown, |reply| parse_response(&request, &reply));
+        Operation { member, began, ended, request, response }
     }
 
     /// When all faults are fixed, every member must serve again. Writes the last object.
     async fn finish(&self) -> Vec<Operation> {
         let mut operations = Vec::new();
         for member in 0..MEMBERS {
-            operations.extend(self.ask_until_known(member, || Request::List).await);
+            operations.extend(self.request_until_known(member, || Request::List).await);
         }
         let create = || Request::Create { name: LAST.into(), value: self.new_value() };
-        operations.extend(self.ask_until_known(0, create).await);
+        operations.extend(self.request_until_known(0, create).await);
         self.finished.set(Some(Instant::now()));
         operations
     }
 
     /// Repeats a request until its outcome is known.
-    async fn ask_until_known(&self, member: usize, request: impl Fn() -> Request) -> Vec<Operation> {
+    async fn request_until_known(&self, member: usize, request: impl Fn() -> Request) -> Vec<Operation> {
         let mut operations = Vec::new();
         eventually(&format!("member {member} serves again"), async || {
-            let operation = self.ask(member, request()).await;
-            let is_known = !matches!(operation.answer, Answer::Unknown | Answer::Refused);
+            let operation = self.send_request(member, request()).await;
+            let is_known = !matches!(operation.response, Response::Unknown | Response::Refused);
             let text = operation.to_string();
             operations.push(operation);
             if is_known { Ok(()) } else { Err(text) }
@@ -386,7 +385,7 @@ impl<'a> Round<'a> {
     /// The events after the revision `from`, in short watches, each at the next member. `None` if they are no longer kept.
     async fn watch(&self, first: usize, mut from: Revision) -> Option<Vec<Event>> {
         let mut events = Vec::new();
-        let mut refusals = 0;
+        let mut rejections = 0;
         for member in (0..MEMBERS).cycle().skip(first) {
             let is_late = self.finished.get().is_some_and(|finished| finished.elapsed() > DEADLINE);
             assert!(
@@ -394,7 +393,7 @@ impl<'a> Round<'a> {
                 "watch {first} has no events after revision {from}, and should have the last one"
             );
             let path = format!("{}?watch=true&timeoutSeconds=2&resourceVersion={from}", self.path);
-            let reply = self.members[member].try_send("GET", &path, "", PATIENCE).await;
+            let reply = self.members[member].try_send("GET", &path, "", TIMEOUT).await;
             let Some(reply) = reply.filter(|reply| reply.status == 200) else {
                 sleep(Duration::from_millis(100)).await; // Retry delay.
                 continue;
@@ -409,12 +408,12 @@ impl<'a> Round<'a> {
                     // A member that was behind may have got a snapshot, without the history before it.
                     _ => {
                         assert_eq!(event["object"]["code"], 410, "{event}");
-                        refusals += 1;
+                        rejections += 1;
                         sleep(Duration::from_millis(500)).await; // Retry delay.
                         break;
                     }
                 };
-                refusals = 0;
+                rejections = 0;
                 from = revision(&event["object"]);
                 let Some(object) = object(&event["object"]) else { continue };
                 let is_last = object.name == LAST;
@@ -423,7 +422,7 @@ impl<'a> Round<'a> {
                     return Some(events);
                 }
             }
-            if refusals == 10 * MEMBERS {
+            if rejections == 10 * MEMBERS {
                 return None;
             }
         }
@@ -434,10 +433,10 @@ impl<'a> Round<'a> {
 /// Repeats a request until it succeeds, or has succeeded before.
 async fn insist(api: &Api, method: &str, path: &str, body: &str) -> Value {
     eventually(&format!("{method} {path}"), async || {
-        match api.try_send(method, path, body.to_owned(), PATIENCE).await {
+        match api.try_send(method, path, body.to_owned(), TIMEOUT).await {
             Some(reply) if matches!(reply.status, 200 | 201 | 409) => Ok(reply.json()),
             Some(reply) => Err(reply.json().to_string()),
-            None => Err("no answer".to_owned()),
+            None => Err("no response".to_owned()),
         }
     })
     .await
@@ -454,25 +453,28 @@ fn config_map(name: &str, value: u64, precondition: Option<Revision>) -> String 
     .to_string()
 }
 
-fn answer(request: &Request, reply: &Reply) -> Answer {
+fn parse_response(request: &Request, reply: &Reply) -> Response {
     let body = reply.json();
     let message = body["message"].as_str().unwrap_or_default();
     match (reply.status, body["reason"].as_str().unwrap_or_default()) {
         (200 | 201, _) => match request {
-            Request::Delete { .. } => Answer::Deleted(text(&body["details"]["uid"])),
+            Request::Delete { .. } => Response::Deleted(text(&body["details"]["uid"])),
             Request::List => {
                 let items = body["items"].as_array().expect("a list");
-                Answer::List { revision: revision(&body), objects: items.iter().filter_map(object).collect() }
+                Response::List {
+                    revision: revision(&body),
+                    objects: items.iter().filter_map(object).collect(),
+                }
             }
-            _ => Answer::Object(object(&body).unwrap_or_else(|| panic!("no value in {body}"))),
+            _ => Response::Object(object(&body).unwrap_or_else(|| panic!("no value in {body}"))),
         },
         // A 404 for an unknown path or namespace does not count.
-        (404, _) if body["details"]["name"] == request.name() => Answer::NotFound,
-        (409, "AlreadyExists") => Answer::AlreadyExists,
-        (409, "Conflict") => Answer::Conflict,
-        (429, _) => Answer::Refused,
-        _ if message.contains("nothing was written") => Answer::Refused,
-        _ => Answer::Unknown,
+        (404, _) if body["details"]["name"] == request.name() => Response::NotFound,
+        (409, "AlreadyExists") => Response::AlreadyExists,
+        (409, "Conflict") => Response::Conflict,
+        (429, _) => Response::Refused,
+        _ if message.contains("nothing was written") => Response::Refused,
+        _ => Response::Unknown,
     }
 }
 

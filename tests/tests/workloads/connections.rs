@@ -46,8 +46,8 @@ async fn with_web() -> Cluster {
     kubectl.run(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
     eventually("the Service has an endpoint", async || {
         let path = "jsonpath={.subsets[*].addresses[*].ip}";
-        let answer = kubectl.run(&["get", "endpoints", "web", "-o", path]);
-        if answer.stdout.is_empty() { Err(answer.stderr) } else { Ok(()) }
+        let response = kubectl.run(&["get", "endpoints", "web", "-o", path]);
+        if response.stdout.is_empty() { Err(response.stderr) } else { Ok(()) }
     })
     .await;
     cluster
@@ -109,10 +109,10 @@ async fn kubectl_forwards_ports_in_each_protocol_that_it_knows() {
                 let (_running, url) = Running::forward(&kubectl, what, ports, websockets);
                 // Several connections, one after the other and at the same time.
                 for _ in 0..2 {
-                    let answers = futures::future::join_all((0..4).map(|_| async {
-                        http.get(&url).send().await.expect("an answer").text().await.expect("a text")
+                    let responses = futures::future::join_all((0..4).map(|_| async {
+                        http.get(&url).send().await.expect("a response").text().await.expect("a text")
                     }));
-                    assert_eq!(answers.await, [GREETING; 4], "{what}, WebSockets: {websockets}");
+                    assert_eq!(responses.await, [GREETING; 4], "{what}, WebSockets: {websockets}");
                 }
             }
         }
@@ -140,10 +140,10 @@ async fn the_rust_client_forwards_ports_over_channels() {
     let mut forwarder = pods.portforward("web", &[8080]).await.expect("a connection");
     let mut stream = forwarder.take_stream(8080).expect("a stream");
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await.expect("a request");
-    let mut answer = String::new();
-    let read = tokio::time::timeout(naru_tests::DEADLINE, stream.read_to_string(&mut answer)).await;
-    read.expect("in time").expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.contains(GREETING), "{answer}");
+    let mut response = String::new();
+    let read = tokio::time::timeout(naru_tests::DEADLINE, stream.read_to_string(&mut response)).await;
+    read.expect("in time").expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n") && response.contains(GREETING), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,7 +183,7 @@ async fn services_are_reached_through_kubectl_proxy() {
     let line = running.line();
     let address = line.trim().rsplit(' ').next().expect("an address").to_owned();
     let url = format!("http://{address}/api/v1/namespaces/default/services/web:main/proxy/nothing?a=b");
-    let response = cluster.http().post(url).body("x").send().await.expect("an answer");
+    let response = cluster.http().post(url).body("x").send().await.expect("a response");
     let (status, text) = (response.status(), response.text().await.expect("a text"));
     assert_eq!((status.as_u16(), text.as_str()), (404, "nothing at /nothing\n"));
 }
@@ -197,8 +197,8 @@ async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
     kubectl.run(&["create", "role", "reader", "--verb=get", "--resource=pods/portforward"]).ok();
     kubectl.run(&["create", "rolebinding", "reader", "--role=reader", "--user=jane"]).ok();
     eventually("jane may see pods", async || {
-        let answer = kubectl.run(&["get", "pods", "--as=jane"]);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        let response = kubectl.run(&["get", "pods", "--as=jane"]);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     let refused = kubectl.run(&["port-forward", "pod/web", ":8080", "--as=jane"]).refused();
@@ -415,24 +415,24 @@ async fn exec_watches_and_logs_work_over_plain_websockets() {
 }
 
 #[tokio::test]
-async fn an_answer_to_head_has_no_body_in_http2() {
+async fn a_response_to_head_has_no_body_in_http2() {
     let cluster = Cluster::start();
     let target = Target::from_kubeconfig(&cluster.kubeconfig());
     let stream = TokioIo::new(target.tls(&[b"h2"]).await);
     let (mut sender, connection) =
         http2::handshake(TokioExecutor::new(), stream).await.expect("a connection");
     tokio::spawn(connection);
-    let refusal = concat!(
+    let rejection = concat!(
         r#"{"apiVersion":"v1","code":405,"details":{},"kind":"Status","message":"the server does not allow this "#,
         r#"method on the requested resource","metadata":{},"reason":"MethodNotAllowed","status":"Failure"}"#,
     );
-    for (path, code, length) in [("/healthz", 200, "ok".len()), ("/api/v1/nodes", 405, refusal.len())] {
+    for (path, code, length) in [("/healthz", 200, "ok".len()), ("/api/v1/nodes", 405, rejection.len())] {
         let request = Request::head(format!("https://{}{path}", target.authority()));
         let request = request.body(Empty::<Bytes>::new()).expect("a request");
-        let answer = sender.send_request(request).await.expect("an answer");
-        assert_eq!(answer.status(), code, "{path}");
-        assert_eq!(answer.headers()[header::CONTENT_LENGTH], length.to_string(), "{path}");
-        let body = answer.into_body().collect().await.expect("nothing follows");
+        let response = sender.send_request(request).await.expect("a response");
+        assert_eq!(response.status(), code, "{path}");
+        assert_eq!(response.headers()[header::CONTENT_LENGTH], length.to_string(), "{path}");
+        let body = response.into_body().collect().await.expect("nothing follows");
         assert!(body.to_bytes().is_empty(), "{path}");
     }
 }
@@ -442,7 +442,7 @@ async fn plain_http_to_the_api_server_is_a_400_with_an_explanation() {
     let cluster = Cluster::start();
     let target = Target::from_kubeconfig(&cluster.kubeconfig());
     let url = format!("http://{}/version", target.authority());
-    let answer = cluster.http().get(url).send().await.expect("an answer");
-    assert_eq!(answer.status(), 400);
-    assert_eq!(answer.text().await.expect("text"), "Client sent an HTTP request to an HTTPS server.\n");
+    let response = cluster.http().get(url).send().await.expect("a response");
+    assert_eq!(response.status(), 400);
+    assert_eq!(response.text().await.expect("text"), "Client sent an HTTP request to an HTTPS server.\n");
 }

@@ -21,7 +21,7 @@ use naru_tests::{
 use nix::mount::MsFlags;
 use rand::Rng as _;
 
-/// The driver, whose sidecars are Naru's, and its classes `folders` and `later`, which waits for a pod.
+/// The driver, whose sidecars are Naru's, and its classes `dirs` and `later`, which waits for a pod.
 fn class(attaches: bool) -> String {
     format!(
         "\
@@ -85,14 +85,14 @@ struct Storage {
 }
 
 impl Storage {
-    /// A cluster with the driver and its class `folders`. Must be called first in a test.
+    /// A cluster with the driver and its class `dirs`. Must be called first in a test.
     async fn start(abilities: Abilities) -> Self {
         own_mounts(MsFlags::MS_PRIVATE);
         let cluster = Cluster::start();
         cluster.import(&guest("service02"), "service:v1");
         let kubectl = cluster.kubectl();
-        let folder = cluster.temp_dir().join("driver");
-        let driver = TestDriver::start(&folder, &cluster.kubelet_dir(), abilities);
+        let dir = cluster.temp_dir().join("driver");
+        let driver = TestDriver::start(&dir, &cluster.kubelet_dir(), abilities);
         kubectl.apply(&class(abilities.attaches));
         let this = Self { cluster, kubectl, driver };
         this.becomes("csinode/naru", ".spec.drivers[0].nodeID", "machine-1").await;
@@ -138,16 +138,16 @@ impl Storage {
     }
 
     /// The response of a pod's service.
-    async fn ask(&self, pod: &str, path: &str) -> String {
+    async fn send_request(&self, pod: &str, path: &str) -> String {
         let url = format!("http://{}:8080{path}", self.kubectl.pod_field(pod, ".status.podIP"));
-        self.cluster.http().get(url).send().await.expect("an answer").text().await.expect("a text")
+        self.cluster.http().get(url).send().await.expect("a response").text().await.expect("a text")
     }
 
     /// Mounts below the kubelet's directory.
     fn mounts(&self) -> Vec<String> {
-        let folder = self.cluster.kubelet_dir().display().to_string();
+        let dir = self.cluster.kubelet_dir().display().to_string();
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").expect("mounts");
-        mounts.lines().filter(|line| line.contains(&folder)).map(str::to_owned).collect()
+        mounts.lines().filter(|line| line.contains(&dir)).map(str::to_owned).collect()
     }
 
     async fn has_event(&self, object: &str, text: &str) {
@@ -172,7 +172,7 @@ async fn a_claim_gets_a_volume_that_outlives_pods_and_goes_with_the_claim() {
     storage.claim("data", "");
     storage.pod("first", "persistentVolumeClaim: {claimName: data}");
     storage.is_ready("first");
-    storage.ask("first", "/write-file/data/greeting").await;
+    storage.send_request("first", "/write-file/data/greeting").await;
     assert!(storage.files("data").join("greeting").exists(), "the pod writes into the volume");
     assert_eq!(storage.mounts().len(), 2, "staged once, published once");
 
@@ -180,7 +180,7 @@ async fn a_claim_gets_a_volume_that_outlives_pods_and_goes_with_the_claim() {
     assert_eq!(storage.mounts(), [""; 0], "nothing stays mounted");
     storage.pod("second", "persistentVolumeClaim: {claimName: data}");
     storage.is_ready("second");
-    assert!(!storage.ask("second", "/read-file/data/greeting").await.is_empty());
+    assert!(!storage.send_request("second", "/read-file/data/greeting").await.is_empty());
 
     storage.delete("pod/second");
 
@@ -217,7 +217,7 @@ async fn a_volume_grows_and_a_snapshot_of_it_is_restored() {
     storage.claim("data", "");
     storage.pod("first", "persistentVolumeClaim: {claimName: data}");
     storage.is_ready("first");
-    storage.ask("first", "/write-file/data/before").await;
+    storage.send_request("first", "/write-file/data/before").await;
 
     storage.kubectl.run(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=60s"]).ok();
     storage.kubectl.apply(&format!(
@@ -235,7 +235,7 @@ spec: {{source: {{persistentVolumeClaimName: data}}}}
 "
     ));
     storage.becomes("volumesnapshot/monday", ".status.readyToUse", "true").await;
-    storage.ask("first", "/write-file/data/after").await;
+    storage.send_request("first", "/write-file/data/after").await;
     let source = |kind: &str, name: &str| {
         let group = if kind == "VolumeSnapshot" { "apiGroup: snapshot.storage.k8s.io, " } else { "" };
         format!(", dataSource: {{{group}kind: {kind}, name: {name}}}")
@@ -270,7 +270,7 @@ async fn an_inline_volume_is_made_for_its_pod_and_goes_with_it() {
     let storage = Storage::start(Abilities::default()).await;
     storage.pod("web", &format!("csi: {{driver: {DRIVER}, volumeAttributes: {{colour: red}}}}"));
     storage.is_ready("web");
-    let told = storage.ask("web", "/read-file/data/context.json").await;
+    let told = storage.send_request("web", "/read-file/data/context.json").await;
     for part in [r#""colour":"red""#, r#""csi.storage.k8s.io/pod.name":"web""#] {
         assert!(told.contains(part), "{told}");
     }
@@ -279,7 +279,7 @@ async fn an_inline_volume_is_made_for_its_pod_and_goes_with_it() {
 }
 
 #[tokio::test]
-async fn pods_go_where_the_driver_has_space_and_room_for_their_volumes() {
+async fn pods_go_where_the_driver_has_space_and_capacity_for_their_volumes() {
     let storage = Storage::start(Abilities { max_volumes: 1, ..Abilities::default() }).await;
     storage.becomes("csistoragecapacities -A", ".items[0].maximumVolumeSize", "10Gi").await;
     let later = |name: &str| claim(name, "").replace("folders", "later");
@@ -302,7 +302,7 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
     storage.kubectl.run(&["annotate", "csidriver", DRIVER, "naru.dev/csi-timeout=1s"]).ok();
     storage.driver.fail("CreateVolume", Fault::Hang);
     storage.claim("data", "");
-    storage.has_event("pvc/data", "the driver did not answer within 1s").await;
+    storage.has_event("pvc/data", "the driver did not respond within 1s").await;
     let number_of = |method: &str| storage.driver.calls().iter().filter(|call| *call == method).count();
     number_of("CreateVolume");
     let waiting = Instant::now();
@@ -315,19 +315,19 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
         "{calls} calls in {:?}",
         waiting.elapsed()
     );
-    storage.driver.mend();
+    storage.driver.fix();
     storage.driver.fail("CreateVolume", Fault::Lie);
     storage.has_event("pvc/data", "the driver created a volume without an id").await;
-    storage.driver.mend();
+    storage.driver.fix();
     storage.becomes("pvc/data", ".status.phase", "Bound").await;
 
     storage.driver.fail("NodePublishVolume", Fault::Refuse);
     storage.pod("web", "persistentVolumeClaim: {claimName: data}");
     storage.has_event("pod/web", "NodePublishVolume is out of order").await;
     storage.driver.fail("NodeStageVolume", Fault::Hang);
-    storage.has_event("pod/web", "the driver did not answer within 1s").await;
+    storage.has_event("pod/web", "the driver did not respond within 1s").await;
     storage.kubectl.run(&["annotate", "csidriver", DRIVER, "naru.dev/csi-timeout-"]).ok();
-    storage.driver.mend();
+    storage.driver.fix();
     storage.is_ready("web");
 
     // The node's agent and the driver are killed.
@@ -345,7 +345,7 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
     storage.driver.fail("DeleteVolume", Fault::Refuse);
     storage.delete("pvc/data");
     storage.has_event(&volume, "DeleteVolume is out of order").await;
-    storage.driver.mend();
+    storage.driver.fix();
     storage.kubectl.run(&["wait", "--for=delete", &volume, "--timeout=60s"]).ok();
     assert_eq!(storage.driver.volumes(), [""; 0]);
 }
@@ -421,8 +421,8 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
 #[test]
 #[ignore = "it is the driver of another test"]
 fn be_a_driver() {
-    let folder = |name| PathBuf::from(std::env::var_os(name).expect("the pod says where"));
-    let _driver = TestDriver::start(&folder("DRIVER"), &folder("KUBELET"), Abilities::default());
+    let dir = |name| PathBuf::from(std::env::var_os(name).expect("the pod says where"));
+    let _driver = TestDriver::start(&dir("DRIVER"), &dir("KUBELET"), Abilities::default());
     loop {
         std::thread::park();
     }
@@ -434,7 +434,7 @@ async fn a_driver_that_runs_in_a_pod_serves_linux_containers() {
     own_mounts(MsFlags::MS_SHARED);
     let linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
-    let folder = linux.cluster.temp_dir().join("driver");
+    let dir = linux.cluster.temp_dir().join("driver");
     let manifest = format!(
         "\
 apiVersion: apps/v1
@@ -468,7 +468,7 @@ spec:
 ",
         image = image("busybox"),
         exe = std::env::current_exe().expect("a test").display(),
-        driver = folder.display(),
+        driver = dir.display(),
         kubelet = linux.cluster.kubelet_dir().display(),
         class = class(false),
         claim = claim("data", ""),
@@ -477,14 +477,14 @@ spec:
     let ready = kubectl.run(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]);
     assert_eq!(ready.code, 0, "{}", kubectl.run(&["describe", "pod,pvc"]).stdout);
     eventually("the file is in the volume", async || {
-        let volumes = fs::read_dir(folder.join("volumes")).expect("a folder").flatten();
+        let volumes = fs::read_dir(dir.join("volumes")).expect("a directory").flatten();
         let files: Vec<_> = volumes.map(|volume| volume.path().join("files/greeting")).collect();
         if files.iter().any(|file| file.exists()) { Ok(()) } else { Err(format!("{files:?}")) }
     })
     .await;
     kubectl.run(&["delete", "pod/web", "pvc/data", "--timeout=60s"]).ok();
     eventually("the volume is deleted", async || {
-        let left = fs::read_dir(folder.join("volumes")).expect("a folder").count();
+        let left = fs::read_dir(dir.join("volumes")).expect("a directory").count();
         if left == 0 { Ok(()) } else { Err(left) }
     })
     .await;

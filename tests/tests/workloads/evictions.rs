@@ -118,11 +118,11 @@ async fn pods_are_placed_by_rules_about_other_pods() {
         let nodes: BTreeSet<_> = pods.iter().map(|[_, _, node, _]| node.as_str()).collect();
         nodes.len() == pods.len() && nodes.contains("")
     };
-    let is_told = async |refusal: &str| {
+    let is_told = async |rejection: &str| {
         let waiting = pods(&kubectl).into_iter().find(|[_, _, node, _]| node.is_empty());
         let [waiting, ..] = waiting.expect("a pod without a node");
         let message = ".status.conditions[?(@.type==\"PodScheduled\")].message";
-        kubectl.eventually_field(&waiting, message, refusal).await;
+        kubectl.eventually_field(&waiting, message, rejection).await;
     };
 
     // Only one pod fits on a node. When it is removed, another takes its place.
@@ -397,8 +397,8 @@ spec:
     kubectl.established("fleets.example.com");
     let fleet = "{apiVersion: example.com/v1, kind: Fleet, metadata: {name: ferries}, spec: {size: 5}}";
     eventually("a fleet is taken", async || {
-        let answer = kubectl.run_with(&["apply", "-f", "-"], fleet);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        let response = kubectl.run_with(&["apply", "-f", "-"], fleet);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     let uid = kubectl.run(&["get", "fleet", "ferries", "-o", "jsonpath={.metadata.uid}"]).ok();

@@ -91,7 +91,7 @@ async fn a_route_leads_requests_for_its_host_to_a_service() {
     kubectl.run(&["delete", "gateway", "edge"]).ok();
     eventually("the gateway is gone", async || match entrance.get("web.example.com", "/").await {
         Err(_) => Ok(()),
-        Ok(answer) => Err(format!("{answer:?}")),
+        Ok(response) => Err(format!("{response:?}")),
     })
     .await;
 }
@@ -197,11 +197,11 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
     let entrance = Entrance { client: reqwest::Client::new(), ..entrance };
     let count = async |requests: u32| {
         let client = async |_| {
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for _ in 0..requests {
-                answers.push(entrance.get("any.example.com", "/").await.unwrap());
+                responses.push(entrance.get("any.example.com", "/").await.unwrap());
             }
-            answers
+            responses
         };
         let mut counts = HashMap::new();
         for (status, text) in futures::future::join_all((0..20).map(client)).await.concat() {
@@ -210,7 +210,7 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
         }
         counts
     };
-    eventually("both versions answer", async || {
+    eventually("both versions respond", async || {
         for _ in 0..20 {
             if entrance.get("any.example.com", "/").await?.0 != 200 {
                 return Err("one has no endpoint yet".to_owned());
@@ -255,12 +255,12 @@ async fn a_websocket_goes_through() {
     let request =
         "GET /ws HTTP/1.1\r\nhost: ws.example.com\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    let answer = String::from_utf8(answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
+    let response = String::from_utf8(response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
     stream.write_all(b"there and back").await.unwrap();
     let mut back = [0; 14];
     stream.read_exact(&mut back).await.unwrap();
@@ -292,13 +292,13 @@ async fn ambiguous_requests_are_refused() {
     for request in requests {
         let mut stream = TcpStream::connect(&entrance.address).await.unwrap();
         let _ = stream.write_all(request.as_bytes()).await;
-        let mut answer = [0; 12];
-        let read = stream.read_exact(&mut answer).await;
+        let mut response = [0; 12];
+        let read = stream.read_exact(&mut response).await;
         let start = &request[..request.len().min(80)];
         assert!(
-            read.is_err() || answer.starts_with(b"HTTP/1.1 4"),
+            read.is_err() || response.starts_with(b"HTTP/1.1 4"),
             "{start}: {:?}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
     }
     entrance.until_served("a.example.com").await;
@@ -316,9 +316,9 @@ async fn grpc_tls_and_added_listeners_have_their_routes() {
     let (echo, server) = (Echo::start("echo").await, secure("pass.example.com").await);
     kubectl.apply(&echo.service("echo"));
     server.behind_service(&kubectl, "default", "secure", 443);
-    let authority = server.certificate.trim().replace('\n', "\n    ");
+    let ca = server.certificate.trim().replace('\n', "\n    ");
     kubectl.apply(&format!(
-        "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: authority}}\ndata:\n  ca.crt: |\n    {authority}\n"
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: authority}}\ndata:\n  ca.crt: |\n    {ca}\n"
     ));
     kubectl.apply(
         "\
@@ -384,14 +384,14 @@ spec:
     assert_eq!(grpc.get("any", "/shop.Orders/Add").await.unwrap().0, 404);
 
     let port = Entrance::of(&cluster, &kubectl, 443).address.rsplit(':').next().unwrap().parse().unwrap();
-    let authority = reqwest::Certificate::from_pem(server.certificate.as_bytes()).unwrap();
+    let ca = reqwest::Certificate::from_pem(server.certificate.as_bytes()).unwrap();
     let client = reqwest::Client::builder()
-        .tls_certs_only([authority])
+        .tls_certs_only([ca])
         .resolve("pass.example.com", ([127, 0, 0, 1], port).into())
         .build()
         .unwrap();
-    let answer = client.get(format!("https://pass.example.com:{port}/")).send().await.unwrap();
-    assert_eq!(answer.text().await.unwrap(), "over TLS");
+    let response = client.get(format!("https://pass.example.com:{port}/")).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "over TLS");
     for (kind, name) in [("grpcroute", "carts"), ("tlsroute", "pass"), ("httproute", "added")] {
         let path = "jsonpath={.status.parents[0].conditions[*].status}";
         assert_eq!(kubectl.run(&["get", kind, name, "-o", path]).ok(), "True True", "{kind}");
@@ -416,36 +416,38 @@ async fn requests_are_mirrored_repeated_and_logged() {
     ));
     let entrance = Entrance::of(&cluster, &kubectl, 80);
     // Sends a request with a PROXY protocol header, as a load balancer in front would.
-    let ask = async |path: &str| -> Result<String, std::io::Error> {
+    let send_request = async |path: &str| -> Result<String, std::io::Error> {
         let mut stream = TcpStream::connect(&entrance.address).await?;
         let request = format!(
             "PROXY TCP4 10.9.8.7 10.0.0.1 4711 80\r\nGET {path} HTTP/1.1\r\nhost: a.example.com\r\nconnection: close\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
     };
-    eventually("the route answers", async || match ask("/").await.map_err(|error| error.to_string())? {
-        answer if answer.starts_with("HTTP/1.1 200") => Ok(()),
-        answer => Err(answer),
+    eventually("the route responds", async || {
+        match send_request("/").await.map_err(|error| error.to_string())? {
+            response if response.starts_with("HTTP/1.1 200") => Ok(()),
+            response => Err(response),
+        }
     })
     .await;
-    assert!(ask("/").await.unwrap().contains(r#""x-forwarded-for":"10.9.8.7""#));
+    assert!(send_request("/").await.unwrap().contains(r#""x-forwarded-for":"10.9.8.7""#));
     // PROXY protocol version 2: its signature, TCP over IPv4, both addresses and both ports.
     let header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x01\x02\x03\x0a\0\0\x01\x12\x67\0\x50";
     let request = b"GET / HTTP/1.1\r\nhost: a.example.com\r\nconnection: close\r\n\r\n";
-    let (mut stream, mut answer) = (TcpStream::connect(&entrance.address).await.unwrap(), String::new());
+    let (mut stream, mut response) = (TcpStream::connect(&entrance.address).await.unwrap(), String::new());
     stream.write_all(&[header.as_slice(), request].concat()).await.unwrap();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains(r#""x-forwarded-for":"10.1.2.3""#), "{answer}");
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(r#""x-forwarded-for":"10.1.2.3""#), "{response}");
     eventually(
         "the other backend gets copies",
         async || if two.requests() >= 2 { Ok(()) } else { Err("none") },
     )
     .await;
     let before = one.requests();
-    assert!(ask("/status/503").await.unwrap().starts_with("HTTP/1.1 503"));
+    assert!(send_request("/status/503").await.unwrap().starts_with("HTTP/1.1 503"));
     assert_eq!(one.requests() - before, 3);
     eventually("the request is in the log", async || {
         let files =

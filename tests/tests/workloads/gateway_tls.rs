@@ -19,9 +19,9 @@ use tokio_rustls::TlsConnector;
 
 type Identity = rcgen::CertifiedKey<KeyPair>;
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl CertificateAuthority {
     fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -50,7 +50,7 @@ struct Connection {
 }
 
 impl Client {
-    fn new(trusted: &Authority, own: Option<&Identity>) -> Self {
+    fn new(trusted: &CertificateAuthority, own: Option<&Identity>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(trusted.0.der().clone()).unwrap();
         let builder = ClientConfig::builder().with_root_certificates(roots);
@@ -79,7 +79,7 @@ impl Client {
     }
 
     async fn eventually_gets(&self, expected: Option<u16>, port: u16, host: &str) {
-        eventually(&format!("{host} answers with {expected:?}"), async || {
+        eventually(&format!("{host} responds with {expected:?}"), async || {
             match self.status(port, host).await {
                 status if status == expected => Ok(()),
                 status => Err(format!("{status:?}")),
@@ -102,7 +102,7 @@ impl Connection {
 struct Site {
     kubectl: Kubectl,
     /// The CA that signs the certificates of servers.
-    authority: Authority,
+    ca: CertificateAuthority,
 }
 
 impl Site {
@@ -129,11 +129,11 @@ impl Site {
     }
 
     fn certificate(&self, secret: &str, name: &str) {
-        self.kubectl.apply(&tls_secret(secret, &self.authority.issue(name)));
+        self.kubectl.apply(&tls_secret(secret, &self.ca.issue(name)));
     }
 
-    fn authorities(&self, namespace: &str, name: &str, all: &[&Authority]) {
-        let pem: String = all.iter().map(|authority| authority.0.pem()).collect();
+    fn ca_certs(&self, namespace: &str, name: &str, all: &[&CertificateAuthority]) {
+        let pem: String = all.iter().map(|ca| ca.0.pem()).collect();
         let metadata = json!({ "namespace": namespace, "name": name });
         let object = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "ca.crt": pem } });
         self.kubectl.apply(&object.to_string());
@@ -175,14 +175,14 @@ const ALL: &str = "*.example.com";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateways_show_and_check_certificates() {
     let cluster = Cluster::start();
-    let site = Site { kubectl: cluster.kubectl(), authority: Authority::new("servers") };
+    let site = Site { kubectl: cluster.kubectl(), ca: CertificateAuthority::new("servers") };
     let echo = Echo::start("echo").await;
     site.kubectl.apply(&echo.service("echo"));
     site.certificate("any", ALL);
     the_name_chooses_listener_and_certificate(&site).await;
-    tls_routes_are_ended_here_or_passed_on(&site).await;
-    clients_need_a_certificate_of_the_present_authorities(&site).await;
-    authorities_of_another_namespace_need_a_grant(&site).await;
+    tls_routes_are_terminated_here_or_passed_on(&site).await;
+    clients_need_a_certificate_of_the_present_ca_certs(&site).await;
+    ca_certs_of_another_namespace_need_a_grant(&site).await;
     backends_and_gateways_check_each_other(&site).await;
     let features = ["get", "gatewayclass", "naru", "-o", "jsonpath={.status.supportedFeatures[*].name}"];
     assert!(site.kubectl.run(&features).ok().contains(" GatewayBackendClientCertificate "));
@@ -191,7 +191,7 @@ async fn gateways_show_and_check_certificates() {
 async fn the_name_chooses_listener_and_certificate(site: &Site) {
     site.certificate("a", "a.example.com");
     site.certificate("b", "b.example.com");
-    let unfit = Identity { signing_key: KeyPair::generate().unwrap(), ..site.authority.issue("unfit.org") };
+    let unfit = Identity { signing_key: KeyPair::generate().unwrap(), ..site.ca.issue("unfit.org") };
     site.kubectl.apply(&tls_secret("unfit", &unfit));
     let listeners = json!([
         https("many", 443, ALL, &["a", "b"]),
@@ -201,7 +201,7 @@ async fn the_name_chooses_listener_and_certificate(site: &Site) {
     site.gateway("names", listeners, json!({}));
     site.route("HTTPRoute", &["names"], ALL, "echo");
     site.route("HTTPRoute", &["names"], "unfit.org", "echo");
-    let (client, port) = (Client::new(&site.authority, None), site.port("names", 443).await);
+    let (client, port) = (Client::new(&site.ca, None), site.port("names", 443).await);
     for host in ["a.example.com", "b.example.com", WEB] {
         client.eventually_gets(Some(200), port, host).await;
     }
@@ -222,15 +222,20 @@ async fn the_name_chooses_listener_and_certificate(site: &Site) {
 }
 
 /// A Service that speaks TLS, and responds with 202. Given a CA, it only serves clients with certificates from that CA.
-async fn secure_service(site: &Site, name: &str, identity: &Identity, clients: Option<&Authority>) {
-    let answer = |_| async { Response::builder().status(202).body(Full::default()).unwrap() };
-    let clients = clients.map(|authority| authority.0.pem());
-    let server = HttpsServer::start_as(identity, clients.as_deref(), answer).await;
+async fn secure_service(
+    site: &Site,
+    name: &str,
+    identity: &Identity,
+    clients: Option<&CertificateAuthority>,
+) {
+    let response = |_| async { Response::builder().status(202).body(Full::default()).unwrap() };
+    let clients = clients.map(|ca| ca.0.pem());
+    let server = HttpsServer::start_as(identity, clients.as_deref(), response).await;
     server.behind_service(&site.kubectl, "default", name, 80);
 }
 
-async fn tls_routes_are_ended_here_or_passed_on(site: &Site) {
-    secure_service(site, "passed", &site.authority.issue("passed.org"), None).await;
+async fn tls_routes_are_terminated_here_or_passed_on(site: &Site) {
+    secure_service(site, "passed", &site.ca.issue("passed.org"), None).await;
     let listener = |host: &str, tls: Value| json!({ "name": host, "port": 443, "protocol": "TLS", "hostname": host, "tls": tls });
     let ended = listener(WEB, json!({ "mode": "Terminate", "certificateRefs": [{ "name": "any" }] }));
     site.gateway(
@@ -240,7 +245,7 @@ async fn tls_routes_are_ended_here_or_passed_on(site: &Site) {
     );
     site.route("TLSRoute", &["streams"], WEB, "echo");
     site.route("TLSRoute", &["streams"], "passed.org", "passed");
-    let (client, port) = (Client::new(&site.authority, None), site.port("streams", 443).await);
+    let (client, port) = (Client::new(&site.ca, None), site.port("streams", 443).await);
     client.eventually_gets(Some(200), port, WEB).await;
     client.eventually_gets(Some(202), port, "passed.org").await;
     let error = client.connect(port, "unknown.org").await.err().unwrap().to_string();
@@ -252,12 +257,12 @@ fn validation(namespace: &str, config_map: &str, mode: &str) -> Value {
     json!({ "validation": { "caCertificateRefs": [reference], "mode": mode } })
 }
 
-async fn clients_need_a_certificate_of_the_present_authorities(site: &Site) {
-    let (staff, guests) = (Authority::new("staff"), Authority::new("guests"));
-    let of = |authority: &Authority| Client::new(&site.authority, Some(&authority.issue("somebody")));
-    let (nobody, member, guest) = (Client::new(&site.authority, None), of(&staff), of(&guests));
-    site.authorities("default", "staff", &[&staff]);
-    site.authorities("default", "guests", &[&guests]);
+async fn clients_need_a_certificate_of_the_present_ca_certs(site: &Site) {
+    let (staff, guests) = (CertificateAuthority::new("staff"), CertificateAuthority::new("guests"));
+    let of = |ca: &CertificateAuthority| Client::new(&site.ca, Some(&ca.issue("somebody")));
+    let (nobody, member, guest) = (Client::new(&site.ca, None), of(&staff), of(&guests));
+    site.ca_certs("default", "staff", &[&staff]);
+    site.ca_certs("default", "guests", &[&guests]);
     let listeners = json!([443, 444, 445, 446].map(|port| https(&format!("p{port}"), port, WEB, &["any"])));
     site.gateway("mutual", listeners.clone(), json!({}));
     site.route("HTTPRoute", &["mutual"], WEB, "echo");
@@ -294,10 +299,10 @@ async fn clients_need_a_certificate_of_the_present_authorities(site: &Site) {
     // A connection survives the addition of a CA, but not the removal of its own.
     let mut kept = member.connect(port, WEB).await.unwrap();
     assert!(!kept.is_resumed);
-    site.authorities("default", "staff", &[&staff, &guests]);
+    site.ca_certs("default", "staff", &[&staff, &guests]);
     guest.eventually_gets(Some(200), port, WEB).await;
     assert_eq!(kept.status(WEB).await, Some(200));
-    site.authorities("default", "staff", &[&guests]);
+    site.ca_certs("default", "staff", &[&guests]);
     member.eventually_gets(None, port, WEB).await;
     assert_eq!(kept.status(WEB).await, Some(421));
 
@@ -309,9 +314,9 @@ async fn clients_need_a_certificate_of_the_present_authorities(site: &Site) {
     site.eventually_reason("mutual", None, "InsecureFrontendValidationMode", "").await;
 }
 
-async fn authorities_of_another_namespace_need_a_grant(site: &Site) {
-    let partners = Authority::new("partners");
-    site.authorities("kube-public", "partners", &[&partners]);
+async fn ca_certs_of_another_namespace_need_a_grant(site: &Site) {
+    let partners = CertificateAuthority::new("partners");
+    site.ca_certs("kube-public", "partners", &[&partners]);
     let frontend = json!({ "default": validation("kube-public", "partners", "AllowValidOnly") });
     site.gateway("granted", json!([https("web", 443, WEB, &["any"])]), json!({ "frontend": frontend }));
     site.route("HTTPRoute", &["granted"], WEB, "echo");
@@ -322,20 +327,20 @@ async fn authorities_of_another_namespace_need_a_grant(site: &Site) {
          spec: {from: [{group: gateway.networking.k8s.io, kind: Gateway, namespace: default}], to: [{group: '', kind: ConfigMap}]}}",
     );
     assert!(site.node_may_read("kube-public", "configmap/partners"));
-    let partner = Client::new(&site.authority, Some(&partners.issue("partner")));
+    let partner = Client::new(&site.ca, Some(&partners.issue("partner")));
     partner.eventually_gets(Some(200), site.port("granted", 443).await, WEB).await;
 }
 
 async fn backends_and_gateways_check_each_other(site: &Site) {
     const URI: &str = "spiffe://example.com/bank";
-    let gateways = Authority::new("gateways");
-    secure_service(site, "bank", &site.authority.issue(URI), Some(&gateways)).await;
-    site.authorities("default", "servers", &[&site.authority]);
-    site.authorities("default", "gateways", &[&gateways]);
-    let expect = |uri: &str, authorities: &str| {
+    let gateways = CertificateAuthority::new("gateways");
+    secure_service(site, "bank", &site.ca.issue(URI), Some(&gateways)).await;
+    site.ca_certs("default", "servers", &[&site.ca]);
+    site.ca_certs("default", "gateways", &[&gateways]);
+    let expect = |uri: &str, ca_certs: &str| {
         let validation = json!({
             "hostname": "bank.example.com",
-            "caCertificateRefs": [{ "group": "", "kind": "ConfigMap", "name": authorities }],
+            "caCertificateRefs": [{ "group": "", "kind": "ConfigMap", "name": ca_certs }],
             "subjectAltNames": [{ "type": "Hostname", "hostname": ALL }, { "type": "URI", "uri": uri }],
         });
         let targets = json!([{ "group": "", "kind": "Service", "name": "bank" }]);
@@ -353,7 +358,7 @@ async fn backends_and_gateways_check_each_other(site: &Site) {
     site.eventually_reason("known", None, "ResolvedRefs", "InvalidClientCertificateRef").await;
     site.kubectl.apply(&tls_secret("own", &gateways.issue("gateway")));
     assert!(site.node_may_read("default", "secret/own"));
-    let (client, port) = (Client::new(&site.authority, None), site.port("known", 443).await);
+    let (client, port) = (Client::new(&site.ca, None), site.port("known", 443).await);
     client.eventually_gets(Some(202), port, WEB).await;
 
     // The other Gateway has the same route, and gets none of the first one's connections.
@@ -363,8 +368,8 @@ async fn backends_and_gateways_check_each_other(site: &Site) {
     };
     let other = site.port("unknown", 443).await;
     eventually("the other Gateway is refused", async || is_refused(other).await).await;
-    for (uri, authorities) in [("spiffe://example.com/ban", "servers"), (URI, "gateways")] {
-        expect(uri, authorities);
+    for (uri, ca_certs) in [("spiffe://example.com/ban", "servers"), (URI, "gateways")] {
+        expect(uri, ca_certs);
         eventually("the backend is refused", async || is_refused(port).await).await;
         expect(URI, "servers");
         client.eventually_gets(Some(202), port, WEB).await;

@@ -73,7 +73,7 @@ async fn a_failed_image_pull_event_has_the_reason_of_the_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hostile_guests_are_ended_with_a_reason_and_do_not_affect_others() {
+async fn hostile_guests_are_terminated_with_a_reason_and_do_not_affect_others() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
@@ -97,7 +97,7 @@ async fn hostile_guests_are_ended_with_a_reason_and_do_not_affect_others() {
         );
         let limited = pod(name, &format!("{name}:v1")) + "    resources: {limits: {memory: 16Mi}}\n";
         kubectl.apply(&limited);
-        eventually(&format!("{name} ends with {reason}"), async || {
+        eventually(&format!("{name} exits with {reason}"), async || {
             let path = "jsonpath={.status.containerStatuses[0].state.terminated.reason} \
                         {.status.containerStatuses[0].state.terminated.exitCode}";
             let state = kubectl.run(&["get", "pod", name, "-o", path]).ok();
@@ -112,8 +112,8 @@ async fn hostile_guests_are_ended_with_a_reason_and_do_not_affect_others() {
     kubectl.apply(&pod("spin", "spin:v1"));
     kubectl.run(&["wait", "--for=jsonpath={.status.phase}=Running", "pod/spin", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "pods", "-l", "app=web", "-o", "jsonpath={.items[0].status.podIP}"]).ok();
-    let answer = cluster.http().get(format!("http://{ip}:8080/")).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
+    let response = cluster.http().get(format!("http://{ip}:8080/")).send().await.unwrap();
+    assert_eq!(response.status(), 200);
     kubectl.run(&["delete", "pod", "spin", "--grace-period=1", "--timeout=30s"]).ok();
     let restarts = "jsonpath={.items[0].status.containerStatuses[0].restartCount}";
     assert_eq!(kubectl.run(&["get", "pods", "-l", "app=web", "-o", restarts]).ok(), "0");
@@ -148,8 +148,8 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
     // A guest cannot reach services on the host's loopback address, but it can reach other pods.
     for (host, error) in [("127.0.0.1", "connection-refused"), ("127.0.0.2", "access-denied")] {
         let listener = std::net::TcpListener::bind((host, 0)).unwrap();
-        let answer = get(&format!("{hostile}/connect/{}", listener.local_addr().unwrap())).await;
-        assert!(answer.contains(error), "{host}: {answer}");
+        let response = get(&format!("{hostile}/connect/{}", listener.local_addr().unwrap())).await;
+        assert!(response.contains(error), "{host}: {response}");
     }
     let friend = web.trim_start_matches("http://");
     assert_eq!(get(&format!("{hostile}/connect/{friend}")).await, "Ok(())");
@@ -171,8 +171,8 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
     kubectl.run(&["wait", "--for=condition=Ready", "pod/bomber", "--timeout=60s"]).ok();
     let bomber = format!("http://{}:8080", kubectl.pod_field("bomber", ".status.podIP"));
     // The container exits with the guest: the connection may break before the response is sent.
-    if let Ok(answer) = http.get(format!("{bomber}/bomb")).send().await {
-        assert_eq!(answer.status(), 500);
+    if let Ok(response) = http.get(format!("{bomber}/bomb")).send().await {
+        assert_eq!(response.status(), 500);
     }
     kubectl
         .eventually_field("bomber", ".status.containerStatuses[0].state.terminated.reason", "OOMKilled")
@@ -191,9 +191,9 @@ async fn a_guest_calls_the_kubernetes_api_as_client_libraries_do() {
     let address = kubectl.run(&["get", "svc", "kubernetes", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     for host in ["kubernetes.default.svc", "kubernetes.default.svc.cluster.local:443", &address] {
         let url = format!("{caller}/get-tls/{host}");
-        let answer = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
+        let response = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
         // The request has no credentials, so the API server refuses it, not the network.
-        assert!(answer.starts_with("403 ") && answer.contains("system:anonymous"), "{host}: {answer}");
+        assert!(response.starts_with("403 ") && response.contains("system:anonymous"), "{host}: {response}");
     }
 }
 
@@ -230,9 +230,9 @@ async fn a_guest_calls_grpc_in_another_pod_with_http_2() {
         [("get", "200 HTTP/1.1"), ("get-grpc", "200 HTTP/2.0"), ("get-trailers", "200 HTTP/2.0")]
     {
         let url = format!("{caller}/{request}/back.default.svc:50051");
-        eventually(&format!("{request} is answered with {expected}"), async || {
-            let answer = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
-            if answer == expected { Ok(()) } else { Err(answer) }
+        eventually(&format!("{request} returns {expected}"), async || {
+            let response = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
+            if response == expected { Ok(()) } else { Err(response) }
         })
         .await;
     }

@@ -58,10 +58,10 @@ async fn after_a_restart_every_node_runs_the_latest_imported_image() {
         let pods = kubectl.run(&["get", "pods", "-l", "app=web", "-o", path]).ok();
         for line in pods.lines() {
             let ip = line.split(' ').nth(1).unwrap_or_default();
-            let answer =
+            let response =
                 get(&cluster, &format!("http://{ip}:8080/")).await.map_err(|error| error.to_string())?;
-            if !answer.contains(NEW) {
-                return Err(answer);
+            if !response.contains(NEW) {
+                return Err(response);
             }
         }
         let is_complete = pods.lines().count() == 4 && pods.contains("naru-1 ") && pods.contains("naru-2 ");
@@ -88,7 +88,7 @@ impl Run {
             stdout.read_exact(&mut byte).unwrap();
             line.push(byte[0].into());
         }
-        let (_, address) = line.trim_end().split_once(" answers on ").unwrap_or_else(|| panic!("{line}"));
+        let (_, address) = line.trim_end().split_once(" responds on ").unwrap_or_else(|| panic!("{line}"));
         address.to_owned()
     }
 
@@ -112,7 +112,7 @@ impl Drop for Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn naru_run_restarts_a_changed_file_and_ends_with_ctrl_c() {
+async fn naru_run_restarts_a_changed_file_and_stops_with_ctrl_c() {
     let cluster = Cluster::start();
     let file = greeter(cluster.temp_dir(), OLD);
     let mut command = Command::new(naru_binary());
@@ -123,7 +123,7 @@ async fn naru_run_restarts_a_changed_file_and_ends_with_ctrl_c() {
     assert!(get(&cluster, &address).await.unwrap().contains(OLD));
 
     greeter(cluster.temp_dir(), NEW);
-    eventually("the new file answers", async || match get(&cluster, &address).await {
+    eventually("the new file responds", async || match get(&cluster, &address).await {
         Ok(text) if text.contains(NEW) => Ok(()),
         Ok(text) => Err(text),
         Err(error) => panic!("no request is refused meanwhile: {error}"),
@@ -220,7 +220,7 @@ fn serve_k3s_version(kubeconfig: &std::path::Path) -> std::thread::JoinHandle<()
         let fields = format!(r#""{}":"","#, fields.join(r#"":"",""#));
         let body = format!(r#"{{{fields}"major":"1","minor":"30","gitVersion":"v1.30.1+k3s1"}}"#);
         let length = body.len();
-        let answer = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
-        write!(stream, "{answer}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
+        let response = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
+        write!(stream, "{response}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
     })
 }

@@ -144,9 +144,9 @@ async fn certificates_follow_their_secrets() {
         .apply(&INGRESS.replace("spec:\n", "spec:\n  tls: [{hosts: [web.example.com], secretName: tls}]\n"));
     let port = port(&kubectl, 443);
     let get = async |trusted: &rcgen::CertifiedKey<rcgen::KeyPair>| {
-        let authority = reqwest::Certificate::from_der(trusted.cert.der()).unwrap();
+        let ca = reqwest::Certificate::from_der(trusted.cert.der()).unwrap();
         let client = reqwest::Client::builder()
-            .tls_certs_only([authority])
+            .tls_certs_only([ca])
             .resolve("web.example.com", ([127, 0, 0, 1], port).into())
             .build()
             .unwrap();

@@ -75,8 +75,9 @@ async fn kubectl_debug_adds_ephemeral_containers_to_a_running_pod() {
         let events = kubectl.events(pod);
         assert!(events.contains("Started container clock"), "{events}");
         let address = field(".status.podIP");
-        let answer = cluster.http().get(format!("http://{address}:8080/")).send().await.expect("an answer");
-        assert_eq!(answer.status(), 200);
+        let response =
+            cluster.http().get(format!("http://{address}:8080/")).send().await.expect("a response");
+        assert_eq!(response.status(), 200);
         // Debug containers stop with their pod.
         kubectl.run(&["delete", "pod", pod, "--grace-period=1", "--timeout=60s"]).ok();
     }

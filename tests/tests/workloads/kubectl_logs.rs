@@ -54,7 +54,7 @@ fn kubectl_logs_supports_tail_since_and_timestamps() {
 }
 
 #[test]
-fn logs_are_followed_until_the_container_ends() {
+fn logs_are_followed_until_the_container_exits() {
     let cluster = Cluster::start();
     cluster.import_samples(&["worker"]);
     for (kubectl, name) in cluster.kubectls().iter().zip(["old", "new"]) {

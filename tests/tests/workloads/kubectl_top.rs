@@ -52,8 +52,8 @@ async fn kubectl_top_shows_what_pods_and_nodes_use() {
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/burner", "pod/clock", "--timeout=60s"]).ok();
     eventually("all pods have figures", async || {
-        let answer = kubectl.run(&["top", "pod"]);
-        if answer.stdout.lines().count() == 3 { Ok(()) } else { Err(format!("{answer:?}")) }
+        let response = kubectl.run(&["top", "pod"]);
+        if response.stdout.lines().count() == 3 { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
     for kubectl in cluster.kubectls() {
@@ -68,7 +68,7 @@ async fn kubectl_top_shows_what_pods_and_nodes_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_share_a_machine_count_their_own_pods() {
+async fn nodes_that_share_a_host_count_their_own_pods() {
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     let wasm = wat::parse_str(BURNER).expect("a module");
     cluster.import(&write_guest(cluster.temp_dir(), "burner.wasm", &wasm), "burner:v1");
@@ -188,8 +188,8 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
         .run(&["create", "rolebinding", "viewers", "--clusterrole=view", "--serviceaccount=default:viewer"])
         .ok();
     eventually("a viewer may see what pods use", async || {
-        let answer = kubectl.run(&["top", "pod", viewer]);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        let response = kubectl.run(&["top", "pod", viewer]);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     assert!(kubectl.run(&["top", "node", viewer]).refused().contains("Forbidden"));

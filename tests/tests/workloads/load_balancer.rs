@@ -2,7 +2,7 @@
 
 use std::net::{TcpListener, TcpStream};
 
-use naru_tests::{Cluster, Kubectl, Options, eventually, machines::Network, web};
+use naru_tests::{Cluster, Kubectl, Options, eventually, hosts::Network, web};
 
 /// The address of the Service `web`; "" without one.
 fn address(kubectl: &Kubectl) -> String {
@@ -10,7 +10,7 @@ fn address(kubectl: &Kubectl) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
+async fn a_load_balancer_has_an_address_that_responds_until_its_type_changes() {
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
@@ -26,7 +26,7 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
     let url = format!("http://{}/", address(&kubectl));
     let http = cluster.http();
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;
-    eventually("the load balancer's address answers", get).await;
+    eventually("the load balancer's address responds", get).await;
     let events = kubectl.events("web");
     assert!(events.contains("EnsuredLoadBalancer: Ensured load balancer"), "{events}");
     assert!(kubectl.run(&["get", "service", "web"]).ok().contains(&address(&kubectl)));
@@ -34,10 +34,10 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
     // Restrict the source ranges to other clients, then allow this one again.
     let set = |patch: &str| kubectl.run(&["patch", "service", "web", "-p", patch]).ok();
     set(r#"{"spec": {"loadBalancerSourceRanges": ["10.1.2.0/24"]}}"#);
-    eventually("others are refused", async || if get().await.is_err() { Ok(()) } else { Err("it answers") })
+    eventually("others are refused", async || if get().await.is_err() { Ok(()) } else { Err("it responds") })
         .await;
     set(r#"{"spec": {"loadBalancerSourceRanges": ["127.0.0.0/8"]}}"#);
-    eventually("the address answers again", get).await;
+    eventually("the address responds again", get).await;
 
     // Other load balancers learn which node has the pod. Clients on the host reach the pod through both nodes.
     set(r#"{"spec": {"externalTrafficPolicy": "Local"}}"#);
@@ -51,12 +51,12 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
     assert_eq!(nodes.split(' ').count(), 2, "{nodes}");
     for node in nodes.split(' ') {
         let health = format!("http://{node}:{health_port}/");
-        let answer = eventually(&format!("{node} answers health checks"), async || {
+        let response = eventually(&format!("{node} responds to health checks"), async || {
             http.get(&health).send().await?.text().await
         })
         .await;
         let expected = format!(r#""localEndpoints":{}"#, u8::from(node == with_pod));
-        assert!(answer.contains(&expected), "{node}: {answer}");
+        assert!(response.contains(&expected), "{node}: {response}");
         let web = format!("http://{node}:{node_port}/");
         eventually(&format!("{node} leads to the pod"), async || {
             http.get(&web).send().await?.error_for_status()?.text().await
@@ -73,9 +73,9 @@ async fn a_load_balancer_has_an_address_that_answers_until_its_type_changes() {
 }
 
 #[tokio::test]
-async fn other_machines_reach_the_addresses_of_a_chosen_range() {
+async fn other_hosts_reach_the_addresses_of_a_chosen_range() {
     let mut network = Network::start();
-    let neighbour = network.machine("amber");
+    let neighbour = network.host("amber");
     let args = ["--load-balancer-range", "10.0.0.240/29"].map(str::to_owned).into();
     let cluster = Cluster::start_with(Options { is_on_host: true, args, ..Options::default() });
     let kubectl = cluster.kubectl();
@@ -96,7 +96,7 @@ async fn other_machines_reach_the_addresses_of_a_chosen_range() {
 }
 
 /// A host port, a node port and an Ingress. Another program has the second host port on one of the host's addresses.
-const WAYS_IN: &str = "\
+const ENTRY_POINTS: &str = "\
 apiVersion: v1
 kind: Pod
 metadata: {name: web, labels: {app: web}}
@@ -119,16 +119,16 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 ";
 
 #[tokio::test]
-async fn the_machine_s_own_address_has_the_ports_of_the_cluster_and_keeps_all_others() {
+async fn the_host_s_own_address_has_the_ports_of_the_cluster_and_keeps_all_others() {
     let mut network = Network::start();
-    let neighbour = network.machine("amber");
+    let neighbour = network.host("amber");
     let _servers =
         ["0.0.0.0:22", "10.0.1.254:8089"].map(|address| TcpListener::bind(address).expect("a port"));
     let args = ["--load-balancer-range", "10.0.0.254/32"].map(str::to_owned).into();
     let cluster = Cluster::start_with(Options { nodes: 2, is_on_host: true, args, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
-    kubectl.apply(WAYS_IN);
+    kubectl.apply(ENTRY_POINTS);
     let of_ingress = eventually("the Ingresses have a node port", async || {
         let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
         kubectl.run(&["get", "service/ingress-naru", "-n", "kube-system", "-o", path]).stdout.parse::<u16>()
@@ -137,13 +137,11 @@ async fn the_machine_s_own_address_has_the_ports_of_the_cluster_and_keeps_all_ot
     for port in [8088, 30_080, of_ingress, 80] {
         let authority = format!("10.0.0.254:{port}");
         eventually(&format!("the neighbour reaches {authority}"), async || {
-            let answer = neighbour.get(&authority)?;
-            if answer.contains("Hello") { Ok(()) } else { Err(answer) }
+            let response = neighbour.get(&authority)?;
+            if response.contains("Hello") { Ok(()) } else { Err(response) }
         })
         .await;
         assert!(naru_tests::linux::get(&format!("http://{authority}/")).contains("Hello"), "{authority}");
     }
-    neighbour
-        .inside(|| TcpStream::connect("10.0.0.254:22"))
-        .expect("other servers of the machine are reached");
+    neighbour.inside(|| TcpStream::connect("10.0.0.254:22")).expect("other servers of the host are reached");
 }

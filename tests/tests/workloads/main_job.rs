@@ -15,7 +15,7 @@ async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deployment_of_a_wasi_service_answers_on_its_cluster_ip_and_node_port() {
+async fn a_deployment_of_a_wasi_service_responds_on_its_cluster_ip_and_node_port() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello", "hello-p3"]);
@@ -25,7 +25,7 @@ async fn a_deployment_of_a_wasi_service_answers_on_its_cluster_ip_and_node_port(
 
     let cluster_ip = kubectl.run(&["get", "svc", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let by_ip = format!("http://{cluster_ip}/");
-    let text = eventually("the service answers", async || body(&cluster, &by_ip).await).await;
+    let text = eventually("the service responds", async || body(&cluster, &by_ip).await).await;
     assert!(text.starts_with("Hello from WebAssembly, served by hello-"), "{text}");
 
     // Each of the three pods takes its turn.
@@ -41,11 +41,11 @@ async fn a_deployment_of_a_wasi_service_answers_on_its_cluster_ip_and_node_port(
     let port: u16 = node_port.parse().unwrap();
     assert!((30000..=32767).contains(&port), "{port}");
     let by_node = format!("http://{node_ip}:{port}/");
-    eventually("the node port answers", async || body(&cluster, &by_node).await).await;
+    eventually("the node port responds", async || body(&cluster, &by_node).await).await;
 
     let p3 = kubectl.run(&["get", "svc", "hello-p3", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let text =
-        eventually("the 0.3 service answers", async || body(&cluster, &format!("http://{p3}/")).await).await;
+        eventually("the 0.3 service responds", async || body(&cluster, &format!("http://{p3}/")).await).await;
     assert_eq!(text, "Hello from WASI 0.3\n");
 }
 
@@ -87,7 +87,7 @@ async fn two_containers_of_a_pod_share_an_address() {
     kubectl.run(&["wait", "--for=condition=Ready", "pod/pair", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "pod", "pair", "-o", "jsonpath={.status.podIP}"]).ok();
     let front =
-        eventually("the front answers", async || body(&cluster, &format!("http://{ip}:8080/")).await).await;
+        eventually("the front responds", async || body(&cluster, &format!("http://{ip}:8080/")).await).await;
     assert!(front.starts_with("Welcome to The Pair! In stock: ["), "{front}");
     let back = body(&cluster, &format!("http://{ip}:8081/")).await.unwrap();
     assert!(back.starts_with("[{\"item\":\"oar\""), "{back}");

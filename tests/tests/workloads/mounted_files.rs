@@ -16,13 +16,13 @@ fn cluster() -> (Cluster, Kubectl) {
 }
 
 /// The status and text of a response from a pod's service.
-async fn ask(cluster: &Cluster, address: &str, path: &str) -> (u16, String) {
+async fn send_request(cluster: &Cluster, address: &str, path: &str) -> (u16, String) {
     let response = cluster.http().get(format!("http://{address}{path}")).send().await.unwrap();
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mounted_folder_replaced_by_a_link_does_not_lead_outside() {
+async fn a_mounted_directory_replaced_by_a_link_does_not_lead_outside() {
     let (cluster, kubectl) = cluster();
     let host = cluster.temp_dir().canonicalize().unwrap().join("host");
     fs::create_dir_all(host.join("volume")).unwrap();
@@ -52,14 +52,14 @@ spec:
     kubectl.run(&["wait", "--for=condition=Ready", "pod/swap", "--timeout=60s"]).ok();
     let ip = kubectl.pod_field("swap", ".status.podIP");
     let (reader, swap) = (format!("{ip}:8080"), format!("{ip}:8081"));
-    assert_eq!(ask(&cluster, &reader, "/write-file/m/before").await.0, 200);
-    let swapped = ask(&cluster, &swap, &format!("/swap-file{}", host.join("jail").display())).await;
+    assert_eq!(send_request(&cluster, &reader, "/write-file/m/before").await.0, 200);
+    let swapped = send_request(&cluster, &swap, &format!("/swap-file{}", host.join("jail").display())).await;
     assert_eq!(swapped, (200, String::new()));
 
-    assert_eq!(ask(&cluster, &reader, "/read-file/m/secret").await.0, 404);
-    assert_eq!(ask(&cluster, &reader, "/read-file/m/before").await, (200, "written".into()));
-    assert_eq!(ask(&cluster, &reader, "/write-file/m/after").await.0, 200);
-    assert_eq!(ask(&cluster, &swap, "/read-file/data/was/after").await, (200, "written".into()));
+    assert_eq!(send_request(&cluster, &reader, "/read-file/m/secret").await.0, 404);
+    assert_eq!(send_request(&cluster, &reader, "/read-file/m/before").await, (200, "written".into()));
+    assert_eq!(send_request(&cluster, &reader, "/write-file/m/after").await.0, 200);
+    assert_eq!(send_request(&cluster, &swap, "/read-file/data/was/after").await, (200, "written".into()));
 
     let reason = ".status.containerStatuses[0].state.waiting.reason";
     kubectl.eventually_field("refused", reason, "CreateContainerConfigError").await;
@@ -115,13 +115,13 @@ spec:
     kubectl.run(&["wait", "--for=condition=Ready", "pod/beside", "--timeout=60s"]).ok();
     let address = kubectl.pod_field("beside", ".status.podIP") + ":8080";
     let file = "-file/etc/app/extra.ini";
-    assert_eq!(ask(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
-    assert_eq!(ask(&cluster, &address, &format!("/write{file}")).await.0, 404, "it is read-only");
-    assert_eq!(ask(&cluster, &address, "/write-file/etc/app/other").await.0, 200);
+    assert_eq!(send_request(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
+    assert_eq!(send_request(&cluster, &address, &format!("/write{file}")).await.0, 404, "it is read-only");
+    assert_eq!(send_request(&cluster, &address, "/write-file/etc/app/other").await.0, 200);
 
     kubectl.apply(&config("green"));
     prints("colour=green").await;
-    assert_eq!(ask(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
+    assert_eq!(send_request(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,9 +139,9 @@ spec:
     );
     kubectl.run(&["wait", "--for=condition=Ready", "pod/hoarder", "--timeout=60s"]).ok();
     let address = kubectl.pod_field("hoarder", ".status.podIP") + ":8080";
-    let (status, answer) = ask(&cluster, &address, "/files").await;
-    let open: u32 = answer.split_once(' ').unwrap().0.parse().unwrap();
-    assert!(status == 200 && open <= 1024 && answer.contains("quota"), "{answer}");
+    let (status, response) = send_request(&cluster, &address, "/files").await;
+    let open: u32 = response.split_once(' ').unwrap().0.parse().unwrap();
+    assert!(status == 200 && open <= 1024 && response.contains("quota"), "{response}");
     assert!(kubectl.run(&["logs", "hoarder"]).ok().contains("as many files and sockets open as it may"));
 
     let [runtime] = children(cluster.pid())[..] else { panic!("one runtime") };

@@ -112,12 +112,12 @@ spec:
 /// A client, a server, and how to make the client call the server.
 struct Pair<'a> {
     name: &'static str,
-    ask: Box<dyn Fn() -> Result<String, String> + 'a>,
+    probe: Box<dyn Fn() -> Result<String, String> + 'a>,
 }
 
 /// The last observation. The rest is only looked up when it is printed, after the deadline.
 struct Seen<'a> {
-    answer: Result<String, String>,
+    response: Result<String, String>,
     cluster: &'a Cluster,
 }
 
@@ -130,7 +130,7 @@ impl fmt::Display for Seen<'_> {
         write!(
             formatter,
             "{:?}\n{}{}\nnftables:\n{rules}\nlog:\n{}",
-            self.answer,
+            self.response,
             pods.stdout,
             pods.stderr,
             log[log.len().saturating_sub(30)..].join("\n")
@@ -159,21 +159,21 @@ fn wasm_client(kubectl: &Kubectl, name: &'static str, server: &str) -> Pair<'sta
     kubectl.apply(&WASM_CLIENT.replace("NAME", name).replace("SERVER", server));
     ready(kubectl, &[name]);
     let url = format!("http://{}:8080/", address(kubectl, name));
-    let ask = move || {
-        let answer = output(Command::new("curl").args(["-sS", "--max-time", "15", &url]))?;
-        if answer.contains("In stock") { Ok(answer) } else { Err(answer) }
+    let probe = move || {
+        let response = output(Command::new("curl").args(["-sS", "--max-time", "15", &url]))?;
+        if response.contains("In stock") { Ok(response) } else { Err(response) }
     };
-    Pair { name, ask: Box::new(ask) }
+    Pair { name, probe: Box::new(probe) }
 }
 
 fn linux_client<'a>(kubectl: &'a Kubectl, name: &'static str, server: &str) -> Pair<'a> {
     let url = format!("http://{server}/");
-    let ask = move || {
-        let answer =
+    let probe = move || {
+        let response =
             kubectl.run(&["exec", "linux-client", "--", "timeout", "1", "wget", "-q", "-O", "-", &url]);
-        if answer.code == 0 { Ok(answer.stdout) } else { Err(answer.stderr) }
+        if response.code == 0 { Ok(response.stdout) } else { Err(response.stderr) }
     };
-    Pair { name, ask: Box::new(ask) }
+    Pair { name, probe: Box::new(probe) }
 }
 
 async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers: &[&str]) {
@@ -193,8 +193,8 @@ async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers:
         let verb = if expected { "reaches" } else { "does not reach" };
         for pair in pairs {
             eventually(&format!("{}, {case}: the client {verb} the server", pair.name), async || {
-                let answer = (pair.ask)();
-                if answer.is_ok() == expected { Ok(()) } else { Err(Seen { answer, cluster }) }
+                let response = (pair.probe)();
+                if response.is_ok() == expected { Ok(()) } else { Err(Seen { response, cluster }) }
             })
             .await;
         }
@@ -250,8 +250,8 @@ async fn policies_hold_between_linux_and_webassembly_pods() {
     let deny = "{podSelector: {matchLabels: {app: client}}, policyTypes: [Egress]}";
     kubectl.apply(&POLICY.replace("SPEC", deny));
     eventually("the policy holds", async || {
-        let answer = (pairs[3].ask)();
-        if answer.is_err() { Ok(()) } else { Err(Seen { answer, cluster }) }
+        let response = (pairs[3].probe)();
+        if response.is_err() { Ok(()) } else { Err(Seen { response, cluster }) }
     })
     .await;
     kubectl.apply(&EAGER.replace("BUSYBOX", &image("busybox")).replace("SERVER", &nginx));

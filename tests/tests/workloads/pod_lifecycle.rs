@@ -21,7 +21,7 @@ fn cluster() -> (Cluster, Kubectl) {
 /// Gets `path` from the pod's service, once it responds with 200.
 async fn get(cluster: &Cluster, kubectl: &Kubectl, pod: &str, path: &str) -> String {
     let http = cluster.http();
-    eventually(&format!("pod {pod} answers {path}"), async || {
+    eventually(&format!("pod {pod} serves {path}"), async || {
         let ip = kubectl.pod_field(pod, ".status.podIP");
         let response = http.get(format!("http://{ip}:8080/{path}")).send().await;
         let response = response.map_err(|error| format!("{error:?}"))?;
@@ -119,7 +119,7 @@ async fn hook_server() -> (u16, tokio::sync::mpsc::UnboundedReceiver<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hooks_run_after_the_start_and_before_the_end() {
+async fn hooks_run_after_the_start_and_before_the_stop() {
     let (_cluster, kubectl) = cluster();
     let (port, mut calls) = hook_server().await;
     kubectl.apply(&format!(
@@ -163,7 +163,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn init_containers_run_one_after_the_other_and_a_failed_one_ends_or_delays_the_pod() {
+async fn init_containers_run_one_after_the_other_and_a_failed_one_fails_or_delays_the_pod() {
     let (cluster, kubectl) = cluster();
     cluster.import_samples(&["worker"]);
     // This program prints the file named by its argument, and writes that file before it exits.
@@ -199,8 +199,8 @@ async fn init_containers_run_one_after_the_other_and_a_failed_one_ends_or_delays
     assert_eq!(kubectl.pod_field("ordered", initialized), "True");
 
     kubectl.eventually_field("never", ".status.phase", "Failed").await;
-    let ended = ".status.initContainerStatuses[0].state.terminated.exitCode";
-    assert_eq!(kubectl.pod_field("never", ended), "3");
+    let terminated = ".status.initContainerStatuses[0].state.terminated.exitCode";
+    assert_eq!(kubectl.pod_field("never", terminated), "3");
     let line = kubectl.run(&["get", "pod", "never", "--no-headers"]).ok();
     assert!(line.contains("Init:Error"), "{line}");
 

@@ -70,22 +70,22 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
     goes_to_sleep(&kubectl, "deployment/web").await;
 
     let began = Instant::now();
-    let answer = http.get(&url).send().await.expect("an answer from zero");
+    let response = http.get(&url).send().await.expect("a response from zero");
     println!("the first request took {:?}", began.elapsed());
-    let greeting = answer.error_for_status().expect("a greeting").text().await.expect("a text");
+    let greeting = response.error_for_status().expect("a greeting").text().await.expect("a text");
 
     // Consecutive requests keep the workload awake: the same pod serves them.
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
-        let answer = http.get(&url).send().await.expect("an answer");
-        assert_eq!(answer.text().await.expect("a text"), greeting);
+        let response = http.get(&url).send().await.expect("a response");
+        assert_eq!(response.text().await.expect("a text"), greeting);
     }
     goes_to_sleep(&kubectl, "deployment/web").await;
 
     // A thousand clients at once.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let requests = (0..1000).map(async |_| http.get(&url).send().await.map(|answer| answer.status()));
+    let requests = (0..1000).map(async |_| http.get(&url).send().await.map(|response| response.status()));
     let failed: Vec<_> = join_all(requests)
         .await
         .into_iter()
@@ -107,14 +107,14 @@ async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
     let url = url(&kubectl, "web").await;
     let http = cluster.http();
     let get = async || {
-        let answer = http.get(&url).timeout(Duration::from_mins(1)).send().await;
+        let response = http.get(&url).timeout(Duration::from_mins(1)).send().await;
         let text =
-            answer.map_err(|error| error.to_string())?.text().await.map_err(|error| error.to_string())?;
+            response.map_err(|error| error.to_string())?.text().await.map_err(|error| error.to_string())?;
         // `Welcome to POD! In stock: …`
         text.split_once(" In stock: ").map(|(pod, _)| pod.to_owned()).ok_or(text)
     };
-    let first = eventually("the front answers from zero", get).await;
-    assert_eq!(get().await.expect("an answer"), first);
+    let first = eventually("the front responds from zero", get).await;
+    assert_eq!(get().await.expect("a response"), first);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,13 +126,13 @@ async fn a_deployment_without_the_annotation_stays_at_zero() {
     kubectl.run(&["wait", "--for=condition=Available", "deployment/web", "--timeout=60s"]).ok();
     let address = kubectl.run(&["get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let (http, url) = (cluster.http(), format!("http://{address}/"));
-    eventually("the Service answers", async || http.get(&url).send().await).await;
+    eventually("the Service responds", async || http.get(&url).send().await).await;
     kubectl.run(&["scale", "deployment/web", "--replicas=0"]).ok();
     eventually("connections are refused", async || {
         let began = Instant::now();
         match http.get(&url).send().await {
             Err(error) if error.is_connect() && began.elapsed() < Duration::from_secs(1) => Ok(()),
-            answer => Err(format!("{answer:?}")),
+            response => Err(format!("{response:?}")),
         }
     })
     .await;
@@ -149,9 +149,9 @@ async fn the_first_request_wakes_a_linux_deployment_which_then_sleeps_again() {
     let url = url(&kubectl, "web").await;
     let http = linux.cluster.http();
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;
-    eventually("nginx answers from zero", get).await;
+    eventually("nginx responds from zero", get).await;
     goes_to_sleep(&kubectl, "deployment/web").await;
-    assert!(get().await.expect("an answer from zero").contains("Welcome to nginx!"));
+    assert!(get().await.expect("a response from zero").contains("Welcome to nginx!"));
     goes_to_sleep(&kubectl, "deployment/web").await;
 }
 
@@ -243,7 +243,7 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
         kubectl.run(&["get", "gateway", "edge", "-o", "jsonpath={.status.addresses[0].value}"]).ok();
     let (http, url) = (cluster.http(), format!("http://{address}:8080/"));
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;
-    eventually("the route answers", get).await;
+    eventually("the route responds", get).await;
     goes_to_sleep(&kubectl, "statefulset/web").await;
 
     let counters = [
@@ -259,7 +259,7 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
     // The next pod stays, and with it its counter.
     kubectl.run(&["annotate", "--overwrite", "statefulset/web", "autoscaling.naru.dev/idle-timeout=1h"]).ok();
     let [of_route, of_service, _] = counts();
-    let greeting = get().await.expect("an answer from zero");
+    let greeting = get().await.expect("a response from zero");
     assert!(greeting.contains("web-0"), "{greeting}");
     eventually("the request is counted once", async || match counts() {
         counts if counts == [of_route + 1, of_service + 1, 1] => Ok(()),
@@ -287,7 +287,7 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
         });
     }
     let path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default/requests_active?labelSelector=service%3Dfront";
-    eventually("three requests are under way", async || match kubectl.run(&["get", "--raw", path]).ok() {
+    eventually("three requests are in flight", async || match kubectl.run(&["get", "--raw", path]).ok() {
         list if list.contains(r#""value":"3""#) => Ok(()),
         list => Err(list),
     })
@@ -307,6 +307,6 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
     .await;
     load.shutdown().await;
     goes_to_sleep(&kubectl, "deployment/front").await;
-    let answer = http.get(&url).timeout(Duration::from_mins(1)).send().await.expect("an answer from zero");
-    assert!(answer.status().is_success(), "{answer:?}");
+    let response = http.get(&url).timeout(Duration::from_mins(1)).send().await.expect("a response from zero");
+    assert!(response.status().is_success(), "{response:?}");
 }

@@ -52,7 +52,7 @@ spec:
 ";
 
 /// A pod that requests `authority` and prints the response.
-fn asking(name: &str, authority: &str) -> String {
+fn client_pod(name: &str, authority: &str) -> String {
     format!(
         "\
 apiVersion: v1
@@ -90,12 +90,12 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
         ("ask-address", &dashed, &["three"]),
         ("ask-any", "pods:8080", &["one", "two", "three"]),
     ];
-    let manifest: String = questions.iter().map(|(name, authority, _)| asking(name, authority)).collect();
+    let manifest: String = questions.iter().map(|(name, authority, _)| client_pod(name, authority)).collect();
     kubectl.apply(&manifest);
     for (name, authority, expected) in questions {
         kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
         let url = format!("http://{}:8080/", ip(name));
-        eventually(&format!("{authority} is answered by {expected:?}"), async || {
+        eventually(&format!("{authority} is served by {expected:?}"), async || {
             let text = body(&cluster.http(), &url).await?;
             let is_one_of_them = expected.iter().any(|pod| text.contains(&format!("served by {pod}\n")));
             if is_one_of_them { Ok(()) } else { Err(text) }
@@ -107,7 +107,7 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
     let url = format!("http://{}:8080/", ip("ask-first"));
     eventually("the name of the pod is gone", async || {
         let text = body(&cluster.http(), &url).await?;
-        if text.contains("does not answer") { Ok(()) } else { Err(text) }
+        if text.contains("does not respond") { Ok(()) } else { Err(text) }
     })
     .await;
     let url = format!("http://{}:8080/", ip("ask-any"));
@@ -194,7 +194,7 @@ async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
     kubectl.run(&["wait", "--for=condition=Ready", "servicecidr/more", "--timeout=30s"]).ok();
     create("new", &address, &[]).ok();
     let url = format!("http://{address}/");
-    eventually("the service answers at its address", async || body(&cluster.http(), &url).await).await;
+    eventually("the service responds at its address", async || body(&cluster.http(), &url).await).await;
 
     // The deleted range stays while the Service uses it, but allocates no more addresses.
     kubectl.run(&["delete", "servicecidr", "more", "--wait=false"]).ok();
@@ -210,16 +210,16 @@ async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
 }
 
 /// Sends requests until `done`; each must get a response.
-async fn ask_until(done: CancellationToken, client: reqwest::Client, url: String) -> usize {
-    let mut answered = 0;
+async fn request_until(done: CancellationToken, client: reqwest::Client, url: String) -> usize {
+    let mut responded = 0;
     while !done.is_cancelled() {
         match body(&client, &url).await {
             Ok(text) => assert!(text.starts_with("Hello"), "{text}"),
-            Err(error) => panic!("request {answered} was lost: {error}"),
+            Err(error) => panic!("request {responded} was lost: {error}"),
         }
-        answered += 1;
+        responded += 1;
     }
-    answered
+    responded
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,9 +239,9 @@ async fn a_rollout_loses_no_request() {
     for name in ["one", "four"] {
         let address = kubectl.run(&["get", "svc", name, "-o", "jsonpath={.spec.clusterIP}"]).ok();
         let url = format!("http://{address}/");
-        eventually("the service answers", async || body(&cluster.http(), &url).await).await;
+        eventually("the service responds", async || body(&cluster.http(), &url).await).await;
         for client in [cluster.http(), kept.clone()] {
-            clients.push(tokio::spawn(ask_until(done.clone(), client, url.clone())));
+            clients.push(tokio::spawn(request_until(done.clone(), client, url.clone())));
         }
     }
     for round in 0..3 {

@@ -126,7 +126,7 @@ async fn pods_of_a_stateful_set_keep_their_names() {
         let created = pods(&kubectl, "db", ".status.conditions[?(@.type==\"Ready\")].lastTransitionTime");
         assert_eq!(created.len(), 3);
         for ordinal in 0..3 {
-            answers(&cluster, &kubectl, &format!("db-{ordinal}")).await;
+            responds(&cluster, &kubectl, &format!("db-{ordinal}")).await;
         }
 
         there_and_back(&kubectl, "sts/db", "db");
@@ -138,7 +138,7 @@ async fn pods_of_a_stateful_set_keep_their_names() {
             if is_new && ready.contains("3/3") { Ok(()) } else { Err(ready) }
         })
         .await;
-        answers(&cluster, &kubectl, "db-1").await;
+        responds(&cluster, &kubectl, "db-1").await;
 
         kubectl.run(&["scale", "sts/db", "--replicas=1"]).ok();
         kubectl.run(&["wait", "--for=delete", "pod/db-1", "pod/db-2", "--timeout=60s"]).ok();
@@ -148,7 +148,7 @@ async fn pods_of_a_stateful_set_keep_their_names() {
 }
 
 /// Waits until another pod gets a response from this pod under its stable name.
-async fn answers(cluster: &Cluster, kubectl: &Kubectl, pod: &str) {
+async fn responds(cluster: &Cluster, kubectl: &Kubectl, pod: &str) {
     let name = format!("ask-{pod}");
     kubectl.apply(&format!(
         "\
@@ -165,7 +165,7 @@ spec:
     ));
     kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
     let url = format!("http://{}:8080/", kubectl.pod_field(&name, ".status.podIP"));
-    eventually(&format!("{pod} answers by its name"), async || {
+    eventually(&format!("{pod} responds by its name"), async || {
         let response = cluster.http().get(&url).send().await.map_err(|error| format!("{error:?}"))?;
         let text = response.text().await.map_err(|error| format!("{error:?}"))?;
         if text.contains(&format!("served by {pod}\n")) { Ok(()) } else { Err(text) }

@@ -45,7 +45,7 @@ fn a_second_start_resumes_the_same_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_nodes_run_on_one_machine_and_share_the_pods() {
+async fn several_nodes_run_on_one_host_and_share_the_pods() {
     let cluster = Cluster::start_with(Options { nodes: 3, ..Options::default() });
     let kubectl = cluster.kubectl();
     let nodes = kubectl.run(&["get", "nodes", "--no-headers"]).ok();
@@ -63,7 +63,7 @@ async fn several_nodes_run_on_one_machine_and_share_the_pods() {
     // A pod on any node is reached through the service.
     let ip = kubectl.run(&["get", "svc", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let mut seen = std::collections::BTreeSet::new();
-    eventually("every pod answers through the service", async || {
+    eventually("every pod responds through the service", async || {
         let response =
             cluster.http().get(format!("http://{ip}/")).send().await.map_err(|error| error.to_string())?;
         seen.insert(response.text().await.map_err(|error| error.to_string())?);
@@ -95,10 +95,10 @@ async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
         })
         .await;
         kubectl.run(&["wait", "--for=condition=Ready", "pod", "-l", "app=hello", "--timeout=60s"]).ok();
-        eventually("the service answers again", async || {
-            let answer = cluster.http().get(format!("http://{ip}/")).send().await;
-            answer
-                .and_then(|answer| answer.error_for_status())
+        eventually("the service responds again", async || {
+            let response = cluster.http().get(format!("http://{ip}/")).send().await;
+            response
+                .and_then(|response| response.error_for_status())
                 .map(|_| ())
                 .map_err(|error| format!("{error:?}"))
         })
@@ -113,7 +113,7 @@ async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
     );
     let log = cluster.log();
     assert!(
-        log.contains("the runtime ended by itself and is started again") && log.contains("SIGKILL"),
+        log.contains("the runtime exited unexpectedly and is started again") && log.contains("SIGKILL"),
         "{log}"
     );
     assert_eq!(cluster.stop(), 0, "{}", cluster.log());
@@ -193,11 +193,11 @@ fn a_data_directory_of_a_newer_version_is_refused() {
 fn a_data_directory_that_cannot_be_written_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a-file");
-    std::fs::write(&file, "no folder").unwrap();
+    std::fs::write(&file, "no directory").unwrap();
     let error =
         refused(&["up", "--listen", "127.0.0.1:0", "--data-dir", &file.join("data").to_string_lossy()], 1);
     assert!(error.contains("a-file"), "{error}");
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "no folder");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "no directory");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Creates a ConfigMap that takes the given number of KiB in the store.
-fn create_large(kubectl: &Kubectl, name: &str, kib: usize) -> naru_tests::Answer {
+fn create_large(kubectl: &Kubectl, name: &str, kib: usize) -> naru_tests::CommandOutput {
     let data = "x".repeat(kib << 10);
     let object = format!(
         r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"x":"{data}"}}}}"#
@@ -326,9 +326,9 @@ async fn a_full_disk_stops_writes_with_a_status_until_there_is_space_again() {
     let mut written = Vec::new();
     let refused = loop {
         let name = format!("large-{}", written.len());
-        let answer = create_large(&kubectl, &name, 200);
-        if answer.code != 0 {
-            break answer.stderr;
+        let response = create_large(&kubectl, &name, 200);
+        if response.code != 0 {
+            break response.stderr;
         }
         written.push(name);
         assert!(written.len() < 100, "the disk does not fill");
@@ -351,8 +351,8 @@ async fn a_full_disk_stops_writes_with_a_status_until_there_is_space_again() {
 
     std::fs::remove_file(&filler).unwrap();
     eventually("writes go on", async || {
-        let answer = create_large(&kubectl, "later", 200);
-        if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        let response = create_large(&kubectl, "later", 200);
+        if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
     assert_eq!(cluster.stop(), 0, "{}", cluster.log());
@@ -373,20 +373,20 @@ async fn a_store_that_filled_its_disk_goes_on_when_objects_are_deleted() {
     let kubectl = cluster.kubectl();
     for round in 0..2 {
         let refused = (0..200).find_map(|index| {
-            let answer = create_large(&kubectl, &format!("large-{index}"), 900);
-            (answer.code != 0).then_some(answer.stderr)
+            let response = create_large(&kubectl, &format!("large-{index}"), 900);
+            (response.code != 0).then_some(response.stderr)
         });
         let refused = refused.expect("the disk does not fill");
         assert!(refused.contains("disk"), "round {round}: {refused}");
         // On a busy host, a delete can be refused for the moment in which the log is replaced.
         eventually("everything is deleted", async || {
-            let answer = kubectl.run(&["delete", "cm", "--all"]);
-            if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+            let response = kubectl.run(&["delete", "cm", "--all"]);
+            if response.code == 0 { Ok(()) } else { Err(response.stderr) }
         })
         .await;
-        eventually("there is room again", async || {
-            let answer = create_large(&kubectl, "later", 900);
-            if answer.code == 0 { Ok(()) } else { Err(answer.stderr) }
+        eventually("there is space again", async || {
+            let response = create_large(&kubectl, "later", 900);
+            if response.code == 0 { Ok(()) } else { Err(response.stderr) }
         })
         .await;
         kubectl.run(&["delete", "cm", "later"]).ok();
@@ -408,7 +408,7 @@ async fn a_body_over_the_limit_is_refused_with_a_status() {
 }
 
 #[test]
-fn usage_errors_end_with_2() {
+fn usage_errors_exit_with_2() {
     refused(&["up", "--nodes", "0"], 2);
     refused(&["frobnicate"], 2);
     refused(&["image", "import"], 2);

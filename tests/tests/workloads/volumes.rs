@@ -160,7 +160,7 @@ spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: 
 }
 
 /// A volume in a directory of the host, without a class.
-fn folder(name: &str, path: &Path, policy: &str) -> String {
+fn dir(name: &str, path: &Path, policy: &str) -> String {
     format!(
         "\
 apiVersion: v1
@@ -178,10 +178,10 @@ spec:
 }
 
 /// Mounts a small disk.
-fn mount_disk(folder: &Path, size: &str) {
-    std::fs::create_dir_all(folder).expect("a folder");
+fn mount_disk(dir: &Path, size: &str) {
+    std::fs::create_dir_all(dir).expect("a directory");
     let options = format!("size={size}");
-    mount(Some("tmpfs"), folder, Some("tmpfs"), MsFlags::empty(), Some(&*options)).expect("a disk");
+    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(&*options)).expect("a disk");
 }
 
 #[tokio::test]
@@ -192,7 +192,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     let path = cluster.temp_dir().join("disk");
     std::fs::create_dir_all(path.join("old/files")).expect("the temp dir is writable");
     std::fs::write(path.join("old/files/secret"), "of the first claim").expect("a file");
-    kubectl.apply(&folder("disk", &path, "Recycle"));
+    kubectl.apply(&dir("disk", &path, "Recycle"));
     kubectl.apply(&claim("first", "storageClassName: ''"));
     eventually_is(&kubectl, "pvc/first", ".status.phase", "Bound").await;
     // An entry that cannot be deleted blocks recycling until it is gone.
@@ -203,7 +203,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     umount(&path.join("busy")).expect("unmounted");
     kubectl.apply(&claim("second", "storageClassName: ''"));
     eventually_is(&kubectl, "pvc/second", ".status.phase", "Bound").await;
-    assert_eq!(std::fs::read_dir(&path).expect("the folder stays").count(), 0);
+    assert_eq!(std::fs::read_dir(&path).expect("the directory stays").count(), 0);
     kubectl.eventually_event("disk", "VolumeRecycled: Volume recycled").await;
 }
 
@@ -213,7 +213,7 @@ async fn claims_go_with_their_pod_or_set_if_they_should() {
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
     let volumes: String =
-        (0..3).map(|number| folder(&format!("disk-{number}"), cluster.temp_dir(), "Retain")).collect();
+        (0..3).map(|number| dir(&format!("disk-{number}"), cluster.temp_dir(), "Retain")).collect();
     kubectl.apply(&volumes);
     let policy = "  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}\n";
     kubectl.apply(&format!("{}{policy}", database(2, "''")));
@@ -273,15 +273,15 @@ spec:
 ";
 
 /// The response of the pod `files-0`.
-async fn ask_files(cluster: &Cluster, kubectl: &Kubectl, path: &str) -> String {
-    eventually(&format!("files-0 answers {path}"), async || {
+async fn get_from_files(cluster: &Cluster, kubectl: &Kubectl, path: &str) -> String {
+    eventually(&format!("files-0 serves {path}"), async || {
         let ip = kubectl.run(&["get", "pod", "files-0", "-o", "jsonpath={.status.podIP}"]).stdout;
-        let answer = cluster.http().get(format!("http://{ip}:8080{path}")).send().await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        if answer.status().is_success() {
-            answer.text().await.map_err(|error| error.to_string())
+        let response = cluster.http().get(format!("http://{ip}:8080{path}")).send().await;
+        let response = response.map_err(|error| error.to_string())?;
+        if response.status().is_success() {
+            response.text().await.map_err(|error| error.to_string())
         } else {
-            Err(answer.status().to_string())
+            Err(response.status().to_string())
         }
     })
     .await
@@ -293,7 +293,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     cluster.import(&guest("service02"), "service:v1");
     let kubectl = cluster.kubectl();
     kubectl.apply(FILES);
-    ask_files(&cluster, &kubectl, "/write-file/data/kept").await;
+    get_from_files(&cluster, &kubectl, "/write-file/data/kept").await;
     let uid = kubectl.pod_field("files-0", ".metadata.uid");
     kubectl.run(&["delete", "pod", "files-0", "--force"]).ok();
     eventually("there is a new pod", async || {
@@ -301,17 +301,17 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
         if pod.is_empty() || pod == uid { Err(pod) } else { Ok(()) }
     })
     .await;
-    assert_eq!(ask_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
+    assert_eq!(get_from_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
 
     // Control plane and agent are killed; the runtime exits with them or keeps running.
     cluster.kill();
     cluster.up();
     let kubectl = cluster.kubectl();
-    assert_eq!(ask_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
+    assert_eq!(get_from_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
     cluster.stop();
     cluster.up();
     let kubectl = cluster.kubectl();
-    assert_eq!(ask_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
+    assert_eq!(get_from_files(&cluster, &kubectl, "/read-file/data/kept").await, "written");
 
     // A volume can grow while it is used.
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
@@ -319,8 +319,8 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     eventually_is(&kubectl, "pvc/data-files-0", ".status.capacity.storage", "2Mi").await;
     let volume = field(&kubectl, "pvc/data-files-0", ".spec.volumeName");
     assert_eq!(field(&kubectl, &format!("pv/{volume}"), ".spec.capacity.storage"), "2Mi");
-    let folder = std::path::PathBuf::from(field(&kubectl, &format!("pv/{volume}"), ".spec.local.path"));
-    assert!(folder.join("kept").exists());
+    let dir = std::path::PathBuf::from(field(&kubectl, &format!("pv/{volume}"), ".spec.local.path"));
+    assert!(dir.join("kept").exists());
 
     // Nothing is left once the claim is deleted.
     kubectl.run(&["delete", "sts/files", "pvc/data-files-0", "--timeout=60s"]).ok();
@@ -329,7 +329,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
         if volumes.is_empty() { Ok(()) } else { Err(volumes) }
     })
     .await;
-    assert!(!folder.exists());
+    assert!(!dir.exists());
 }
 
 #[tokio::test]
@@ -353,9 +353,9 @@ spec:
     };
     let nodes = kubectl.run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"]).ok();
     let nodes: Vec<_> = nodes.split(' ').collect();
-    let folder = |node: &str, name: &str| cluster.data_dir().join("nodes").join(node).join(name);
+    let dir = |node: &str, name: &str| cluster.data_dir().join("nodes").join(node).join(name);
     for node in &nodes {
-        mount_disk(&folder(node, "volumes"), "1m");
+        mount_disk(&dir(node, "volumes"), "1m");
     }
     kubectl.apply(&claim("large", ""));
     pod("greedy", "large", "");
@@ -364,25 +364,25 @@ spec:
         .await;
     let events = kubectl.events("large");
     let told = events.lines().filter(|event| event.contains("but the node's disk has only 1048576")).count();
-    assert_eq!(told, 2, "each node is asked once: {events}");
+    assert_eq!(told, 2, "each node is tried once: {events}");
 
     // One node gets a larger disk. Whichever node is tried first, the pod is scheduled to that one.
-    umount(&folder(nodes[1], "volumes")).expect("unmounted");
+    umount(&dir(nodes[1], "volumes")).expect("unmounted");
     kubectl.apply(&claim("fits", ""));
     pod("modest", "fits", "");
     eventually_is(&kubectl, "pod/modest", ".status.phase", "Running").await;
     assert_eq!(kubectl.pod_field("modest", ".spec.nodeName"), nodes[1]);
 
-    let fill = |folder: &Path| {
-        let full = std::fs::write(folder.join("file"), vec![1; 2 << 20]).expect_err("it is full");
+    let fill = |dir: &Path| {
+        let full = std::fs::write(dir.join("file"), vec![1; 2 << 20]).expect_err("it is full");
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     };
-    fill(&folder(nodes[0], "volumes"));
+    fill(&dir(nodes[0], "volumes"));
     kubectl.apply(&claim("small", "").replace("1Gi", "1Ki"));
     pod("late", "small", &format!("nodeSelector: {{kubernetes.io/hostname: {}}}", nodes[0]));
     kubectl.eventually_event("small", "no space left on the node's disk").await;
-    mount_disk(&folder(nodes[1], "pods"), "1m");
-    fill(&folder(nodes[1], "pods"));
+    mount_disk(&dir(nodes[1], "pods"), "1m");
+    fill(&dir(nodes[1], "pods"));
     pod("second", "fits", "");
     kubectl.eventually_event("second", "FailedMount: MountVolume.SetUp failed for volume \"data\"").await;
     kubectl.eventually_event("second", "No space left on device").await;
@@ -401,10 +401,10 @@ async fn a_postgres_database_keeps_its_data_across_pods_crashes_and_reboots() {
     let manifest = std::fs::read_to_string(checkout("samples/manifests/linux/postgres.yaml")).unwrap();
     kubectl.apply(&manifest.replace("postgres:v1", &image("postgres")));
     let query = async |kubectl: &Kubectl, query: &str| {
-        eventually(&format!("postgres answers {query}"), async || {
+        eventually(&format!("postgres responds to {query}"), async || {
             let psql = ["exec", "postgres-0", "--", "psql", "-U", "postgres", "-At", "-c", query];
-            let answer = kubectl.run(&psql);
-            if answer.code == 0 { Ok(answer.stdout) } else { Err(answer.stderr) }
+            let response = kubectl.run(&psql);
+            if response.code == 0 { Ok(response.stdout) } else { Err(response.stderr) }
         })
         .await
     };
@@ -475,20 +475,19 @@ async fn no_volume_is_lost_or_left_over_when_the_cluster_is_killed() {
         fields.sort();
         fields
     };
-    let folder = cluster.data_dir().join("nodes/naru/volumes");
-    eventually("each claim has its volume and its folder, and there are no others", async || {
+    let dir = cluster.data_dir().join("nodes/naru/volumes");
+    eventually("each claim has its volume and its directory, and there are no others", async || {
         let (claims, volumes) = (fields("pvc", "{.spec.volumeName}"), fields("pv", "{.metadata.name}"));
-        let folders = std::fs::read_dir(&folder).map_err(|error| error.to_string())?.flatten();
-        let mut folders: Vec<_> =
-            folders.map(|folder| folder.file_name().to_string_lossy().into_owned()).collect();
-        folders.sort();
+        let dirs = std::fs::read_dir(&dir).map_err(|error| error.to_string())?.flatten();
+        let mut dirs: Vec<_> = dirs.map(|dir| dir.file_name().to_string_lossy().into_owned()).collect();
+        dirs.sort();
         let phases = [fields("pvc", "{.status.phase}"), fields("pv", "{.status.phase}")].concat();
         let sizes = fields("pvc", "{.spec.resources.requests.storage}={.status.capacity.storage}");
         let is_settled = claims == volumes
-            && volumes == folders
+            && volumes == dirs
             && phases.iter().all(|phase| phase == "Bound")
             && sizes.iter().all(|size| size == "1Gi=1Gi" || size == "2Gi=2Gi");
-        let found = format!("{claims:?}\n{volumes:?}\n{folders:?}\n{phases:?}\n{sizes:?}");
+        let found = format!("{claims:?}\n{volumes:?}\n{dirs:?}\n{phases:?}\n{sizes:?}");
         if is_settled && !claims.is_empty() { Ok(()) } else { Err(found) }
     })
     .await;

@@ -77,28 +77,28 @@ pub fn add_to_linkers(
 
 /// A directory of the host.
 #[derive(Clone)]
-pub enum Folder {
+pub enum HostDir {
     /// Opened by its path when an instance needs it. Guests must not be able to replace any component of the path.
     At(PathBuf),
     /// Remains the same directory, even if it is moved or replaced. Takes a file descriptor.
-    Open(OpenFolder),
+    Open(OpenDir),
 }
 
-/// The directory of [`Folder::Open`].
+/// The directory of [`HostDir::Open`].
 #[derive(Clone)]
-pub struct OpenFolder(Dir);
+pub struct OpenDir(Dir);
 
-impl Folder {
+impl HostDir {
     /// A directory from an open handle, which need not be readable.
     pub fn open(handle: File) -> Self {
-        Self::Open(OpenFolder(Dir::new(handle, FsPerms::ReadOnly, OpenMode::READ, false)))
+        Self::Open(OpenDir(Dir::new(handle, FsPerms::ReadOnly, OpenMode::READ, false)))
     }
 
     /// A path to the directory. Valid while `self` exists.
     pub fn path(&self) -> PathBuf {
         match self {
             Self::At(path) => path.clone(),
-            Self::Open(OpenFolder(folder)) => format!("/proc/self/fd/{}", folder.dir.as_raw_fd()).into(),
+            Self::Open(OpenDir(dir)) => format!("/proc/self/fd/{}", dir.dir.as_raw_fd()).into(),
         }
     }
 
@@ -106,21 +106,21 @@ impl Folder {
         match self {
             Self::At(path) => {
                 let flags = (OFlags::PATH | OFlags::DIRECTORY).bits().cast_signed();
-                let folder = fs::OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-                Ok(Dir::new(folder, FsPerms::ReadOnly, OpenMode::READ, false))
+                let dir = fs::OpenOptions::new().read(true).custom_flags(flags).open(path)?;
+                Ok(Dir::new(dir, FsPerms::ReadOnly, OpenMode::READ, false))
             }
-            Self::Open(OpenFolder(folder)) => Ok(folder.clone()),
+            Self::Open(OpenDir(dir)) => Ok(dir.clone()),
         }
     }
 }
 
-impl From<PathBuf> for Folder {
+impl From<PathBuf> for HostDir {
     fn from(path: PathBuf) -> Self {
         Self::At(path)
     }
 }
 
-impl fmt::Debug for Folder {
+impl fmt::Debug for HostDir {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path().fmt(formatter)
     }
@@ -128,28 +128,28 @@ impl fmt::Debug for Folder {
 
 impl Mount {
     fn open(&self) -> Result<OpenMount, String> {
-        let mut folder = self.folder.dir().map_err(|error| self.failed(&error))?;
+        let mut dir = self.dir.dir().map_err(|error| self.failed(&error))?;
         if !self.read_only {
-            (folder.perms, folder.open_mode) = (FsPerms::ReadWrite, OpenMode::READ | OpenMode::WRITE);
+            (dir.perms, dir.open_mode) = (FsPerms::ReadWrite, OpenMode::READ | OpenMode::WRITE);
         }
-        Ok(OpenMount { folder, guest_path: self.guest_path.clone(), file: self.file.clone() })
+        Ok(OpenMount { dir, guest_path: self.guest_path.clone(), file: self.file.clone() })
     }
 
     fn failed(&self, error: &dyn fmt::Display) -> String {
-        format!("cannot open {} for the mount {}: {error}", self.folder.path().display(), self.guest_path)
+        format!("cannot open {} for the mount {}: {error}", self.dir.path().display(), self.guest_path)
     }
 
     /// Adds the mount to the context of a WASI 0.1 guest.
     pub fn preopen(&self, builder: &mut WasiCtxBuilder) -> Result<(), String> {
         let permissions = if self.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
-        let opened = builder.preopened_dir(self.folder.path(), &self.guest_path, permissions);
+        let opened = builder.preopened_dir(self.dir.path(), &self.guest_path, permissions);
         opened.map(drop).map_err(|error| self.failed(&error.root_cause()))
     }
 }
 
 /// An open mount, shared by instances.
 pub struct OpenMount {
-    folder: Dir,
+    dir: Dir,
     guest_path: String,
     /// The name of the file, if only a single one is mounted.
     file: Option<String>,
@@ -170,9 +170,8 @@ fn directories(guest: &mut Guest) -> wasmtime::Result<Vec<(Resource<Descriptor>,
     let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::msg)?;
     guest.mounts = Some(mounts.clone());
     let table = guest.table();
-    let handle = |mount: &OpenMount| {
-        Ok((table.push(Descriptor::Dir(mount.folder.clone()))?, mount.guest_path.clone()))
-    };
+    let handle =
+        |mount: &OpenMount| Ok((table.push(Descriptor::Dir(mount.dir.clone()))?, mount.guest_path.clone()));
     mounts.iter().map(handle).collect()
 }
 
@@ -188,11 +187,11 @@ impl preopens03::Host for &mut Guest {
     }
 }
 
-/// Translates "." to the file, if `folder` is the mount of a single file. Other paths remain as they are.
-fn mounted_file(guest: &mut Guest, folder: &Resource<Descriptor>, path: String) -> String {
+/// Translates "." to the file, if `dir` is the mount of a single file. Other paths remain as they are.
+fn mounted_file(guest: &mut Guest, dir: &Resource<Descriptor>, path: String) -> String {
     let Some(mounts) = guest.mounts.clone().filter(|_| path == ".") else { return path };
-    let Ok(Descriptor::Dir(folder)) = guest.table().get(folder) else { return path };
-    let mount = mounts.iter().find(|mount| Arc::ptr_eq(&mount.folder.dir, &folder.dir));
+    let Ok(Descriptor::Dir(dir)) = guest.table().get(dir) else { return path };
+    let mount = mounts.iter().find(|mount| Arc::ptr_eq(&mount.dir.dir, &dir.dir));
     mount.and_then(|mount| mount.file.clone()).unwrap_or(path)
 }
 
@@ -207,7 +206,7 @@ fn handle_to<E: From<io::Error>>(
     };
     let file = match &opened {
         Descriptor::File(file) => file.file.clone(),
-        Descriptor::Dir(folder) => folder.dir.clone(),
+        Descriptor::Dir(dir) => dir.dir.clone(),
     };
     let handle = guest.table().push(opened)?;
     guest.environment().open_files.add(&file);

@@ -52,12 +52,12 @@ impl OpenHow {
     }
 }
 
-/// Opens `path` relative to `folder`, and never leaves that directory.
+/// Opens `path` relative to `dir`, and never leaves that directory.
 ///
 /// # Errors
 /// [`Errno::NOTSUP`] if it is neither a regular file nor a directory.
-pub async fn open(folder: Descriptor, path: String, how: OpenHow) -> io::Result<Descriptor> {
-    let Descriptor::Dir(Dir { dir: folder, perms, .. }) = folder else { return Err(Errno::NOTDIR.into()) };
+pub async fn open(dir: Descriptor, path: String, how: OpenHow) -> io::Result<Descriptor> {
+    let Descriptor::Dir(Dir { dir, perms, .. }) = dir else { return Err(Errno::NOTDIR.into()) };
     let mode = how.mode();
     if how.sync {
         return Err(Errno::NOTSUP.into());
@@ -69,22 +69,22 @@ pub async fn open(folder: Descriptor, path: String, how: OpenHow) -> io::Result<
         return Err(Errno::PERM.into());
     }
     let opened = spawn_blocking(move || {
-        let file = open_or_create(&folder, path.into(), how)?;
-        let is_folder = file.metadata()?.is_dir();
-        io::Result::Ok((file, is_folder))
+        let file = open_or_create(&dir, path.into(), how)?;
+        let is_dir = file.metadata()?.is_dir();
+        io::Result::Ok((file, is_dir))
     });
-    let (file, is_folder) = opened.await.unwrap_or_else(|panic| Err(panic.into()))?;
-    Ok(if is_folder {
+    let (file, is_dir) = opened.await.unwrap_or_else(|panic| Err(panic.into()))?;
+    Ok(if is_dir {
         Descriptor::Dir(Dir::new(file, perms, mode, false))
     } else {
         Descriptor::File(filesystem::File::new(file, perms, mode, false))
     })
 }
 
-fn open_or_create(folder: &File, mut path: PathBuf, how: OpenHow) -> io::Result<File> {
+fn open_or_create(dir: &File, mut path: PathBuf, how: OpenHow) -> io::Result<File> {
     for _ in 0..MAX_LINKS {
         if !(how.create && how.exclusive) {
-            match find(folder, &path, how.follow) {
+            match find(dir, &path, how.follow) {
                 Err(error) if how.create && error.kind() == io::ErrorKind::NotFound => {}
                 found => return open_found(&found?, how),
             }
@@ -92,13 +92,13 @@ fn open_or_create(folder: &File, mut path: PathBuf, how: OpenHow) -> io::Result<
         // Makes a regular file, and opens nothing that is there already.
         let mut options = OpenOptions::new();
         options.read(how.mode().contains(OpenMode::READ)).write(true).create_new(true);
-        match open_below(folder, &path, &options) {
+        match open_below(dir, &path, &options) {
             Err(error) if !how.exclusive && error.kind() == io::ErrorKind::AlreadyExists => {}
             created => return created,
         }
         // Either somebody else has just created the file, or the path is a link to a missing file, which is to be
         // created.
-        if let Ok(target) = read_link(folder, &path) {
+        if let Ok(target) = read_link(dir, &path) {
             path = path.parent().unwrap_or(Path::new("")).join(target);
         }
     }
@@ -106,11 +106,11 @@ fn open_or_create(folder: &File, mut path: PathBuf, how: OpenHow) -> io::Result<
 }
 
 /// A handle to what is at `path`, which is not opened.
-fn find(folder: &File, path: &Path, follow: bool) -> io::Result<File> {
+fn find(dir: &File, path: &Path, follow: bool) -> io::Result<File> {
     let follow = if follow { FollowSymlinks::Yes } else { FollowSymlinks::No };
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(OFlags::PATH.bits().cast_signed())._cap_fs_ext_follow(follow);
-    open_below(folder, path, &options)
+    open_below(dir, path, &options)
 }
 
 fn open_found(found: &File, how: OpenHow) -> io::Result<File> {

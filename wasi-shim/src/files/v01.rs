@@ -42,7 +42,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
                 let open =
                     guest.preview1().ctx().table.iter_mut().filter(|entry| entry.is::<Descriptor>()).count();
-                if !guest.has_room_for_file(open) {
+                if !guest.has_capacity_for_file(open) {
                     return Ok(Errno::Mfile as i32);
                 }
                 if length.cast_unsigned() > MAX_PATH {
@@ -204,16 +204,16 @@ async fn open_at(
         Ok(opened) => opened,
         Err(errno) => return Ok(Err(errno)),
     };
-    let folder = context.ctx().table.get(&handle)?.clone();
-    let refused = match open(folder, path, how).await {
-        Ok(folder @ Descriptor::Dir(_)) => {
-            *context.ctx().table.get_mut(&handle)? = folder;
+    let dir = context.ctx().table.get(&handle)?.clone();
+    let refused = match open(dir, path, how).await {
+        Ok(dir @ Descriptor::Dir(_)) => {
+            *context.ctx().table.get_mut(&handle)? = dir;
             return Ok(Ok(number));
         }
         Ok(file @ Descriptor::File(_)) => {
-            let (folder, name) = STAND_IN;
-            let folder = Dir::new(File::open(folder)?, FsPerms::ReadOnly, OpenMode::READ, true);
-            *context.ctx().table.get_mut(&handle)? = Descriptor::Dir(folder);
+            let (dir, name) = STAND_IN;
+            let dir = Dir::new(File::open(dir)?, FsPerms::ReadOnly, OpenMode::READ, true);
+            *context.ctx().table.get_mut(&handle)? = Descriptor::Dir(dir);
             match open_harmless(context, number, name, flags).await? {
                 Ok((second, handle)) => {
                     *context.ctx().table.get_mut(&handle)? = file;

@@ -22,9 +22,9 @@ use super::{
 use crate::guest::Guest;
 
 type Context<'a> = StoreContextMut<'a, Guest>;
-type Answer<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
-fn answer<T>(result: FsResult<T>) -> Answer<T> {
+fn to_guest<T>(result: FsResult<T>) -> HostResult<T> {
     Ok((match result {
         Ok(value) => Ok(value),
         Err(error) => Err(error.downcast()?),
@@ -36,13 +36,13 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
     types.func_wrap_async(
         "[method]descriptor.open-at",
-        |mut store: Context<'_>, (folder, path_flags, path, open_flags, flags): Open| {
+        |mut store: Context<'_>, (dir, path_flags, path, open_flags, flags): Open| {
             Box::new(async move {
                 let guest = store.data_mut();
-                let Some(_place) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
-                let path = mounted_file(guest, &folder, path);
-                let folder = guest.table().get(&folder)?.clone();
-                let opened = open(folder, path, how(path_flags, open_flags, flags)).await;
+                let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
+                let path = mounted_file(guest, &dir, path);
+                let dir = guest.table().get(&dir)?.clone();
+                let opened = open(dir, path, how(path_flags, open_flags, flags)).await;
                 handle_to::<ErrorCode>(guest, opened)
             })
         },
@@ -50,71 +50,71 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
     types.func_wrap_async(
         "[method]descriptor.set-times-at",
-        |mut store: Context<'_>, (folder, path_flags, path, accessed, modified): Times| {
+        |mut store: Context<'_>, (dir, path_flags, path, accessed, modified): Times| {
             Box::new(async move {
                 let guest = store.data_mut();
                 if !path_flags.contains(PathFlags::SYMLINK_FOLLOW) {
                     let mut files = guest.filesystem();
-                    let set: Answer<()> =
-                        answer(files.set_times_at(folder, path_flags, path, accessed, modified).await);
+                    let set: HostResult<()> =
+                        to_guest(files.set_times_at(dir, path_flags, path, accessed, modified).await);
                     return set;
                 }
                 // wasmtime would open the file.
-                let Some(_place) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
-                let folder = guest.table().get(&folder)?.clone();
-                let opened = match open(folder, path, OpenHow { follow: true, ..OpenHow::default() }).await {
+                let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
+                let dir = guest.table().get(&dir)?.clone();
+                let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
                     Ok(opened) => guest.table().push(opened)?,
                     Err(error) => return Ok((Err(error.into()),)),
                 };
                 let same = Resource::new_borrow(opened.rep());
                 let set = HostDescriptor::set_times(&mut guest.filesystem(), same, accessed, modified).await;
                 guest.table().delete(opened)?;
-                answer(set)
+                to_guest(set)
             })
         },
     )?;
     type At = (Resource<Descriptor>, PathFlags, String);
     types.func_wrap_async(
         "[method]descriptor.stat-at",
-        |mut store: Context<'_>, (folder, flags, path): At| {
+        |mut store: Context<'_>, (dir, flags, path): At| {
             Box::new(async move {
-                let path = mounted_file(store.data_mut(), &folder, path);
-                let stat: Answer<DescriptorStat> =
-                    answer(store.data_mut().filesystem().stat_at(folder, flags, path).await);
+                let path = mounted_file(store.data_mut(), &dir, path);
+                let stat: HostResult<DescriptorStat> =
+                    to_guest(store.data_mut().filesystem().stat_at(dir, flags, path).await);
                 stat
             })
         },
     )?;
     types.func_wrap_async(
         "[method]descriptor.metadata-hash-at",
-        |mut store: Context<'_>, (folder, flags, path): At| {
+        |mut store: Context<'_>, (dir, flags, path): At| {
             Box::new(async move {
-                let path = mounted_file(store.data_mut(), &folder, path);
-                let hash: Answer<MetadataHashValue> =
-                    answer(store.data_mut().filesystem().metadata_hash_at(folder, flags, path).await);
+                let path = mounted_file(store.data_mut(), &dir, path);
+                let hash: HostResult<MetadataHashValue> =
+                    to_guest(store.data_mut().filesystem().metadata_hash_at(dir, flags, path).await);
                 hash
             })
         },
     )?;
     types.func_wrap_async(
         "[method]descriptor.read-directory",
-        |mut store: Context<'_>, (folder,): (Resource<Descriptor>,)| {
+        |mut store: Context<'_>, (dir,): (Resource<Descriptor>,)| {
             Box::new(async move {
                 let guest = store.data_mut();
-                let same = Resource::new_borrow(folder.rep());
+                let same = Resource::new_borrow(dir.rep());
                 let size = match HostDescriptor::stat(&mut guest.filesystem(), same).await {
                     Ok(stat) => stat.size.saturating_mul(LISTING),
-                    Err(error) => return answer(Err(error)),
+                    Err(error) => return to_guest(Err(error)),
                 };
                 let Some(held) = guest.environment().memory.hold(size) else {
                     return Ok((Err(ErrorCode::InsufficientMemory),));
                 };
                 let listing: FsResult<Resource<DirectoryEntryStream>> =
-                    guest.filesystem().read_directory(folder).await;
+                    guest.filesystem().read_directory(dir).await;
                 if let Ok(listing) = &listing {
                     guest.listings.insert(listing.rep(), held);
                 }
-                answer(listing)
+                to_guest(listing)
             })
         },
     )?;

@@ -36,9 +36,9 @@ use super::{
 use crate::{guest::Guest, memory::HeldMemory};
 
 type Context<'a> = StoreContextMut<'a, Guest>;
-type Answer<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
-fn answer<T>(result: FilesystemResult<T>) -> Answer<T> {
+fn to_guest<T>(result: FilesystemResult<T>) -> HostResult<T> {
     Ok((match result {
         Ok(value) => Ok(value),
         Err(error) => Err(error.downcast()?),
@@ -50,13 +50,13 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
     types.func_wrap_concurrent(
         "[method]descriptor.open-at",
-        |accessor: &Accessor<Guest>, (folder, path_flags, path, open_flags, flags): Open| {
+        |accessor: &Accessor<Guest>, (dir, path_flags, path, open_flags, flags): Open| {
             Box::pin(async move {
-                let place = accessor.with(|mut guest| guest.get().reserve_file());
-                let Some(_place) = place else { return Ok((Err(ErrorCode::Quota),)) };
-                let path = accessor.with(|mut guest| mounted_file(guest.get(), &folder, path));
-                let folder = accessor.with(|mut guest| guest.get().table().get(&folder).cloned())?;
-                let opened = open(folder, path, how(path_flags, open_flags, flags)).await;
+                let slot = accessor.with(|mut guest| guest.get().reserve_file());
+                let Some(_slot) = slot else { return Ok((Err(ErrorCode::Quota),)) };
+                let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
+                let dir = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
+                let opened = open(dir, path, how(path_flags, open_flags, flags)).await;
                 accessor.with(|mut guest| handle_to::<ErrorCode>(guest.get(), opened))
             })
         },
@@ -64,22 +64,22 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
     types.func_wrap_concurrent(
         "[method]descriptor.set-times-at",
-        |accessor: &Accessor<Guest>, (folder, path_flags, path, accessed, modified): Times| {
+        |accessor: &Accessor<Guest>, (dir, path_flags, path, accessed, modified): Times| {
             Box::pin(async move {
                 let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
                 if !path_flags.contains(PathFlags::SYMLINK_FOLLOW) {
                     let set: FilesystemResult<()> =
                         <WasiFilesystem as HostDescriptorWithStore<Guest>>::set_times_at(
-                            &files, folder, path_flags, path, accessed, modified,
+                            &files, dir, path_flags, path, accessed, modified,
                         )
                         .await;
-                    return answer(set);
+                    return to_guest(set);
                 }
                 // wasmtime would open the file.
-                let place = accessor.with(|mut guest| guest.get().reserve_file());
-                let Some(_place) = place else { return Ok((Err(ErrorCode::Quota),)) };
-                let folder = accessor.with(|mut guest| guest.get().table().get(&folder).cloned())?;
-                let opened = match open(folder, path, OpenHow { follow: true, ..OpenHow::default() }).await {
+                let slot = accessor.with(|mut guest| guest.get().reserve_file());
+                let Some(_slot) = slot else { return Ok((Err(ErrorCode::Quota),)) };
+                let dir = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
+                let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
                     Ok(opened) => accessor.with(|mut guest| guest.get().table().push(opened))?,
                     Err(error) => return Ok((Err(error.into()),)),
                 };
@@ -90,45 +90,45 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                     )
                     .await;
                 accessor.with(|mut guest| guest.get().table().delete(opened))?;
-                answer(set)
+                to_guest(set)
             })
         },
     )?;
     type At = (Resource<Descriptor>, PathFlags, String);
     types.func_wrap_concurrent(
         "[method]descriptor.stat-at",
-        |accessor: &Accessor<Guest>, (folder, flags, path): At| {
+        |accessor: &Accessor<Guest>, (dir, flags, path): At| {
             Box::pin(async move {
-                let path = accessor.with(|mut guest| mounted_file(guest.get(), &folder, path));
+                let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
                 let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
                 let stat: FilesystemResult<DescriptorStat> =
-                    <WasiFilesystem as HostDescriptorWithStore<Guest>>::stat_at(&files, folder, flags, path)
+                    <WasiFilesystem as HostDescriptorWithStore<Guest>>::stat_at(&files, dir, flags, path)
                         .await;
-                answer(stat)
+                to_guest(stat)
             })
         },
     )?;
     types.func_wrap_concurrent(
         "[method]descriptor.metadata-hash-at",
-        |accessor: &Accessor<Guest>, (folder, flags, path): At| {
+        |accessor: &Accessor<Guest>, (dir, flags, path): At| {
             Box::pin(async move {
-                let path = accessor.with(|mut guest| mounted_file(guest.get(), &folder, path));
+                let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
                 let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
                 let hash: FilesystemResult<MetadataHashValue> =
                     <WasiFilesystem as HostDescriptorWithStore<Guest>>::metadata_hash_at(
-                        &files, folder, flags, path,
+                        &files, dir, flags, path,
                     )
                     .await;
-                answer(hash)
+                to_guest(hash)
             })
         },
     )?;
     type Entries = (StreamReader<DirectoryEntry>, FutureReader<Result<(), ErrorCode>>);
     types.func_wrap(
         "[method]descriptor.read-directory",
-        |mut store: Context<'_>, (folder,): (Resource<Descriptor>,)| -> wasmtime::Result<(Entries,)> {
+        |mut store: Context<'_>, (dir,): (Resource<Descriptor>,)| -> wasmtime::Result<(Entries,)> {
             let (done, result) = oneshot::channel();
-            let entries = match Listing::begin(store.data_mut(), &folder)? {
+            let entries = match Listing::begin(store.data_mut(), &dir)? {
                 Ok(state) => StreamReader::new(&mut store, Listing { state, done: Some(done) })?,
                 Err(error) => {
                     let _ = done.send(Err(error));
@@ -145,11 +145,11 @@ define_how!();
 /// A directory that a guest is reading. wasmtime's implementation would block a thread until the guest has read all
 /// names.
 struct Listing {
-    state: State,
+    state: ReadDirState,
     done: Option<oneshot::Sender<Result<(), ErrorCode>>>,
 }
 
-enum State {
+enum ReadDirState {
     Reading(JoinHandle<io::Result<Vec<DirectoryEntry>>>, Option<HeldMemory>),
     Read(
         vec::IntoIter<DirectoryEntry>,
@@ -158,20 +158,23 @@ enum State {
 }
 
 impl Listing {
-    fn begin(guest: &mut Guest, folder: &Resource<Descriptor>) -> wasmtime::Result<Result<State, ErrorCode>> {
-        let Descriptor::Dir(folder) = guest.table().get(folder)? else {
+    fn begin(
+        guest: &mut Guest,
+        dir: &Resource<Descriptor>,
+    ) -> wasmtime::Result<Result<ReadDirState, ErrorCode>> {
+        let Descriptor::Dir(dir) = guest.table().get(dir)? else {
             return Ok(Err(ErrorCode::NotDirectory));
         };
-        let folder = folder.dir.clone();
-        let size = folder.metadata().map_or(0, |folder| folder.len()).saturating_mul(LISTING);
+        let dir = dir.dir.clone();
+        let size = dir.metadata().map_or(0, |dir| dir.len()).saturating_mul(LISTING);
         let Some(held) = guest.environment().memory.hold(size) else {
             return Ok(Err(ErrorCode::InsufficientMemory));
         };
         let read = spawn_blocking(move || {
-            let entries = fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd()))?;
+            let entries = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?;
             entries.map(|found| entry(&found?)).collect()
         });
-        Ok(Ok(State::Reading(read, Some(held))))
+        Ok(Ok(ReadDirState::Reading(read, Some(held))))
     }
 
     fn end(&mut self, result: Result<(), ErrorCode>) -> Poll<wasmtime::Result<StreamResult>> {
@@ -208,14 +211,14 @@ impl StreamProducer<Guest> for Listing {
         mut destination: Destination<'a, Self::Item, Self::Buffer>,
         finish: bool,
     ) -> Poll<wasmtime::Result<StreamResult>> {
-        if let State::Reading(reading, held) = &mut self.state {
+        if let ReadDirState::Reading(reading, held) = &mut self.state {
             let read = match Pin::new(reading).poll(context) {
                 Poll::Pending if finish => return Poll::Ready(Ok(StreamResult::Cancelled)),
                 read => ready!(read),
             };
             let held = held.take();
             match read.unwrap_or_else(|panic| Err(panic.into())) {
-                Ok(entries) => self.state = State::Read(entries.into_iter(), held),
+                Ok(entries) => self.state = ReadDirState::Read(entries.into_iter(), held),
                 Err(error) => return self.end(Err(error.into())),
             }
         }
@@ -223,7 +226,7 @@ impl StreamProducer<Guest> for Listing {
         if destination.remaining(&mut store) == Some(0) {
             return Poll::Ready(Ok(StreamResult::Completed));
         }
-        let State::Read(entries, _) = &mut self.state else { unreachable!("read above") };
+        let ReadDirState::Read(entries, _) = &mut self.state else { unreachable!("read above") };
         match entries.next() {
             Some(entry) => {
                 destination.set_buffer(Some(entry));

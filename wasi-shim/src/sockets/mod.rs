@@ -39,7 +39,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>, engine_kind: EngineKind) -> was
 }
 
 /// Why an address cannot be used with a socket.
-enum Refusal {
+enum AddressError {
     /// The address is of the wrong family, or cannot be an address of this socket.
     Invalid,
     /// The address belongs to another host.
@@ -53,16 +53,16 @@ fn own_address(
     network: &dyn PodNetwork,
     is_ipv6: bool,
     wanted: SocketAddr,
-) -> Result<(SocketAddr, Name), Refusal> {
+) -> Result<(SocketAddr, Name), AddressError> {
     let wanted = of_family(is_ipv6, wanted)?;
     if is_for_many(wanted.ip()) {
-        return Err(Refusal::Invalid);
+        return Err(AddressError::Invalid);
     }
     let pod = network.address();
     let is_localhost = is_localhost(wanted.ip());
     let is_own = wanted.ip() == pod || wanted.ip().is_unspecified() || is_localhost;
     if !is_own || pod.is_ipv6() != is_ipv6 && !pod.is_ipv4() {
-        return Err(Refusal::NotOwn);
+        return Err(AddressError::NotOwn);
     }
     let name = Name { is_localhost, is_ipv6: is_ipv6 && pod.is_ipv4() };
     let real = match network.namespace() {
@@ -79,34 +79,34 @@ async fn remote_address(
     protocol: Protocol,
     is_ipv6: bool,
     wanted: SocketAddr,
-) -> Result<(SocketAddr, Name), Refusal> {
+) -> Result<(SocketAddr, Name), AddressError> {
     let wanted = of_family(is_ipv6, wanted)?;
     let (network, is_datagram) = (&environment.network, protocol == Protocol::Udp);
     if wanted.ip().is_unspecified() || wanted.port() == 0 || !is_datagram && is_for_many(wanted.ip()) {
-        return Err(Refusal::Invalid);
+        return Err(AddressError::Invalid);
     }
     let (is_localhost, pod) = (is_localhost(wanted.ip()), network.address());
-    let asked = if is_localhost { SocketAddr::new(pod, wanted.port()) } else { wanted };
+    let requested = if is_localhost { SocketAddr::new(pod, wanted.port()) } else { wanted };
     let remote = match network.namespace() {
         Some(_) if is_localhost => SocketAddr::new(localhost(pod), wanted.port()),
-        _ => network.connect(protocol, asked).await.map_err(Refusal::Network)?,
+        _ => network.connect(protocol, requested).await.map_err(AddressError::Network)?,
     };
     if is_datagram && remote.is_ipv6() && pod.is_ipv4() {
-        return Err(Refusal::Unreachable);
+        return Err(AddressError::Unreachable);
     }
     Ok((remote, Name { is_localhost, is_ipv6: is_ipv6 && remote.is_ipv4() }))
 }
 
 /// Checks the family of an address. IPv6 sockets are shown IPv4 addresses as mapped ones (see `names`), and can use
 /// these again. A mapped `127.0.0.1` belongs to neither family.
-fn of_family(is_ipv6: bool, address: SocketAddr) -> Result<SocketAddr, Refusal> {
+fn of_family(is_ipv6: bool, address: SocketAddr) -> Result<SocketAddr, AddressError> {
     let mapped = match address.ip() {
         IpAddr::V6(address) => address.to_ipv4_mapped(),
         IpAddr::V4(_) => None,
     };
     match mapped {
-        _ if address.is_ipv6() != is_ipv6 => Err(Refusal::Invalid),
-        Some(Ipv4Addr::LOCALHOST) => Err(Refusal::Invalid),
+        _ if address.is_ipv6() != is_ipv6 => Err(AddressError::Invalid),
+        Some(Ipv4Addr::LOCALHOST) => Err(AddressError::Invalid),
         Some(mapped) => Ok(SocketAddr::new(mapped.into(), address.port())),
         None => Ok(address),
     }

@@ -31,7 +31,7 @@ use wasmtime_wasi::{
 };
 
 use super::{
-    Key, Name, Refusal, copy_options, is_localhost, is_valid_name, own_address, remote_address, resolve,
+    AddressError, Key, Name, copy_options, is_localhost, is_valid_name, own_address, remote_address, resolve,
     source_address,
 };
 use crate::{
@@ -42,7 +42,7 @@ use crate::{
 
 type Context<'a> = StoreContextMut<'a, Guest>;
 /// The result of a function of the interface.
-type Answer<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     tcp(&mut linker.instance("wasi:sockets/tcp@0.2.12")?)?;
@@ -51,7 +51,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     create.func_wrap("create-tcp-socket", |mut store: Context<'_>, (family,): (IpAddressFamily,)| {
         counted(&mut store, |guest| {
             let network = guest.environment().network.clone();
-            answer(create_socket(&*network, || guest.sockets().create_tcp_socket(family))?)
+            to_guest(create_socket(&*network, || guest.sockets().create_tcp_socket(family))?)
         })
     })?;
     let mut create = linker.instance("wasi:sockets/udp-create-socket@0.2.12")?;
@@ -75,14 +75,14 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                     let name = Name { is_ipv6: is_other, is_localhost: false };
                     guest.names.set(Key::Udp(socket.rep()), name);
                 }
-                uncount_failure(guest, answer(created))
+                uncount_failure(guest, to_guest(created))
             })
         },
     )?;
     name_lookup(&mut linker.instance("wasi:sockets/ip-name-lookup@0.2.12")?)
 }
 
-fn answer<T>(result: SocketResult<T>) -> Answer<T> {
+fn to_guest<T>(result: SocketResult<T>) -> HostResult<T> {
     Ok((match result {
         Ok(value) => Ok(value),
         Err(error) => Err(error.downcast()?),
@@ -90,7 +90,7 @@ fn answer<T>(result: SocketResult<T>) -> Answer<T> {
 }
 
 /// Creates a socket, if the container may have another one.
-fn counted<T>(store: &mut Context<'_>, make: impl FnOnce(&mut Guest) -> Answer<T>) -> Answer<T> {
+fn counted<T>(store: &mut Context<'_>, make: impl FnOnce(&mut Guest) -> HostResult<T>) -> HostResult<T> {
     if !store.data_mut().open_socket() {
         return Ok((Err(ErrorCode::NewSocketLimit),));
     }
@@ -98,19 +98,19 @@ fn counted<T>(store: &mut Context<'_>, make: impl FnOnce(&mut Guest) -> Answer<T
     uncount_failure(store.data_mut(), made)
 }
 
-fn uncount_failure<T>(guest: &mut Guest, made: Answer<T>) -> Answer<T> {
+fn uncount_failure<T>(guest: &mut Guest, made: HostResult<T>) -> HostResult<T> {
     if !matches!(made, Ok((Ok(_),))) {
         guest.close_socket();
     }
     made
 }
 
-fn code(refusal: &Refusal) -> ErrorCode {
-    match refusal {
-        Refusal::Invalid => ErrorCode::InvalidArgument,
-        Refusal::NotOwn => ErrorCode::AddressNotBindable,
-        Refusal::Unreachable => ErrorCode::RemoteUnreachable,
-        Refusal::Network(error) => code_of(error),
+fn code(rejection: &AddressError) -> ErrorCode {
+    match rejection {
+        AddressError::Invalid => ErrorCode::InvalidArgument,
+        AddressError::NotOwn => ErrorCode::AddressNotBindable,
+        AddressError::Unreachable => ErrorCode::RemoteUnreachable,
+        AddressError::Network(error) => code_of(error),
     }
 }
 
@@ -269,8 +269,8 @@ fn of_both_kinds<S: Socket>(linker: &mut LinkerInstance<'_, Guest>, kind: &str) 
                 let guest = store.data_mut();
                 let is_ipv6 = is_ipv6(guest, &socket)?;
                 match own_address(&*guest.environment().network, is_ipv6, address.into()) {
-                    Ok(own) => answer(bind_as(guest, &socket, &network, own)),
-                    Err(refusal) => Ok((Err(code(&refusal)),)),
+                    Ok(own) => to_guest(bind_as(guest, &socket, &network, own)),
+                    Err(rejection) => Ok((Err(code(&rejection)),)),
                 }
             })
         },
@@ -278,12 +278,12 @@ fn of_both_kinds<S: Socket>(linker: &mut LinkerInstance<'_, Guest>, kind: &str) 
     linker.func_wrap(&method("local-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let guest = store.data_mut();
         let (name, real) = (name_of(guest, &socket), S::local(guest, &socket));
-        answer(real.map(|real| told(name, guest, real)))
+        to_guest(real.map(|real| told(name, guest, real)))
     })?;
     linker.func_wrap(&method("remote-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let guest = store.data_mut();
         let (name, real) = (name_of(guest, &socket), S::remote(guest, &socket));
-        answer(real.map(|real| told(name, guest, real)))
+        to_guest(real.map(|real| told(name, guest, real)))
     })?;
     linker.func_wrap(&method("address-family"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let is_ipv6 = is_ipv6(store.data_mut(), &socket)?;
@@ -312,7 +312,7 @@ fn tcp(tcp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                 let (remote, name) =
                     match remote_address(&environment, Protocol::Tcp, is_ipv6, address.into()).await {
                         Ok(remote) => remote,
-                        Err(refusal) => return Ok((Err(code(&refusal)),)),
+                        Err(rejection) => return Ok((Err(code(&rejection)),)),
                     };
                 let is_bound = TcpSocket::local(guest, &socket).is_ok();
                 if let Some(source) = source_address(&*environment.network, remote).filter(|_| !is_bound) {
@@ -321,14 +321,14 @@ fn tcp(tcp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                         let _ = HostTcpSocket::finish_bind(&mut guest.sockets(), again(&socket));
                     }
                 }
-                answer(guest.sockets().start_connect(socket, network, remote.into()))
+                to_guest(guest.sockets().start_connect(socket, network, remote.into()))
             })
         },
     )?;
     type Accepted = (Resource<TcpSocket>, Resource<DynInputStream>, Resource<DynOutputStream>);
     tcp.func_wrap(
         "[method]tcp-socket.accept",
-        |mut store: Context<'_>, (socket,): (Resource<TcpSocket>,)| -> Answer<Accepted> {
+        |mut store: Context<'_>, (socket,): (Resource<TcpSocket>,)| -> HostResult<Accepted> {
             let guest = store.data_mut();
             let name = name_of(guest, &socket);
             // Already counted when it was accepted (see `guest`).
@@ -336,7 +336,7 @@ fn tcp(tcp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             if let Ok((connection, ..)) = &accepted {
                 guest.names.set(TcpSocket::key(connection), name);
             }
-            answer(accepted)
+            to_guest(accepted)
         },
     )?;
     Ok(())
@@ -356,27 +356,27 @@ fn udp(udp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             }
             let remote = match remote_or_none(&environment, name, remote).await {
                 Ok(remote) => remote,
-                Err(refusal) => return Ok((Err(code(&refusal)),)),
+                Err(rejection) => return Ok((Err(code(&rejection)),)),
             };
             let streams: SocketResult<Streams> = guest.sockets().stream(socket, remote).await;
             if let Ok((incoming, outgoing)) = &streams {
                 guest.names.set(Key::Datagrams(incoming.rep()), name);
                 guest.names.set(Key::Datagrams(outgoing.rep()), name);
             }
-            answer(streams)
+            to_guest(streams)
         })
     })?;
     type Receive = (Resource<IncomingDatagramStream>, u64);
     udp.func_wrap(
         "[method]incoming-datagram-stream.receive",
-        |mut store: Context<'_>, (stream, most): Receive| -> Answer<Vec<IncomingDatagram>> {
+        |mut store: Context<'_>, (stream, most): Receive| -> HostResult<Vec<IncomingDatagram>> {
             let guest = store.data_mut();
             let name = guest.names.of(Key::Datagrams(stream.rep()));
             let mut received = HostIncomingDatagramStream::receive(&mut guest.sockets(), stream, most);
             for datagram in received.iter_mut().flatten() {
                 datagram.remote_address = told(name, guest, datagram.remote_address);
             }
-            answer(received)
+            to_guest(received)
         },
     )?;
     type Send = (Resource<OutgoingDatagramStream>, Vec<OutgoingDatagram>);
@@ -390,10 +390,10 @@ fn udp(udp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                 for datagram in &mut datagrams {
                     match remote_or_none(&environment, name, datagram.remote_address).await {
                         Ok(remote) => datagram.remote_address = remote,
-                        Err(refusal) => return Ok((Err(code(&refusal)),)),
+                        Err(rejection) => return Ok((Err(code(&rejection)),)),
                     }
                 }
-                answer(HostOutgoingDatagramStream::send(&mut guest.sockets(), stream, datagrams))
+                to_guest(HostOutgoingDatagramStream::send(&mut guest.sockets(), stream, datagrams))
             })
         },
     )?;
@@ -405,7 +405,7 @@ async fn remote_or_none(
     environment: &Environment,
     name: Name,
     remote: Option<IpSocketAddress>,
-) -> Result<Option<IpSocketAddress>, Refusal> {
+) -> Result<Option<IpSocketAddress>, AddressError> {
     let Some(remote) = remote else { return Ok(None) };
     let (remote, _) = remote_address(environment, Protocol::Udp, name.is_ipv6, remote.into()).await?;
     Ok(Some(remote.into()))
@@ -439,7 +439,9 @@ fn name_lookup(lookup: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     })?;
     lookup.func_wrap(
         "resolve-addresses",
-        |mut store: Context<'_>, (_network, name): (Resource<Network>, String)| -> Answer<Resource<Lookup>> {
+        |mut store: Context<'_>,
+         (_network, name): (Resource<Network>, String)|
+         -> HostResult<Resource<Lookup>> {
             if !is_valid_name(&name) {
                 return Ok((Err(ErrorCode::InvalidArgument),));
             }
@@ -450,7 +452,7 @@ fn name_lookup(lookup: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     )?;
     lookup.func_wrap(
         "[method]resolve-address-stream.resolve-next-address",
-        |mut store: Context<'_>, (stream,): (Resource<Lookup>,)| -> Answer<Option<IpAddress>> {
+        |mut store: Context<'_>, (stream,): (Resource<Lookup>,)| -> HostResult<Option<IpAddress>> {
             let lookup = store.data_mut().sockets().table.get_mut(&stream)?;
             let _ = lookup.ready().now_or_never();
             Ok((match lookup {

@@ -22,7 +22,7 @@ use wasmtime_wasi::{
 };
 
 use super::{
-    Key, Name, Refusal, any, copy_options, is_valid_name, own_address, remote_address, resolve,
+    AddressError, Key, Name, any, copy_options, is_valid_name, own_address, remote_address, resolve,
     source_address,
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
 };
 
 type Context<'a> = StoreContextMut<'a, Guest>;
-type Answer<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     ip_name_lookup::add_to_linker::<Guest, Names>(linker, |guest| guest)?;
@@ -43,26 +43,26 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     udp(&mut types)
 }
 
-fn answer<T>(result: SocketResult<T>) -> Answer<T> {
+fn to_guest<T>(result: SocketResult<T>) -> HostResult<T> {
     Ok((match result {
         Ok(value) => Ok(value),
         Err(error) => Err(error.downcast()?),
     },))
 }
 
-fn too_many<T>() -> Answer<T> {
+fn too_many<T>() -> HostResult<T> {
     Ok((Err(ErrorCode::Other(Some("the container has too many sockets open".into()))),))
 }
 
-fn code(refusal: &Refusal) -> ErrorCode {
-    match refusal {
-        Refusal::Invalid => ErrorCode::InvalidArgument,
-        Refusal::NotOwn => ErrorCode::AddressNotBindable,
-        Refusal::Unreachable => ErrorCode::RemoteUnreachable,
-        Refusal::Network(NetworkError::Denied(_)) => ErrorCode::AccessDenied,
-        Refusal::Network(NetworkError::Refused(_)) => ErrorCode::ConnectionRefused,
-        Refusal::Network(NetworkError::TimedOut(_)) => ErrorCode::Timeout,
-        Refusal::Network(error) => ErrorCode::Other(Some(error.to_string())),
+fn code(rejection: &AddressError) -> ErrorCode {
+    match rejection {
+        AddressError::Invalid => ErrorCode::InvalidArgument,
+        AddressError::NotOwn => ErrorCode::AddressNotBindable,
+        AddressError::Unreachable => ErrorCode::RemoteUnreachable,
+        AddressError::Network(NetworkError::Denied(_)) => ErrorCode::AccessDenied,
+        AddressError::Network(NetworkError::Refused(_)) => ErrorCode::ConnectionRefused,
+        AddressError::Network(NetworkError::TimedOut(_)) => ErrorCode::Timeout,
+        AddressError::Network(error) => ErrorCode::Other(Some(error.to_string())),
     }
 }
 
@@ -204,11 +204,11 @@ fn bind_as<S: Socket>(
     Ok(())
 }
 
-fn bind<S: Socket>(guest: &mut Guest, socket: &Resource<S>, address: IpSocketAddress) -> Answer<()> {
+fn bind<S: Socket>(guest: &mut Guest, socket: &Resource<S>, address: IpSocketAddress) -> HostResult<()> {
     let is_ipv6 = is_ipv6(guest, socket)?;
     match own_address(&*guest.environment().network, is_ipv6, address.into()) {
-        Ok((real, name)) => answer(bind_as(guest, socket, real, name)),
-        Err(refusal) => Ok((Err(code(&refusal)),)),
+        Ok((real, name)) => to_guest(bind_as(guest, socket, real, name)),
+        Err(rejection) => Ok((Err(code(&rejection)),)),
     }
 }
 
@@ -228,9 +228,9 @@ fn told<S: Socket>(
     guest: &mut Guest,
     socket: &Resource<S>,
     real: SocketResult<IpSocketAddress>,
-) -> Answer<IpSocketAddress> {
+) -> HostResult<IpSocketAddress> {
     let (name, pod) = (S::name(guest, socket), guest.environment().network.address());
-    answer(real.map(|real| name.told(pod, real.into()).into()))
+    to_guest(real.map(|real| name.told(pod, real.into()).into()))
 }
 
 fn of_both_kinds<S: Socket>(types: &mut LinkerInstance<'_, Guest>, kind: &str) -> wasmtime::Result<()> {
@@ -276,7 +276,7 @@ async fn lead<S: Socket>(
             accessor.with(|mut guest| bind_source(guest.get(), socket, remote, name));
             Ok(remote)
         }
-        Err(refusal) => Err(code(&refusal)),
+        Err(rejection) => Err(code(&rejection)),
     })
 }
 
@@ -293,7 +293,7 @@ fn tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             if created.is_err() {
                 store.data_mut().close_socket();
             }
-            answer(created)
+            to_guest(created)
         },
     )?;
     types.func_wrap_concurrent(
@@ -305,11 +305,11 @@ fn tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     Err(error) => return Ok((Err(error),)),
                 };
                 let sockets = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                answer(WasiSockets::connect(&sockets, socket, remote.into()).await)
+                to_guest(WasiSockets::connect(&sockets, socket, remote.into()).await)
             })
         },
     )?;
-    type Listening = Answer<StreamReader<Resource<TcpSocket>>>;
+    type Listening = HostResult<StreamReader<Resource<TcpSocket>>>;
     types.func_wrap_async(
         "[method]tcp-socket.listen",
         |mut store: Context<'_>, (socket,): (Resource<TcpSocket>,)| {
@@ -329,7 +329,7 @@ fn tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     guest.names.set(listener, name);
                 }
                 let access = Access::<Guest, WasiSockets>::new(store, Guest::sockets);
-                let listening: Listening = answer(WasiSockets::listen(access, socket).await);
+                let listening: Listening = to_guest(WasiSockets::listen(access, socket).await);
                 listening
             })
         },
@@ -360,7 +360,7 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     }
                     Err(_) => guest.close_socket(),
                 }
-                answer(created)
+                to_guest(created)
             })
         },
     )?;
@@ -377,9 +377,9 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                             let known = UdpSocket::name(guest, &socket);
                             guest.names.set(Key::Udp(socket.rep()), Name { is_localhost: true, ..known });
                         }
-                        answer(HostUdpSocket::connect(&mut guest.sockets(), socket, remote.into()).await)
+                        to_guest(HostUdpSocket::connect(&mut guest.sockets(), socket, remote.into()).await)
                     }
-                    Err(refusal) => Ok((Err(code(&refusal)),)),
+                    Err(rejection) => Ok((Err(code(&rejection)),)),
                 }
             })
         },
@@ -397,7 +397,7 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     },
                 };
                 let sockets = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                answer(
+                to_guest(
                     <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&sockets, socket, data, address)
                         .await,
                 )
@@ -413,7 +413,7 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     <WasiSockets as HostUdpSocketWithStore<Guest>>::receive(&sockets, again(&socket)).await;
                 let (data, from) = match received {
                     Ok(received) => received,
-                    Err(error) => return answer(Err(error)),
+                    Err(error) => return to_guest(Err(error)),
                 };
                 let (from,) = accessor.with(|mut guest| told(guest.get(), &socket, Ok(from)))?;
                 Ok((from.map(|from| (data, from)),))

@@ -10,16 +10,16 @@ use crate::{
 };
 
 pub fn add_to_linker(linker: &mut Linker<Guest>, engine_kind: EngineKind) -> wasmtime::Result<()> {
-    v02::add_to_linker::<Guest, Shared>(linker, shared)?;
+    v02::add_to_linker::<Guest, HasEnvironment>(linker, shared)?;
     if engine_kind.is_concurrent() {
-        v03::add_to_linker::<Guest, Shared>(linker, shared)?;
+        v03::add_to_linker::<Guest, HasEnvironment>(linker, shared)?;
     }
     Ok(())
 }
 
-struct Shared;
+struct HasEnvironment;
 
-impl HasData for Shared {
+impl HasData for HasEnvironment {
     type Data<'a> = &'a Environment;
 }
 

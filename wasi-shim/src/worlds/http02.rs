@@ -48,17 +48,17 @@ pub async fn call(
 ) -> wasmtime::Result<()> {
     let mut http = store.data_mut().http();
     let request = http.new_incoming_request(Scheme::Http, request)?;
-    let has_answered = Arc::new(AtomicBool::new(false));
-    let (respond, answered) = (respond.take(), has_answered.clone());
+    let has_responded = Arc::new(AtomicBool::new(false));
+    let (respond, responded) = (respond.take(), has_responded.clone());
     let out = http.new_response_outparam_from_callback(move |response| {
-        answered.store(true, Relaxed);
+        responded.store(true, Relaxed);
         if let Some(respond) = respond {
             respond.send(response.map_err(|code| GuestError::Code(format!("{code:?}"))));
         }
     })?;
     without_budget(proxy.wasi_http_incoming_handler().call_handle(store, request, out)).await?;
     // The guest may have kept the `response-outparam`. The client would then wait as long as the instance exists.
-    wasmtime::ensure!(has_answered.load(Relaxed), "the guest returned without a response");
+    wasmtime::ensure!(has_responded.load(Relaxed), "the guest returned without a response");
     Ok(())
 }
 

@@ -112,7 +112,7 @@ async fn a_mount_that_does_not_exist_is_an_error_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_command_that_waits_ends_at_once_when_asked_to() {
+async fn a_command_that_waits_exits_at_once_when_told_to() {
     let node = Node::new();
     let (container, _) = node.start(node.wat(SLEEPS).await, |_| {}).await;
     let started = Instant::now();
@@ -140,7 +140,7 @@ async fn dropping_the_last_handle_kills_the_guest() {
     let (container, _) = node.start(module.clone(), |_| {}).await;
     let refused =
         Container::start(&node.engine, spec(module.clone(), Log::default().into())).await.err().unwrap();
-    assert_eq!(refused, "the node has no room for another wasm instance");
+    assert_eq!(refused, "the node has no capacity for another wasm instance");
     drop(container);
     within(async {
         while Container::start(&node.engine, spec(module.clone(), Log::default().into())).await.is_err() {

@@ -99,8 +99,8 @@ pub fn spec(module: Arc<Module>, log: Arc<Log>) -> ContainerSpec {
     }
 }
 
-pub fn mount(folder: impl Into<PathBuf>, guest_path: &str, read_only: bool) -> Mount {
-    Mount { folder: folder.into().into(), file: None, guest_path: guest_path.into(), read_only }
+pub fn mount(dir: impl Into<PathBuf>, guest_path: &str, read_only: bool) -> Mount {
+    Mount { dir: dir.into().into(), file: None, guest_path: guest_path.into(), read_only }
 }
 
 pub async fn within<T>(future: impl Future<Output = T>) -> T {

@@ -20,7 +20,7 @@ fn node(harden: bool, max_instances: u32) -> Node {
 }
 
 /// The number of engines for which a module was compiled.
-fn machines(node: &Node) -> usize {
+fn engine_count(node: &Node) -> usize {
     let files = fs::read_dir(node.dir.path().join("cache")).unwrap();
     files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|end| end == "cwasm")).count()
 }
@@ -92,7 +92,7 @@ async fn a_service_with_long_requests_moves_to_optimized_code() {
         for _ in 0..300 {
             assert_eq!(get(&container, "/").await.0, 200);
         }
-        if machines(&node) == 1 {
+        if engine_count(&node) == 1 {
             break (node, container, module);
         }
         // While other processes use the caches of a busy host, short requests can take long, but not always.
@@ -103,7 +103,7 @@ async fn a_service_with_long_requests_moves_to_optimized_code() {
     for _ in 0..400 {
         assert_eq!(get(&container, "/compute/1000000").await, expected);
     }
-    eventually("it moves", || machines(&node) == 2).await;
+    eventually("it moves", || engine_count(&node) == 2).await;
     for _ in 0..50 {
         assert_eq!(get(&container, "/compute/1000000").await, expected);
     }
@@ -116,7 +116,7 @@ async fn a_service_beyond_the_instance_pool_moves_to_another_engine() {
     let slow = || get(&container, "/compute/20000000");
     let (one, two, three) = tokio::join!(slow(), slow(), slow());
     assert!(one.0 == 200 && one == two && two == three);
-    eventually("it moves", || machines(&node) == 2).await;
+    eventually("it moves", || engine_count(&node) == 2).await;
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn reused_instances_and_hardened_guests_use_one_engine() {
         for _ in 0..130 {
             assert_eq!(get(&container, "/compute/1000000").await.0, 200);
         }
-        assert_eq!(machines(&node), 1);
+        assert_eq!(engine_count(&node), 1);
     }
 }
 
@@ -158,7 +158,7 @@ async fn a_large_service_starts_with_baseline_code_and_moves_to_optimized_code()
         fs::write(&path, large(name)).unwrap();
         let load = || node.engine.load(&path, "sha256:l", reuse);
         let hasty = load().await.unwrap();
-        assert_eq!(machines(&node), 1, "{name}");
+        assert_eq!(engine_count(&node), 1, "{name}");
         let (container, _) = node.start(hasty.clone(), |spec| spec.reuse = reuse).await;
         assert_eq!(get(&container, "/").await.0, 200, "{name}");
         let better = within(async {
@@ -174,6 +174,6 @@ async fn a_large_service_starts_with_baseline_code_and_moves_to_optimized_code()
         assert_eq!(get(&container, "/").await.0, 200, "{name}");
         let (container, _) = node.start(better, |spec| spec.reuse = reuse).await;
         assert_eq!(get(&container, "/").await.0, 200, "{name}");
-        assert_eq!(machines(&node), 2, "{name}");
+        assert_eq!(engine_count(&node), 2, "{name}");
     }
 }

@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use naru_wasi_shim::{Folder, LogStream, Mount};
+use naru_wasi_shim::{HostDir, LogStream, Mount};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, makedev, mknodat, renameat_with};
 
 use crate::common::{Node, get, mount, within};
@@ -26,16 +26,16 @@ fn volume(node: &Node) -> std::path::PathBuf {
     volume
 }
 
-fn alone(folder: &Path, file: &str, guest_path: &str) -> Mount {
-    Mount { file: Some(file.into()), ..mount(folder, guest_path, true) }
+fn alone(dir: &Path, file: &str, guest_path: &str) -> Mount {
+    Mount { file: Some(file.into()), ..mount(dir, guest_path, true) }
 }
 
 #[tokio::test]
-async fn a_mounted_folder_stays_the_same_when_its_path_is_replaced() {
+async fn a_mounted_directory_stays_the_same_when_its_path_is_replaced() {
     let node = Node::new();
     let volume = volume(&node);
-    let folder = Folder::open(fs::File::open(&volume).unwrap());
-    let mounted = Mount { folder, file: None, guest_path: "/m".into(), read_only: false };
+    let dir = HostDir::open(fs::File::open(&volume).unwrap());
+    let mounted = Mount { dir, file: None, guest_path: "/m".into(), read_only: false };
     let (container, _) = node.start(node.guest("service02").await, |spec| spec.mounts = vec![mounted]).await;
     assert_eq!(get(&container, "/read-file/m/one").await, (200, "one".into()));
 
@@ -107,12 +107,12 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
         let (service, log) = node.start(node.guest(name).await, |spec| spec.mounts = mounts.clone()).await;
         // The files of an instance are closed when it exits.
         for _ in 0..2 {
-            let (status, answer) = get(&service, "/files").await;
-            let (open, error) = answer.split_once(' ').unwrap();
+            let (status, response) = get(&service, "/files").await;
+            let (open, error) = response.split_once(' ').unwrap();
             let open: u32 = open.parse().unwrap();
             assert!(
                 status == 200 && (1000..=1024).contains(&open) && error.to_lowercase().contains("quota"),
-                "{name}: {answer}"
+                "{name}: {response}"
             );
         }
         let told = log.text();
@@ -136,7 +136,7 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
 }
 
 #[tokio::test]
-async fn unfinished_folder_reads_block_no_threads() {
+async fn unfinished_directory_reads_block_no_threads() {
     let node = Node::new();
     let mounts = vec![mount(volume(&node), "/data", false)];
     let (service, _) = node.start(node.guest("service03").await, |spec| spec.mounts = mounts).await;
@@ -194,9 +194,9 @@ async fn guests_open_no_fifos_and_devices() {
             assert_eq!(get(&service02, &format!("/{task}-file/data/{name}")).await.0, 404, "{task} {name}");
         }
         for task in ["open", "touch"] {
-            let (_, answer) = get(&service03, &format!("/{task}/{name}")).await;
-            let is_refused = answer.starts_with("Err(") && answer.to_lowercase().contains("unsupported");
-            assert!(is_refused, "{task} {name}: {answer}");
+            let (_, response) = get(&service03, &format!("/{task}/{name}")).await;
+            let is_refused = response.starts_with("Err(") && response.to_lowercase().contains("unsupported");
+            assert!(is_refused, "{task} {name}: {response}");
         }
     }
     assert_eq!(get(&service02, "/touch-file/data/one").await.0, 200);

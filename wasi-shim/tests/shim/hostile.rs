@@ -25,7 +25,7 @@ async fn check(
             tokio::select! {
                 biased;
                 status = &mut ended => break status,
-                answer = get(&neighbour, "/") => assert_eq!(answer, (200, "hello".into())),
+                response = get(&neighbour, "/") => assert_eq!(response, (200, "hello".into())),
             }
         }
     };
@@ -80,7 +80,7 @@ async fn deep_recursion_is_a_trap() {
 }
 
 #[tokio::test]
-async fn a_service_out_of_memory_answers_500_and_ends() {
+async fn a_service_out_of_memory_returns_500_and_exits() {
     let node = Node::new();
     for name in ["service02"] {
         let (container, log) = node.start(node.guest(name).await, |_| {}).await;
@@ -98,7 +98,7 @@ async fn the_memory_of_all_requests_counts_against_one_limit() {
         node.start(node.guest("service02").await, |spec| spec.limits.memory_bytes = Some(4 * MIB)).await;
     // Each request uses more than one MiB.
     let spin = || Request::get("http://shop/spin").body(body("")).unwrap();
-    let _answers = futures::future::join_all((0..8).map(|_| within(container.handle(spin())))).await;
+    let _responses = futures::future::join_all((0..8).map(|_| within(container.handle(spin())))).await;
     assert_eq!(within(container.wait()).await.reason, ExitReason::OomKilled);
 }
 
@@ -106,7 +106,7 @@ async fn the_memory_of_all_requests_counts_against_one_limit() {
 async fn host_memory_used_for_a_guest_counts_against_its_limit() {
     let node = Node::new();
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
-    let _answer = get(&container, "/headers").await;
+    let _response = get(&container, "/headers").await;
     assert_eq!(within(container.wait()).await.reason, ExitReason::OomKilled);
 }
 
@@ -115,10 +115,10 @@ async fn thousands_of_sockets_are_refused_at_the_limit_and_closed_with_the_insta
     let node = Node::new();
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
     for _ in 0..2 {
-        let (status, answer) = get(&container, "/sockets").await;
+        let (status, response) = get(&container, "/sockets").await;
         assert!(
-            status == 200 && answer.starts_with("1024 ") && answer.contains("new-socket-limit"),
-            "{answer}"
+            status == 200 && response.starts_with("1024 ") && response.contains("new-socket-limit"),
+            "{response}"
         );
     }
 }
@@ -191,7 +191,7 @@ async fn requests_that_never_end_leave_instances_to_other_containers() {
             biased;
             _ = &mut requests => unreachable!("some never end"),
             () = &mut refused => break,
-            answer = get(&neighbour, "/") => assert_eq!(answer, (200, "hello".into())),
+            response = get(&neighbour, "/") => assert_eq!(response, (200, "hello".into())),
         }
     }
     assert!(hostile.stats().instances <= 4, "two on each of two engines");

@@ -10,8 +10,8 @@ use crate::common::{Log, Node, Pod, get, within};
 const SERVICES: [&str; 2] = ["service02", "service03"];
 
 /// Whether the response contains the error, as either version of the bindings prints it.
-fn names(answer: &str, error: &str) -> bool {
-    answer.to_lowercase().replace(['-', '_'], "").contains(error)
+fn names(response: &str, error: &str) -> bool {
+    response.to_lowercase().replace(['-', '_'], "").contains(error)
 }
 
 async fn start(node: &Node, name: &str, pod: Pod) -> (Container, Arc<Log>) {
@@ -46,9 +46,9 @@ async fn guest_connections_are_routed_by_the_network_and_come_from_the_pod() {
         let own = pod.address;
         pod.routes.insert(service, endpoint);
         let (container, _) = start(&node, name, pod).await;
-        let (answer, accepted) =
+        let (response, accepted) =
             tokio::join!(get(&container, "/connect/127.4.0.7:80"), within(listener.accept()));
-        assert_eq!(answer.1, "Ok(())", "{name}");
+        assert_eq!(response.1, "Ok(())", "{name}");
         assert_eq!(accepted.unwrap().1.ip(), own, "{name}");
     }
 }
@@ -62,8 +62,8 @@ async fn connections_that_the_network_denies_are_refused() {
     for name in SERVICES {
         let (container, _) = start(&node, name, Pod::default()).await;
         for address in [format!("127.0.0.1:{port}"), "192.0.2.1:80".into()] {
-            let (_, answer) = get(&container, &format!("/connect/{address}")).await;
-            assert!(names(&answer, "accessdenied"), "{name}: {address}: {answer}");
+            let (_, response) = get(&container, &format!("/connect/{address}")).await;
+            assert!(names(&response, "accessdenied"), "{name}: {address}: {response}");
         }
     }
 }

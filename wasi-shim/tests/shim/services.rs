@@ -17,7 +17,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn services_of_both_versions_answer_in_a_fresh_instance_per_request() {
+async fn services_of_both_versions_respond_in_a_fresh_instance_per_request() {
     let node = Node::new();
     for (name, kind) in [("service02", ModuleKind::Http02), ("service03", ModuleKind::Http03)] {
         let module = node.guest(name).await;
@@ -61,7 +61,7 @@ async fn the_client_learns_of_a_trap_after_the_log() {
 }
 
 #[tokio::test]
-async fn a_guest_that_never_answers_or_answers_an_error_is_a_500() {
+async fn a_guest_that_never_responds_or_returns_an_error_is_a_500() {
     let node = Node::new();
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
     assert_eq!(get(&container, "/silent").await.0, 500);
@@ -169,8 +169,8 @@ async fn http_1_and_http_2_are_served_on_the_pods_address() {
 
 /// Sends requests one after another until the connection is refused, and returns their number. `keeps` is whether to
 /// reuse connections.
-async fn ask_until_refused(address: std::net::SocketAddr, keeps: bool) -> usize {
-    let mut answered = 0;
+async fn request_until_refused(address: std::net::SocketAddr, keeps: bool) -> usize {
+    let mut responded = 0;
     while let Ok(stream) = TcpStream::connect(address).await {
         let (mut client, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
@@ -179,13 +179,13 @@ async fn ask_until_refused(address: std::net::SocketAddr, keeps: bool) -> usize 
             let request = Request::get("/").header("host", "shop").body(body("")).unwrap();
             let response = within(client.send_request(request)).await.expect("no request is lost");
             assert_eq!(within(response.into_body().collect()).await.unwrap().to_bytes(), "hello");
-            answered += 1;
+            responded += 1;
             if !keeps {
                 break;
             }
         }
     }
-    answered
+    responded
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn a_container_that_stops_loses_no_request() {
             spec.network = std::sync::Arc::new(pod);
         })
         .await;
-    let clients = (0..6).map(|number| tokio::spawn(ask_until_refused(address, number % 2 == 0)));
+    let clients = (0..6).map(|number| tokio::spawn(request_until_refused(address, number % 2 == 0)));
     let clients: Vec<_> = clients.collect();
     eventually("they are served", || container.stats().requests > 20).await;
     let stopping = container.clone();
@@ -283,7 +283,7 @@ async fn a_drain_waits_for_guests_whose_clients_are_gone() {
 }
 
 #[tokio::test]
-async fn a_reused_instance_that_fails_answers_500_and_is_discarded() {
+async fn a_reused_instance_that_fails_returns_500_and_is_discarded() {
     let node = Node::new();
     let reuse = Reuse::Instances { max_requests: 1000 };
     let (container, log) = node.start(node.guest("service02").await, |spec| spec.reuse = reuse).await;
@@ -328,6 +328,6 @@ async fn a_request_without_host_is_a_400() {
 async fn requests_beyond_the_pool_wait_for_an_instance() {
     let node = Node::with_instances(2);
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
-    let answers = futures::future::join_all((0..20).map(|_| get(&container, "/"))).await;
-    assert!(answers.iter().all(|answer| *answer == (200, "hello".into())), "{answers:?}");
+    let responses = futures::future::join_all((0..20).map(|_| get(&container, "/"))).await;
+    assert!(responses.iter().all(|response| *response == (200, "hello".into())), "{responses:?}");
 }

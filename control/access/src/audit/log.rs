@@ -37,7 +37,7 @@ pub struct LogSettings {
 /// A handle on the log; clones share it.
 #[derive(Clone)]
 pub struct Log {
-    room: Arc<Semaphore>,
+    budget: Arc<Semaphore>,
     lines: mpsc::UnboundedSender<Message>,
 }
 
@@ -68,13 +68,13 @@ impl Log {
                 }
             })
             .map_err(|error| format!("cannot start the audit log's thread: {error}"))?;
-        Ok(Self { room: Arc::new(Semaphore::new(WAITING_KIB as usize)), lines })
+        Ok(Self { budget: Arc::new(Semaphore::new(WAITING_KIB as usize)), lines })
     }
 
     /// Queues a line, waiting while the queue is full.
     pub async fn write(&self, line: Vec<u8>) {
         let share = (line.len().div_ceil(1024) as u32).clamp(1, WAITING_KIB);
-        if let Ok(permit) = self.room.clone().acquire_many_owned(share).await {
+        if let Ok(permit) = self.budget.clone().acquire_many_owned(share).await {
             // The send cannot fail: the thread lives as long as this handle.
             let _ = self.lines.send(Message::Line(line, permit));
         }
@@ -94,19 +94,19 @@ fn write_all(lines: &mut mpsc::UnboundedReceiver<Message>, output: &mut Output) 
         let mut next = Some(first);
         while let Some(message) = next {
             match message {
-                Message::Line(line, _share) => note(&trouble, output.write(&line)),
+                Message::Line(line, _share) => log_failure(&trouble, output.write(&line)),
                 Message::Flush(done) => {
-                    note(&trouble, output.flush());
+                    log_failure(&trouble, output.flush());
                     let _ = done.send(());
                 }
             }
             next = lines.try_recv().ok();
         }
-        note(&trouble, output.flush());
+        log_failure(&trouble, output.flush());
     }
 }
 
-fn note(trouble: &LogLimiter, written: io::Result<()>) {
+fn log_failure(trouble: &LogLimiter, written: io::Result<()>) {
     if let Err(error) = written
         && let Some(lost) = trouble.count_event()
     {
@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_flush_writes_all_audit_lines_and_a_restart_appends() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         for _ in 0..2 {
             let log = Log::open(settings(dir.path())).expect("a log");
             for number in 0..100 {
@@ -255,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_audit_log_is_rotated_at_its_size_limit_and_old_files_are_deleted() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let unrelated = dir.path().join("audit-notes.log");
         fs::write(&unrelated, "mine").expect("a file");
         let log =
@@ -276,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn lines_beyond_the_buffer_wait_and_are_not_lost() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let log = Log::open(settings(dir.path())).expect("a log");
         // Larger than the queue's whole capacity.
         log.write(vec![b'x'; (WAITING_KIB as usize + 1) << 10]).await;
@@ -290,6 +290,6 @@ mod tests {
     fn the_error_for_an_unusable_audit_log_names_its_path() {
         let error =
             Log::open(LogSettings { path: "/nonexistent/audit.log".into(), ..LogSettings::default() });
-        assert!(error.err().expect("no folder").contains("/nonexistent/audit.log"));
+        assert!(error.err().expect("no directory").contains("/nonexistent/audit.log"));
     }
 }

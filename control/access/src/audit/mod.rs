@@ -143,7 +143,7 @@ struct RecordState {
 }
 
 /// The response to a request.
-pub struct Answer<'a> {
+pub struct AuditedResponse<'a> {
     pub code: u16,
     /// The body, if it is a single JSON document.
     pub body: Option<&'a Bytes>,
@@ -240,33 +240,33 @@ impl Record {
     }
 
     /// Records the response; `has_failed` is set if the handler panicked.
-    pub async fn answered(&self, answer: Answer<'_>, has_failed: bool) {
+    pub async fn record_response(&self, response: AuditedResponse<'_>, has_failed: bool) {
         let is_known = self.state().decision.is_some();
         if !is_known {
             // Authentication failed, so the policy is evaluated for an unknown user.
             let decision = self.audit.policy.decide(None, &self.facts.target.attributes());
             self.state().decision = Some(decision);
-            return self.write(Stage::ResponseStarted, Some(answer)).await;
+            return self.write(Stage::ResponseStarted, Some(response)).await;
         }
         let stage = if has_failed { Stage::Panic } else { Stage::ResponseComplete };
-        self.write(stage, Some(answer)).await;
+        self.write(stage, Some(response)).await;
     }
 
     /// Records that a long-running response has begun. Dropping the returned value records its end.
     pub async fn begun(self, code: u16) -> EndRecorder {
-        self.write(Stage::ResponseStarted, Some(Answer { code, body: None })).await;
+        self.write(Stage::ResponseStarted, Some(AuditedResponse { code, body: None })).await;
         EndRecorder { record: Some(self), code }
     }
 
-    async fn write(&self, stage: Stage, answer: Option<Answer<'_>>) {
-        let line = self.line(stage, answer.as_ref());
+    async fn write(&self, stage: Stage, response: Option<AuditedResponse<'_>>) {
+        let line = self.line(stage, response.as_ref());
         if let Some(line) = line {
             self.audit.log.write(line).await;
         }
     }
 
     /// The event as a line of JSON, or `None` if the policy does not record it.
-    fn line(&self, stage: Stage, answer: Option<&Answer<'_>>) -> Option<Vec<u8>> {
+    fn line(&self, stage: Stage, response: Option<&AuditedResponse<'_>>) -> Option<Vec<u8>> {
         let state = self.state().clone();
         let decision = state.decision.filter(|decision| decision.records(stage))?;
         let facts = &*self.facts;
@@ -312,10 +312,11 @@ impl Record {
         if decision.level >= Level::Request && stage != Stage::RequestReceived {
             optional(&mut event, "requestObject", request.map(shown));
         }
-        if let Some(answer) = answer {
-            let body = answer.body.filter(|_| answer.code >= 400 || decision.level >= Level::RequestResponse);
+        if let Some(response) = response {
+            let body =
+                response.body.filter(|_| response.code >= 400 || decision.level >= Level::RequestResponse);
             let body: Option<Value> = body.and_then(|json| serde_json::from_slice(json).ok());
-            event["responseStatus"] = status(answer.code, body.as_ref());
+            event["responseStatus"] = status(response.code, body.as_ref());
             if decision.level >= Level::RequestResponse && stage != Stage::ResponseStarted {
                 optional(&mut event, "responseObject", body.map(shown));
             }
@@ -335,7 +336,9 @@ impl Drop for EndRecorder {
         let Some(record) = self.record.take() else { return };
         let code = self.code;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { record.answered(Answer { code, body: None }, false).await });
+            runtime.spawn(async move {
+                record.record_response(AuditedResponse { code, body: None }, false).await
+            });
         }
     }
 }

@@ -198,9 +198,9 @@ impl Rule {
                 && (self.resources.is_empty() || self.resources.iter().any(|of| of.matches(attributes)));
         }
         if !self.non_resource_urls.is_empty() {
-            let is_path = |asked: &String| match asked.strip_suffix('*') {
+            let is_path = |pattern: &String| match pattern.strip_suffix('*') {
                 Some(prefix) => attributes.path.starts_with(prefix),
-                None => asked == attributes.path,
+                None => pattern == attributes.path,
             };
             return attributes.resource.is_empty() && self.non_resource_urls.iter().any(is_path);
         }
@@ -210,12 +210,12 @@ impl Rule {
 
 impl GroupResources {
     fn matches(&self, attributes: &Attributes<'_>) -> bool {
-        let is_resource = |asked: &String| {
-            asked == "*"
-                || attributes.is_of(asked)
-                || asked.strip_suffix("/*") == Some(attributes.resource)
+        let is_resource = |pattern: &String| {
+            pattern == "*"
+                || attributes.is_of(pattern)
+                || pattern.strip_suffix("/*") == Some(attributes.resource)
                 || (!attributes.subresource.is_empty()
-                    && asked.strip_prefix("*/") == Some(attributes.subresource))
+                    && pattern.strip_prefix("*/") == Some(attributes.subresource))
         };
         (self.group == "*" || self.group == attributes.group)
             && (self.resources.is_empty()

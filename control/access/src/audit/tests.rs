@@ -2,22 +2,22 @@
 
 use super::*;
 
-struct Folder {
+struct TestDir {
     dir: tempfile::TempDir,
     audit: Arc<Audit>,
 }
 
-fn open(rules: &str) -> Folder {
-    let dir = tempfile::tempdir().expect("a folder");
+fn open(rules: &str) -> TestDir {
+    let dir = tempfile::tempdir().expect("a directory");
     let policy = dir.path().join("policy.yaml");
     std::fs::write(&policy, format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n{rules}"))
         .expect("a policy");
     let log = LogSettings { path: dir.path().join("audit.log"), ..LogSettings::default() };
     let audit = Audit::open(&AuditSettings { policy, log }).expect("an audit log");
-    Folder { dir, audit: Arc::new(audit) }
+    TestDir { dir, audit: Arc::new(audit) }
 }
 
-impl Folder {
+impl TestDir {
     async fn events(&self) -> Vec<Value> {
         self.audit.flush().await;
         let text = std::fs::read_to_string(self.dir.path().join("audit.log")).expect("the log");
@@ -42,8 +42,8 @@ fn jane() -> User {
 
 #[tokio::test]
 async fn a_write_is_recorded_with_both_bodies_and_the_decision() {
-    let folder = open("- {level: RequestResponse, omitManagedFields: true}\n");
-    let record = folder.begin("POST", "/api/v1/namespaces/shop/configmaps?dryRun=All");
+    let dir = open("- {level: RequestResponse, omitManagedFields: true}\n");
+    let record = dir.begin("POST", "/api/v1/namespaces/shop/configmaps?dryRun=All");
     record.authenticated(&jane()).await;
     record.impersonated(&User::new("joe", vec![]), Some("impersonate:user-info"));
     record.authorized(
@@ -53,8 +53,8 @@ async fn a_write_is_recorded_with_both_bodies_and_the_decision() {
     );
     let sent = Bytes::from(r#"{"metadata":{"name":"tea","managedFields":[1]},"data":{"a":"1"}}"#);
     record.request_body(|| sent.clone());
-    record.answered(Answer { code: 201, body: Some(&sent) }, false).await;
-    let events = folder.events().await;
+    record.record_response(AuditedResponse { code: 201, body: Some(&sent) }, false).await;
+    let events = dir.events().await;
     let [received, complete] = events.as_slice() else { panic!("{events:?}") };
     assert_eq!(received["stage"], "RequestReceived");
     assert_eq!(
@@ -84,17 +84,17 @@ async fn a_write_is_recorded_with_both_bodies_and_the_decision() {
 
 #[tokio::test]
 async fn audit_level_metadata_records_no_bodies() {
-    let folder = open("- {level: Metadata, omitStages: [RequestReceived]}\n");
-    let record = folder.begin("POST", "/api/v1/namespaces/shop/secrets");
+    let dir = open("- {level: Metadata, omitStages: [RequestReceived]}\n");
+    let record = dir.begin("POST", "/api/v1/namespaces/shop/secrets");
     record.authenticated(&jane()).await;
     let metadata = ObjectMeta { name: Some("tea".into()), ..ObjectMeta::default() };
     record.request_body(|| r#"{"metadata":{"name":"tea"},"data":{"password":"hunter2"}}"#.into());
     record.request_object(&metadata, || unreachable!("nobody wants to see it"));
-    let refusal = Bytes::from(
+    let rejection = Bytes::from(
         r#"{"kind":"Status","status":"Failure","reason":"Forbidden","message":"no","details":{"name":"tea"},"code":403}"#,
     );
-    record.answered(Answer { code: 403, body: Some(&refusal) }, false).await;
-    let events = folder.events().await;
+    record.record_response(AuditedResponse { code: 403, body: Some(&rejection) }, false).await;
+    let events = dir.events().await;
     assert_eq!(events.len(), 1);
     assert_eq!(events[0]["objectRef"]["name"], "tea");
     assert_eq!(
@@ -107,43 +107,43 @@ async fn audit_level_metadata_records_no_bodies() {
 
 #[tokio::test]
 async fn a_watch_is_audited_at_start_and_end_and_failed_logins_are_audited() {
-    let folder = open("- {level: Metadata}\n");
-    let record = folder.begin("GET", "/api/v1/pods?watch=true");
+    let dir = open("- {level: Metadata}\n");
+    let record = dir.begin("GET", "/api/v1/pods?watch=true");
     record.authenticated(&jane()).await;
     let ending = record.begun(200).await;
     let stages = |events: &[Value]| -> Vec<String> {
         events.iter().map(|event| event["stage"].as_str().unwrap_or_default().to_owned()).collect()
     };
-    assert_eq!(stages(&folder.events().await), ["RequestReceived", "ResponseStarted"]);
+    assert_eq!(stages(&dir.events().await), ["RequestReceived", "ResponseStarted"]);
     drop(ending);
-    while folder.events().await.len() < 3 {
+    while dir.events().await.len() < 3 {
         tokio::task::yield_now().await;
     }
-    let stranger = folder.begin("GET", "/api/v1/pods");
-    stranger.answered(Answer { code: 401, body: None }, false).await;
-    let failed = folder.begin("GET", "/api/v1/pods");
+    let stranger = dir.begin("GET", "/api/v1/pods");
+    stranger.record_response(AuditedResponse { code: 401, body: None }, false).await;
+    let failed = dir.begin("GET", "/api/v1/pods");
     failed.authenticated(&jane()).await;
-    failed.answered(Answer { code: 500, body: None }, true).await;
-    let events = folder.events().await;
+    failed.record_response(AuditedResponse { code: 500, body: None }, true).await;
+    let events = dir.events().await;
     assert_eq!(stages(&events)[2..], ["ResponseComplete", "ResponseStarted", "RequestReceived", "Panic"]);
     assert_eq!((&events[3]["user"], &events[3]["responseStatus"]["code"]), (&json!({}), &json!(401)));
 }
 
 #[tokio::test]
 async fn level_none_and_unmatched_requests_are_not_logged_and_audit_ids_come_from_the_client() {
-    let folder = open("- {level: None, users: [jane]}\n- {level: Metadata, verbs: [get]}\n");
+    let dir = open("- {level: None, users: [jane]}\n- {level: Metadata, verbs: [get]}\n");
     for (user, uri) in [("jane", "/api/v1/nodes/a"), ("joe", "/api/v1/nodes")] {
-        let record = folder.begin("GET", uri);
+        let record = dir.begin("GET", uri);
         record.authenticated(&User::new(user, vec![])).await;
-        record.answered(Answer { code: 200, body: None }, false).await;
+        record.record_response(AuditedResponse { code: 200, body: None }, false).await;
     }
-    assert!(folder.events().await.is_empty());
+    assert!(dir.events().await.is_empty());
     let request =
         http::Request::builder().uri("/version").header("Audit-ID", "mine").body(()).expect("a request");
-    let record = folder.audit.begin(&request.into_parts().0, false, None);
+    let record = dir.audit.begin(&request.into_parts().0, false, None);
     assert_eq!(record.id(), "mine");
     let request = http::Request::builder().uri("/version").header("Audit-ID", "x".repeat(65)).body(());
-    let record = folder.audit.begin(&request.expect("a request").into_parts().0, false, None);
+    let record = dir.audit.begin(&request.expect("a request").into_parts().0, false, None);
     assert_eq!(record.id().len(), 36);
 }
 
@@ -153,26 +153,26 @@ async fn audit_annotations_appear_from_their_minimum_level_on() {
         ("Metadata", json!({ "a.example.com/seen": "yes" })),
         ("Request", json!({ "a.example.com/seen": "yes", "a.example.com/patch": "[]" })),
     ] {
-        let folder = open(&format!("- {{level: {level}, omitStages: [RequestReceived]}}\n"));
-        let record = folder.begin("POST", "/api/v1/namespaces/shop/configmaps");
+        let dir = open(&format!("- {{level: {level}, omitStages: [RequestReceived]}}\n"));
+        let record = dir.begin("POST", "/api/v1/namespaces/shop/configmaps");
         record.authenticated(&jane()).await;
         let notes = crate::notes::Notes::new(true);
         notes.annotate(Level::Metadata, "a.example.com/seen".into(), "yes".into());
         notes.annotate(Level::Request, "a.example.com/patch".into(), "[]".into());
         record.annotate(notes.take_annotations());
-        record.answered(Answer { code: 201, body: None }, false).await;
-        assert_eq!(folder.events().await[0]["annotations"], expected);
+        record.record_response(AuditedResponse { code: 201, body: None }, false).await;
+        assert_eq!(dir.events().await[0]["annotations"], expected);
     }
 }
 
 #[tokio::test]
 async fn an_event_without_authorization_decision_has_no_decision_annotation() {
-    let folder = open("- {level: Metadata, omitStages: [RequestReceived]}\n");
-    let record = folder.begin("GET", "/api/v1/pods");
+    let dir = open("- {level: Metadata, omitStages: [RequestReceived]}\n");
+    let record = dir.begin("GET", "/api/v1/pods");
     record.authenticated(&jane()).await;
     let undecided = auth::AuthorizationDecision::new(auth::Decision::NoOpinion, "");
-    record.decided(&auth::AuthorizationDecision { error: "no answer".into(), ..undecided });
-    record.answered(Answer { code: 500, body: None }, false).await;
+    record.decided(&auth::AuthorizationDecision { error: "no response".into(), ..undecided });
+    record.record_response(AuditedResponse { code: 500, body: None }, false).await;
     let expected = json!({ "authorization.k8s.io/reason": "internal error" });
-    assert_eq!(folder.events().await[0]["annotations"], expected);
+    assert_eq!(dir.events().await[0]["annotations"], expected);
 }

@@ -23,9 +23,9 @@ pub struct Attributes<'a> {
 }
 
 impl Attributes<'_> {
-    /// Whether `asked` names this resource and subresource, as in `pods/log`.
-    pub fn is_of(&self, asked: &str) -> bool {
-        match asked.strip_prefix(self.resource) {
+    /// Whether `pattern` names this resource and subresource, as in `pods/log`.
+    pub fn is_of(&self, pattern: &str) -> bool {
+        match pattern.strip_prefix(self.resource) {
             Some("") => self.subresource.is_empty(),
             Some(rest) => rest.strip_prefix('/') == Some(self.subresource) && !self.subresource.is_empty(),
             None => false,
@@ -34,7 +34,7 @@ impl Attributes<'_> {
 }
 
 /// The error for a denied request, in Kubernetes' words. `reason` comes from the authorizers; "" for none.
-pub fn refusal(user: &User, attributes: &Attributes<'_>, reason: &str) -> ApiError {
+pub fn rejection(user: &User, attributes: &Attributes<'_>, reason: &str) -> ApiError {
     let Attributes { group, resource, name, .. } = attributes;
     let qualified = if group.is_empty() { (*resource).to_owned() } else { format!("{resource}.{group}") };
     let mut message = describe(user, attributes);
@@ -104,14 +104,14 @@ mod tests {
             ),
         ];
         for (attributes, reason, expected) in cases {
-            assert_eq!(refusal(&jane, &attributes, reason).to_string(), expected);
+            assert_eq!(rejection(&jane, &attributes, reason).to_string(), expected);
         }
     }
 
     #[test]
     fn pods_and_pods_log_are_different_resources() {
-        let of = |resource, subresource, asked| {
-            Attributes { resource, subresource, ..Attributes::default() }.is_of(asked)
+        let of = |resource, subresource, pattern| {
+            Attributes { resource, subresource, ..Attributes::default() }.is_of(pattern)
         };
         assert!(of("pods", "", "pods") && of("pods", "log", "pods/log"));
         assert!(!of("pods", "log", "pods") && !of("pods", "", "pods/log") && !of("pods", "log", "podsx/log"));

@@ -294,10 +294,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_authenticated_by_its_token_or_certificate() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let token_file = folder.path().join("tokens");
+        let dir = tempfile::tempdir().expect("a directory");
+        let token_file = dir.path().join("tokens");
         std::fs::write(&token_file, "t1,jane,7,devs\n").expect("written");
-        let issuer = Arc::new(TokenIssuer::open(folder.path(), "cluster.local").expect("a key"));
+        let issuer = Arc::new(TokenIssuer::open(dir.path(), "cluster.local").expect("a key"));
         let settings = |refuses_anonymous| AuthenticationSettings {
             refuses_anonymous,
             token_file: Some(token_file.clone()),
@@ -333,9 +333,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_configuration_file_can_limit_anonymous_requests_to_paths() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let issuer = Arc::new(TokenIssuer::open(folder.path(), "cluster.local").expect("a key"));
-        let file = folder.path().join("config");
+        let dir = tempfile::tempdir().expect("a directory");
+        let issuer = Arc::new(TokenIssuer::open(dir.path(), "cluster.local").expect("a key"));
+        let file = dir.path().join("config");
         let text = "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\nanonymous:\n  \
                     enabled: true\n  conditions: [{path: /livez}]\n";
         std::fs::write(&file, text).expect("written");
@@ -355,9 +355,9 @@ mod tests {
 
     #[test]
     fn a_missing_token_file_is_an_error() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let issuer = Arc::new(TokenIssuer::open(folder.path(), "cluster.local").expect("a key"));
-        let token_file = Some(folder.path().join("none"));
+        let dir = tempfile::tempdir().expect("a directory");
+        let issuer = Arc::new(TokenIssuer::open(dir.path(), "cluster.local").expect("a key"));
+        let token_file = Some(dir.path().join("none"));
         let settings = AuthenticationSettings { token_file, ..AuthenticationSettings::default() };
         assert!(Authenticator::new(&settings, issuer).is_err());
     }

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 const VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
 /// Time between two checks for a change. Each is one system call.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without changes after which a file counts as complete, since the last rules may be missing from a
 /// half-written one.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ pub fn parse<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T, String> {
         return Err(format!("it is a {found} of {version}, not an {kind} of {}", VERSIONS[0]));
     }
     let mut unknown = Vec::new();
-    let read = naru_model::json::from_value_noting(&Value::Object(fields), &mut |field| {
+    let read = naru_model::json::from_value_reporting(&Value::Object(fields), &mut |field| {
         unknown.push(format!("unknown field {field:?}"));
     });
     let read = read.map_err(|error| error.to_string())?;
@@ -60,7 +60,7 @@ pub async fn next_text(path: &Path, known: &str) -> String {
             }
         }
         while stamp(path) == seen {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

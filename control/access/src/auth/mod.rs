@@ -26,7 +26,7 @@ use futures::FutureExt as _;
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use tokio::sync::Semaphore;
 
-pub use attributes::{Attributes, refusal};
+pub use attributes::{Attributes, rejection};
 pub use authenticator::{AuthenticationSettings, Authenticator, ClientCertificate, Unauthenticated};
 pub use chain::{AuthorizationDecision, Decision};
 use naru_model::ApiError;
@@ -151,8 +151,8 @@ impl Authorizer {
             return AuthorizationDecision::new(Decision::Allow, "");
         }
         let mut undecided = Undecided::default();
-        let decided = undecided.add("node", self.ask_for_node(user, attributes));
-        let decided = decided.or_else(|| undecided.add("rbac", self.ask_roles(user, attributes)));
+        let decided = undecided.add("node", self.authorize_node(user, attributes));
+        let decided = decided.or_else(|| undecided.add("rbac", self.authorize_by_roles(user, attributes)));
         decided.unwrap_or_else(|| undecided.end())
     }
 
@@ -164,7 +164,7 @@ impl Authorizer {
         self.decide_for_node(user, attributes).is_some_and(|decision| decision.is_ok())
     }
 
-    fn ask_for_node(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
+    fn authorize_node(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
         match self.decide_for_node(user, attributes) {
             Some(Ok(())) => AuthorizationDecision::new(Decision::Allow, ""),
             decision => AuthorizationDecision::new(
@@ -174,7 +174,7 @@ impl Authorizer {
         }
     }
 
-    fn ask_roles(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
+    fn authorize_by_roles(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
         match self.rbac.why_allowed(user, attributes) {
             Some(why) => AuthorizationDecision::new(Decision::Allow, why),
             None => {
@@ -203,15 +203,15 @@ mod tests {
     async fn a_forbidden_message_has_the_reason_of_each_authorizer() {
         let authorizer = Authorizer::of_defaults();
         let amber = User::new("system:node:amber", vec![NODES.into()]);
-        let asked =
+        let attributes =
             Attributes { verb: "update", resource: "secrets", namespace: "shop", ..Attributes::default() };
-        let said = authorizer.explain(&amber, &asked);
+        let said = authorizer.explain(&amber, &attributes);
         assert_eq!(
             said,
             AuthorizationDecision::new(Decision::NoOpinion, "node: can only read resources of this type")
         );
-        assert!(!authorizer.is_allowed(&amber, &asked));
-        let refused = authorizer.authorize(&amber, &asked).await.expect_err("refused").to_string();
+        assert!(!authorizer.is_allowed(&amber, &attributes));
+        let refused = authorizer.authorize(&amber, &attributes).await.expect_err("refused").to_string();
         assert!(refused.ends_with(": node: can only read resources of this type"), "{refused}");
     }
 }

@@ -36,92 +36,94 @@ static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| {
 });
 
 /// `None` if the user is not a node. Otherwise whether the rules allow the request, with the reason if not.
-pub fn decide(store: Option<&Store>, user: &User, asked: &Attributes<'_>) -> Option<Result<(), String>> {
+pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -> Option<Result<(), String>> {
     let node = user.node()?;
     let view = || store.map(Store::snapshot).unwrap_or_default();
     let no_relation = no_relation(node);
-    Some(match (asked.group, asked.resource) {
+    Some(match (attributes.group, attributes.resource) {
         ("", "secrets" | "configmaps") => {
-            let reads = matches!(asked.verb, "get" | "list" | "watch");
-            if !reads || !asked.subresource.is_empty() {
+            let reads = matches!(attributes.verb, "get" | "list" | "watch");
+            if !reads || !attributes.subresource.is_empty() {
                 Err("can only read resources of this type".into())
-            } else if asked.namespace.is_empty() {
+            } else if attributes.namespace.is_empty() {
                 Err("can only read namespaced object of this type".into())
-            } else if asked.name.is_empty() {
+            } else if attributes.name.is_empty() {
                 Err("No Object name found".into())
             } else {
                 let view = view();
-                let is_needed = is_named_by_a_pod(&view, node, asked)
-                    || if asked.resource == "secrets" {
-                        is_named_by_a_volume(&view, node, asked) || is_certificate_of_a_gateway(&view, asked)
+                let is_needed = is_named_by_a_pod(&view, node, attributes)
+                    || if attributes.resource == "secrets" {
+                        is_named_by_a_volume(&view, node, attributes)
+                            || is_certificate_of_a_gateway(&view, attributes)
                     } else {
-                        has_authorities_of_a_gateway(&view, asked)
+                        has_ca_certs_of_a_gateway(&view, attributes)
                     };
                 unless(is_needed, &no_relation)
             }
         }
-        ("", "pods") if asked.subresource.is_empty() => match asked.verb {
-            "get" => unless(is_bound(&view(), node, asked.namespace, asked.name), &no_relation),
+        ("", "pods") if attributes.subresource.is_empty() => match attributes.verb {
+            "get" => unless(is_bound(&view(), node, attributes.namespace, attributes.name), &no_relation),
             "list" | "watch" => {
-                let is_own = selects(asked.field_selector, "spec.nodeName", node)
-                    || is_bound(&view(), node, asked.namespace, asked.name);
+                let is_own = selects(attributes.field_selector, "spec.nodeName", node)
+                    || is_bound(&view(), node, attributes.namespace, attributes.name);
                 unless(is_own, "can only list/watch pods with spec.nodeName field selector")
             }
             "create" | "delete" => Ok(()),
             _ => Err(String::new()),
         },
-        ("", "persistentvolumes") => decide_volume(&view(), node, asked),
-        ("", "persistentvolumeclaims") if asked.subresource == "status" => {
-            let is_fine = matches!(asked.verb, "get" | "update" | "patch");
-            unless(is_fine && has_claim(&view(), node, asked), &no_relation)
+        ("", "persistentvolumes") => decide_volume(&view(), node, attributes),
+        ("", "persistentvolumeclaims") if attributes.subresource == "status" => {
+            let is_fine = matches!(attributes.verb, "get" | "update" | "patch");
+            unless(is_fine && has_claim(&view(), node, attributes), &no_relation)
         }
         // `admission` only lets the node release the claim, so that the scheduler chooses another node.
-        ("", "persistentvolumeclaims") if asked.verb == "patch" => {
-            let claim = view().get(&Key::new("persistentvolumeclaims", asked.namespace, asked.name));
+        ("", "persistentvolumeclaims") if attributes.verb == "patch" => {
+            let claim =
+                view().get(&Key::new("persistentvolumeclaims", attributes.namespace, attributes.name));
             let claim = claim.and_then(|entry| entry.typed::<PersistentVolumeClaim>().ok());
             unless(claim.is_some_and(|claim| node_volumes::is_wanted_from(node, &claim)), &no_relation)
         }
-        ("", "nodes") if asked.verb != "delete" && asked.verb != "deletecollection" => {
-            let reads = matches!(asked.verb, "get" | "list" | "watch");
-            let is_own = asked.name == node || asked.verb == "create";
+        ("", "nodes") if attributes.verb != "delete" && attributes.verb != "deletecollection" => {
+            let reads = matches!(attributes.verb, "get" | "list" | "watch");
+            let is_own = attributes.name == node || attributes.verb == "create";
             unless(
                 is_own || !reads,
                 &format!("node '{node}' cannot read all nodes, only its own Node object"),
             )
         }
-        ("", "serviceaccounts") if asked.verb == "get" && asked.subresource.is_empty() => {
-            unless(is_named_by_a_pod(&view(), node, asked), &no_relation)
+        ("", "serviceaccounts") if attributes.verb == "get" && attributes.subresource.is_empty() => {
+            unless(is_named_by_a_pod(&view(), node, attributes), &no_relation)
         }
         ("", "serviceaccounts") => unless(
-            asked.verb == "create" && asked.subresource == "token" && !asked.name.is_empty(),
+            attributes.verb == "create" && attributes.subresource == "token" && !attributes.name.is_empty(),
             "can only create tokens for individual service accounts",
         ),
-        ("certificates.k8s.io", "podcertificaterequests") if !asked.subresource.is_empty() => {
+        ("certificates.k8s.io", "podcertificaterequests") if !attributes.subresource.is_empty() => {
             Err("nodes may not access the status subresource of PodCertificateRequests".into())
         }
-        ("certificates.k8s.io", "podcertificaterequests") => match asked.verb {
+        ("certificates.k8s.io", "podcertificaterequests") => match attributes.verb {
             "create" => Ok(()),
-            "get" => unless(is_own_request(&view(), node, asked), &no_relation),
+            "get" => unless(is_own_request(&view(), node, attributes), &no_relation),
             "list" | "watch" => unless(
-                selects(asked.field_selector, "spec.nodeName", node),
+                selects(attributes.field_selector, "spec.nodeName", node),
                 "can only list/watch podcertificaterequests with nodeName field selector",
             ),
             verb => Err(format!("nodes may not {verb} podcertificaterequests")),
         },
         ("coordination.k8s.io", "leases") => {
-            let is_fine = matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete");
-            if asked.namespace != "kube-node-lease" {
+            let is_fine = matches!(attributes.verb, "get" | "create" | "update" | "patch" | "delete");
+            if attributes.namespace != "kube-node-lease" {
                 Err("can only access leases in the \"kube-node-lease\" system namespace".into())
-            } else if asked.verb != "create" && asked.name != node {
+            } else if attributes.verb != "create" && attributes.name != node {
                 Err("can only access node lease with the same name as the requesting node".into())
             } else {
                 unless(is_fine, "can only get, create, update, patch, or delete a node lease")
             }
         }
-        ("storage.k8s.io", "csinodes") if asked.verb != "create" && asked.name != node => {
+        ("storage.k8s.io", "csinodes") if attributes.verb != "create" && attributes.name != node => {
             Err("can only access CSINode with the same name as the requesting node".into())
         }
-        _ => unless(RULES.iter().any(|rule| rule.allows(asked)), ""),
+        _ => unless(RULES.iter().any(|rule| rule.allows(attributes)), ""),
     })
 }
 
@@ -134,9 +136,9 @@ fn no_relation(node: &str) -> String {
 }
 
 /// A node reads the volumes of its pods, and writes those that it provides.
-fn decide_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> Result<(), String> {
-    let volume = volume(view, asked.name);
-    match asked.verb {
+fn decide_volume(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+    let volume = volume(view, attributes.name);
+    match attributes.verb {
         // Neither the absence of a volume nor the directories of other nodes are secret.
         "get" => {
             let may_read = |volume: &PersistentVolume| {
@@ -146,12 +148,12 @@ fn decide_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> Result<
             unless(volume.is_none_or(|volume| may_read(&volume)), &no_relation(node))
         }
         "list" | "watch" => unless(
-            asked.label_selector == format!("{NODE_LABEL}={}", node_label(node)),
+            attributes.label_selector == format!("{NODE_LABEL}={}", node_label(node)),
             "can only list/watch persistentvolumes that it provides, by their label",
         ),
         // `admission` checks the volume.
         "create" => Ok(()),
-        "update" | "patch" | "delete" if asked.subresource.is_empty() => unless(
+        "update" | "patch" | "delete" if attributes.subresource.is_empty() => unless(
             volume.is_some_and(|volume| node_volumes::provider(&volume) == Some(node)),
             "can only change and delete persistentvolumes that it provides",
         ),
@@ -160,14 +162,14 @@ fn decide_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> Result<
 }
 
 /// Whether one of the node's pods uses the claim, or the node provides its volume.
-fn has_claim(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> bool {
+fn has_claim(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> bool {
     let reference = ObjectReference {
-        namespace: Some(asked.namespace.into()),
-        name: Some(asked.name.into()),
+        namespace: Some(attributes.namespace.into()),
+        name: Some(attributes.name.into()),
         ..ObjectReference::default()
     };
     let provides_volume = || {
-        let claim = view.get(&Key::new("persistentvolumeclaims", asked.namespace, asked.name))?;
+        let claim = view.get(&Key::new("persistentvolumeclaims", attributes.namespace, attributes.name))?;
         let claim = claim.typed::<PersistentVolumeClaim>().ok()?;
         Some(node_volumes::provider(&*volume(view, volume_name(&claim)?)?) == Some(node))
     };
@@ -188,22 +190,23 @@ fn runs_on(pod: &Entry, node: &str) -> bool {
     pod.brief::<PodBrief>().is_ok_and(|brief| brief.node_name.as_deref() == Some(node))
 }
 
-fn is_named_by_a_pod(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> bool {
-    let pods = view.range(&Scope::namespace("pods", asked.namespace), None);
+fn is_named_by_a_pod(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> bool {
+    let pods = view.range(&Scope::namespace("pods", attributes.namespace), None);
     let own = pods.filter(|entry| runs_on(entry, node));
     own.filter_map(|entry| entry.typed::<Pod>().ok()).any(|pod| {
-        pod.spec.as_ref().is_some_and(|spec| match asked.resource {
-            "secrets" => names_secret(spec, asked.name),
-            "configmaps" => names_config_map(spec, asked.name),
-            _ => spec.service_account_name.as_deref() == Some(asked.name),
+        pod.spec.as_ref().is_some_and(|spec| match attributes.resource {
+            "secrets" => names_secret(spec, attributes.name),
+            "configmaps" => names_config_map(spec, attributes.name),
+            _ => spec.service_account_name.as_deref() == Some(attributes.name),
         })
     })
 }
 
 /// Whether one of the node's pods uses a CSI volume that needs the Secret on the node.
-fn is_named_by_a_volume(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> bool {
+fn is_named_by_a_volume(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> bool {
     let names_it = |secret: &SecretReference| {
-        secret.name.as_deref() == Some(asked.name) && secret.namespace.as_deref() == Some(asked.namespace)
+        secret.name.as_deref() == Some(attributes.name)
+            && secret.namespace.as_deref() == Some(attributes.namespace)
     };
     let volumes = view.range(&Scope::all("persistentvolumes"), None);
     volumes.filter_map(|entry| entry.typed::<PersistentVolume>().ok()).any(|volume| {
@@ -223,7 +226,7 @@ fn all<T: DeserializeOwned + Send + Sync + 'static>(view: &Snapshot, plural: &st
 }
 
 /// Whether the ConfigMap holds CA certificates with which gateways verify backends or clients.
-fn has_authorities_of_a_gateway(view: &Snapshot, asked: &Attributes<'_>) -> bool {
+fn has_ca_certs_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),
         gateways: all(view, "gateways"),
@@ -231,11 +234,11 @@ fn has_authorities_of_a_gateway(view: &Snapshot, asked: &Attributes<'_>) -> bool
         backend_tls_policies: all(view, "backendtlspolicies"),
         ..Objects::default()
     };
-    naru_routing::authority_config_maps(&objects).contains(&ObjectKey::new(asked.namespace, asked.name))
+    naru_routing::ca_config_maps(&objects).contains(&ObjectKey::new(attributes.namespace, attributes.name))
 }
 
 /// Whether the gateways, which every node has, need the secret.
-fn is_certificate_of_a_gateway(view: &Snapshot, asked: &Attributes<'_>) -> bool {
+fn is_certificate_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),
         gateways: all(view, "gateways"),
@@ -246,12 +249,12 @@ fn is_certificate_of_a_gateway(view: &Snapshot, asked: &Attributes<'_>) -> bool 
             .filter_map(|entry| entry.typed().ok())
             .collect(),
         ingresses: view
-            .range(&Scope::namespace("ingresses.networking.k8s.io", asked.namespace), None)
+            .range(&Scope::namespace("ingresses.networking.k8s.io", attributes.namespace), None)
             .filter_map(|entry| entry.typed().ok())
             .collect(),
         ..Objects::default()
     };
-    naru_routing::is_certificate(&objects, &ObjectKey::new(asked.namespace, asked.name))
+    naru_routing::is_certificate(&objects, &ObjectKey::new(attributes.namespace, attributes.name))
 }
 
 fn is_claimed_by_a_pod(view: &Snapshot, node: &str, claim: &ObjectReference) -> bool {
@@ -268,8 +271,8 @@ fn volume(view: &Snapshot, name: &str) -> Option<Arc<PersistentVolume>> {
     view.get(&Key::new("persistentvolumes", "", name))?.typed().ok()
 }
 
-fn is_own_request(view: &Snapshot, node: &str, asked: &Attributes<'_>) -> bool {
-    let entry = view.get(&Key::new(CERTIFICATE_REQUESTS, asked.namespace, asked.name));
+fn is_own_request(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> bool {
+    let entry = view.get(&Key::new(CERTIFICATE_REQUESTS, attributes.namespace, attributes.name));
     let request = entry.and_then(|entry| entry.typed::<PodCertificateRequest>().ok());
     request.is_some_and(|request| request.spec.node_name == node)
 }
@@ -411,16 +414,16 @@ mod tests {
             change: Change::Put(Draft::from_value(&volume).expect("a draft")),
         };
         client.store().transact(volumes.into_iter().map(put).collect()).await.expect("stored");
-        let asked = json!({ "metadata": { "name": "asked", "namespace": "shop", "annotations": {
+        let attributes = json!({ "metadata": { "name": "asked", "namespace": "shop", "annotations": {
             "volume.kubernetes.io/storage-provisioner": "naru.dev/directory",
             "volume.kubernetes.io/selected-node": "amber",
         } } });
-        let asked = Op {
+        let attributes = Op {
             key: Key::new("persistentvolumeclaims", "shop", "asked"),
             precondition: Precondition::Any,
-            change: Change::Put(Draft::from_value(&asked).expect("a draft")),
+            change: Change::Put(Draft::from_value(&attributes).expect("a draft")),
         };
-        client.store().transact(vec![asked]).await.expect("stored");
+        client.store().transact(vec![attributes]).await.expect("stored");
         let amber = User::new("system:node:amber", vec!["system:nodes".into()]);
         let birch = User::new("system:node:birch", vec!["system:nodes".into()]);
         let cases = [
@@ -495,7 +498,7 @@ mod tests {
                 "podcertificaterequests" | "clustertrustbundles" => "certificates.k8s.io",
                 _ => "",
             };
-            let asked = Attributes {
+            let attributes = Attributes {
                 verb: words[0],
                 group,
                 resource,
@@ -505,7 +508,7 @@ mod tests {
                 field_selector: words.get(4).copied().unwrap_or_default(),
                 ..Attributes::default()
             };
-            let decision = decide(Some(client.store()), user, &asked).expect("a node");
+            let decision = decide(Some(client.store()), user, &attributes).expect("a node");
             assert_eq!(decision.is_ok(), expected, "{} {text}: {decision:?}", user.name);
         }
     }

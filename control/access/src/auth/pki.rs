@@ -29,23 +29,23 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::signing::Authority;
+use super::signing::CertificateAuthority;
 
 /// The common name of every cluster's CA.
-pub const CA_NAME: &str = "naru-ca";
-const AUTHORITY_DAYS: i32 = 3650;
+pub const CA_COMMON_NAME: &str = "naru-ca";
+const CA_DAYS: i32 = 3650;
 const LEAF_DAYS: i32 = 365;
 /// Certificates that expire within this many days are issued again.
 pub const RENEWAL_DAYS: i64 = 30;
 /// A client that sends this server name in its TLS handshake also gets the cluster's CA certificate.
-pub const AUTHORITY_NAME: &str = "authority.naru.internal";
+pub const CA_NAME: &str = "authority.naru.internal";
 
 /// Why the certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     #[error("cannot use {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("{} is not usable: {why}; restore it, or delete the folder to make a new authority", path.display())]
+    #[error("{} is not usable: {why}; restore it, or delete the directory to make a new CA", path.display())]
     Damaged { path: PathBuf, why: String },
     #[error("cannot issue a certificate for {subject}: {source}")]
     Issue { subject: String, source: rcgen::Error },
@@ -62,8 +62,8 @@ pub struct Identity {
 
 /// The cluster's certificate authority, and the certificates that the control plane uses.
 pub struct Pki {
-    authority: Arc<Issuer<'static, KeyPair>>,
-    authority_pem: String,
+    ca: Arc<Issuer<'static, KeyPair>>,
+    ca_pem: String,
     /// A client certificate of the group `system:masters`.
     pub admin: Arc<RenewedIdentity>,
     /// The client certificate of the API server for requests to node agents.
@@ -74,28 +74,27 @@ pub struct Pki {
     /// its own CA, since other certificates of the cluster must not have that right.
     pub proxy_client: Arc<RenewedIdentity>,
     /// The proxy client's CA certificate as PEM.
-    pub proxy_authority: String,
+    pub proxy_ca: String,
 }
 
 impl Pki {
-    /// Opens the certificates in `folder` and issues those that are missing. The server's is for `names`.
-    pub fn open(folder: &Path, names: &[String]) -> Result<Self, PkiError> {
-        fs::create_dir_all(folder).map_err(|source| PkiError::File { path: folder.into(), source })?;
-        let (authority_pem, authority) = open_authority(folder, "ca", CA_NAME)?;
-        let (proxy_authority, proxy_issuer) =
-            open_authority(folder, "front-proxy-ca", "naru-front-proxy-ca")?;
+    /// Opens the certificates in `dir` and issues those that are missing. The server's is for `names`.
+    pub fn open(dir: &Path, names: &[String]) -> Result<Self, PkiError> {
+        fs::create_dir_all(dir).map_err(|source| PkiError::File { path: dir.into(), source })?;
+        let (ca_pem, ca) = open_ca(dir, "ca", CA_COMMON_NAME)?;
+        let (proxy_ca, proxy_issuer) = open_ca(dir, "front-proxy-ca", "naru-front-proxy-ca")?;
         let certificate = |file: &str, user, group, names: &[String]| Certificate {
-            path: folder.join(file),
-            authority_pem: authority_pem.clone(),
-            authority: authority.clone(),
+            path: dir.join(file),
+            ca_pem: ca_pem.clone(),
+            ca: ca.clone(),
             user,
             group,
             names: names.into(),
         };
         let client = |file, user| certificate(file, user, Some("system:masters"), &[]);
         let proxy_client = Certificate {
-            authority_pem: proxy_authority.clone(),
-            authority: proxy_issuer,
+            ca_pem: proxy_ca.clone(),
+            ca: proxy_issuer,
             ..certificate("front-proxy-client", "front-proxy-client", None, &[])
         };
         Ok(Self {
@@ -103,9 +102,9 @@ impl Pki {
             kubelet_client: client("kubelet-client", "kube-apiserver-kubelet-client").open()?,
             server: certificate("server", "kube-apiserver", None, names).open()?,
             proxy_client: proxy_client.open()?,
-            authority,
-            authority_pem,
-            proxy_authority,
+            ca,
+            ca_pem,
+            proxy_ca,
         })
     }
 
@@ -119,35 +118,34 @@ impl Pki {
     }
 
     /// The cluster's CA certificate as PEM.
-    pub fn authority(&self) -> &str {
-        &self.authority_pem
+    pub fn ca(&self) -> &str {
+        &self.ca_pem
     }
 
     /// The cluster's CA, for signing certificate requests.
-    pub fn signer(&self) -> Arc<Authority> {
-        Arc::new(Authority(self.authority.clone()))
+    pub fn signer(&self) -> Arc<CertificateAuthority> {
+        Arc::new(CertificateAuthority(self.ca.clone()))
     }
 
     /// Issues a client certificate for the agent of node `name`, which runs in this process. It is never renewed, so it
     /// lasts as long as a CA; its key is not stored.
     pub fn issue_node(&self, name: &str) -> Result<Identity, PkiError> {
         let user = format!("system:node:{name}");
-        issue_by(&self.authority, &user, Some("system:nodes"), &[], AUTHORITY_DAYS)
+        issue_by(&self.ca, &user, Some("system:nodes"), &[], CA_DAYS)
     }
 
     /// A kubeconfig with which `identity` connects to `server` (`https://127.0.0.1:6443`).
     pub fn kubeconfig(&self, server: &str, user: &str, identity: &Identity) -> String {
-        kubeconfig(server, &self.authority_pem, user, identity)
+        kubeconfig(server, &self.ca_pem, user, identity)
     }
 }
 
-/// A kubeconfig with which `identity` connects to `server`, whose certificate is from `authority` (PEM).
-pub fn kubeconfig(server: &str, authority: &str, user: &str, identity: &Identity) -> String {
-    let [authority, certificate, key] =
-        [authority, &identity.certificate, &identity.key].map(|pem| BASE64.encode(pem));
+/// A kubeconfig with which `identity` connects to `server`, whose certificate is from `ca` (PEM).
+pub fn kubeconfig(server: &str, ca: &str, user: &str, identity: &Identity) -> String {
+    let [ca, certificate, key] = [ca, &identity.certificate, &identity.key].map(|pem| BASE64.encode(pem));
     format!(
         "apiVersion: v1\nkind: Config\nclusters:\n- name: naru\n  cluster:\n    server: {server}\n    \
-         certificate-authority-data: {authority}\nusers:\n- name: {user}\n  user:\n    \
+         certificate-authority-data: {ca}\nusers:\n- name: {user}\n  user:\n    \
          client-certificate-data: {certificate}\n    client-key-data: {key}\ncontexts:\n- name: naru\n  \
          context:\n    cluster: naru\n    user: {user}\ncurrent-context: naru\n"
     )
@@ -168,8 +166,8 @@ impl Identity {
 struct Certificate {
     /// The path of its files, without the extensions `crt` and `key`.
     path: PathBuf,
-    authority_pem: String,
-    authority: Arc<Issuer<'static, KeyPair>>,
+    ca_pem: String,
+    ca: Arc<Issuer<'static, KeyPair>>,
     user: &'static str,
     group: Option<&'static str>,
     /// Names and addresses of a server; empty for clients.
@@ -185,14 +183,14 @@ impl Certificate {
     /// The stored certificate if it is valid for some time, else a new one.
     fn current(&self) -> Result<Current, PkiError> {
         let stored = load(&self.path)?.filter(|identity| {
-            is_fresh(&identity.certificate) && is_good(identity, &self.authority_pem, &self.names)
+            is_fresh(&identity.certificate) && is_good(identity, &self.ca_pem, &self.names)
         });
         let identity = stored.map_or_else(|| self.issue(), Ok)?;
         Current::new(identity).map_err(|why| PkiError::Tls { subject: self.user.into(), why })
     }
 
     fn issue(&self) -> Result<Identity, PkiError> {
-        let identity = issue_by(&self.authority, self.user, self.group, &self.names, LEAF_DAYS)?;
+        let identity = issue_by(&self.ca, self.user, self.group, &self.names, LEAF_DAYS)?;
         match store(&self.path, identity.clone()) {
             Err(PkiError::File { path, source })
                 if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
@@ -250,12 +248,12 @@ impl fmt::Debug for RenewedIdentity {
 impl ResolvesServerCert for RenewedIdentity {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let key = self.current.load().key.clone();
-        if hello.server_name() != Some(AUTHORITY_NAME) {
+        if hello.server_name() != Some(CA_NAME) {
             return Some(key);
         }
-        let mut with_authority = CertifiedKey::clone(&key);
-        with_authority.cert.extend(der(&self.certificate.authority_pem));
-        Some(Arc::new(with_authority))
+        let mut with_ca = CertifiedKey::clone(&key);
+        with_ca.cert.extend(der(&self.certificate.ca_pem));
+        Some(Arc::new(with_ca))
     }
 }
 
@@ -296,7 +294,7 @@ pub fn to_pem(certificate: &[u8]) -> String {
 }
 
 fn issue_by(
-    authority: &Issuer<'static, KeyPair>,
+    ca: &Issuer<'static, KeyPair>,
     user: &str,
     group: Option<&str>,
     names: &[String],
@@ -321,19 +319,19 @@ fn issue_by(
     }];
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate().map_err(failed)?;
-    let certificate = params.signed_by(&key, authority).map_err(failed)?;
+    let certificate = params.signed_by(&key, ca).map_err(failed)?;
     Ok(Identity { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// Whether the certificate is from `authority`, matches its key, and has all `names`.
-fn is_good(identity: &Identity, authority: &str, names: &[String]) -> bool {
-    let (Ok(authority), Ok(leaf)) = (der(authority), der(&identity.certificate)) else {
+/// Whether the certificate is from `ca`, matches its key, and has all `names`.
+fn is_good(identity: &Identity, ca: &str, names: &[String]) -> bool {
+    let (Ok(ca), Ok(leaf)) = (der(ca), der(&identity.certificate)) else {
         return false;
     };
-    let parsed = (X509Certificate::from_der(&authority), X509Certificate::from_der(&leaf));
-    let (Ok((_, authority)), Ok((_, leaf))) = parsed else { return false };
-    let is_issued = authority.subject() == leaf.issuer()
-        && authority_key_id(&leaf).is_some_and(|id| Some(id) == subject_key_id(&authority));
+    let parsed = (X509Certificate::from_der(&ca), X509Certificate::from_der(&leaf));
+    let (Ok((_, ca)), Ok((_, leaf))) = parsed else { return false };
+    let is_issued = ca.subject() == leaf.issuer()
+        && authority_key_id(&leaf).is_some_and(|id| Some(id) == subject_key_id(&ca));
     // A start that was interrupted may have stored only the new key.
     let is_pair = KeyPair::from_pem(&identity.key)
         .is_ok_and(|key| key.public_key_raw() == &*leaf.public_key().subject_public_key.data);
@@ -357,28 +355,24 @@ fn name_of(name: &GeneralName<'_>) -> Option<String> {
 
 /// Opens the CA `file`; creates a new one if it is missing or expires soon. Returns its certificate as PEM, and its
 /// signer.
-fn open_authority(
-    folder: &Path,
-    file: &str,
-    name: &str,
-) -> Result<(String, Arc<Issuer<'static, KeyPair>>), PkiError> {
-    let path = folder.join(file);
-    let authority = match load(&path)? {
+fn open_ca(dir: &Path, file: &str, name: &str) -> Result<(String, Arc<Issuer<'static, KeyPair>>), PkiError> {
+    let path = dir.join(file);
+    let ca = match load(&path)? {
         Some(identity) if is_fresh(&identity.certificate) => identity,
-        _ => store(&path, make_authority(name)?)?,
+        _ => store(&path, make_ca(name)?)?,
     };
     let damaged = |extension: &str, why: rcgen::Error| PkiError::Damaged {
         path: path.with_extension(extension),
         why: why.to_string(),
     };
-    let key = KeyPair::from_pem(&authority.key).map_err(|why| damaged("key", why))?;
-    let issuer = Issuer::from_ca_cert_pem(&authority.certificate, key).map_err(|why| damaged("crt", why))?;
-    Ok((authority.certificate, Arc::new(issuer)))
+    let key = KeyPair::from_pem(&ca.key).map_err(|why| damaged("key", why))?;
+    let issuer = Issuer::from_ca_cert_pem(&ca.certificate, key).map_err(|why| damaged("crt", why))?;
+    Ok((ca.certificate, Arc::new(issuer)))
 }
 
-fn make_authority(name: &str) -> Result<Identity, PkiError> {
-    let failed = |source| PkiError::Issue { subject: format!("the authority {name}"), source };
-    let mut params = params(name, AUTHORITY_DAYS);
+fn make_ca(name: &str) -> Result<Identity, PkiError> {
+    let failed = |source| PkiError::Issue { subject: format!("the CA {name}"), source };
+    let mut params = params(name, CA_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -479,8 +473,8 @@ mod tests {
 
     #[test]
     fn malformed_certificates_cause_no_panic() {
-        let folder = Folder::new("any");
-        let identity = folder.open().issue_node("amber").expect("a certificate");
+        let dir = TestDir::new("any");
+        let identity = dir.open().issue_node("amber").expect("a certificate");
         let der = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("it is one");
         assert_eq!(subject(&der), Some(("system:node:amber".into(), vec!["system:nodes".into()])));
         naru_testing::fuzz::run(|fuzz| {
@@ -490,9 +484,9 @@ mod tests {
         });
     }
 
-    struct Folder(PathBuf);
+    struct TestDir(PathBuf);
 
-    impl Folder {
+    impl TestDir {
         fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("naru-pki-{name}-{}", std::process::id()));
             let _ = fs::remove_dir_all(&path);
@@ -503,7 +497,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for TestDir {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
@@ -511,9 +505,9 @@ mod tests {
 
     #[test]
     fn a_second_start_reuses_the_ca_and_the_admin_certificate() {
-        let folder = Folder::new("again");
-        let (first, second) = (folder.open(), folder.open());
-        assert_eq!(first.authority(), second.authority());
+        let dir = TestDir::new("again");
+        let (first, second) = (dir.open(), dir.open());
+        assert_eq!(first.ca(), second.ca());
         assert_eq!(first.admin.identity(), second.admin.identity());
         assert_eq!(first.server.identity(), second.server.identity());
         assert_eq!(first.proxy_client.identity(), second.proxy_client.identity());
@@ -521,37 +515,37 @@ mod tests {
 
     #[test]
     fn changed_server_names_or_keys_cause_a_new_certificate() {
-        let folder = Folder::new("names");
-        let first = folder.open().server.identity();
+        let dir = TestDir::new("names");
+        let first = dir.open().server.identity();
         let open = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-            Pki::open(&folder.0, &names).expect("certificates").server.identity()
+            Pki::open(&dir.0, &names).expect("certificates").server.identity()
         };
         assert_eq!(open(&["127.0.0.1"]), first, "it is good for fewer names");
         let second = open(&["localhost", "127.0.0.2", "::1"]);
         assert_ne!(second, first);
         assert_eq!(open(&["::1"]), second);
-        fs::write(folder.0.join("server.key"), &first.key).expect("written");
+        fs::write(dir.0.join("server.key"), &first.key).expect("written");
         assert_ne!(open(&["::1"]), second);
     }
 
     #[test]
     fn an_admin_certificate_of_another_ca_is_replaced() {
-        let folder = Folder::new("stranger");
-        let first = folder.open();
-        fs::remove_file(folder.0.join("ca.key")).expect("there was a key");
-        let second = folder.open();
-        assert_ne!(first.authority(), second.authority());
+        let dir = TestDir::new("stranger");
+        let first = dir.open();
+        fs::remove_file(dir.0.join("ca.key")).expect("there was a key");
+        let second = dir.open();
+        assert_ne!(first.ca(), second.ca());
         assert_ne!(first.admin.identity(), second.admin.identity());
     }
 
     #[test]
     fn a_certificate_is_renewed_before_it_expires() {
-        let folder = Folder::new("renewal");
-        let pki = folder.open();
+        let dir = TestDir::new("renewal");
+        let pki = dir.open();
         let (server, admin) = (&pki.server, pki.admin.identity());
         let certificate = &server.certificate;
-        let short = issue_by(&pki.authority, certificate.user, None, &certificate.names, 5);
+        let short = issue_by(&pki.ca, certificate.user, None, &certificate.names, 5);
         let short = store(&certificate.path, short.expect("a certificate")).expect("stored");
         server.current.store(Arc::new(Current::new(short.clone()).expect("usable")));
         let shown = || ResolvesClientCert::resolve(&**server, &[], &[]).expect("a certificate").cert.clone();
@@ -559,26 +553,26 @@ mod tests {
 
         pki.renew().expect("renewed");
         let renewed = server.identity();
-        assert!(is_fresh(&renewed.certificate) && is_good(&renewed, pki.authority(), &certificate.names));
+        assert!(is_fresh(&renewed.certificate) && is_good(&renewed, pki.ca(), &certificate.names));
         assert_eq!(shown(), renewed.to_rustls().expect("usable").0);
-        assert_eq!(folder.open().server.identity(), renewed, "it is stored");
+        assert_eq!(dir.open().server.identity(), renewed, "it is stored");
         assert_eq!(pki.admin.identity(), admin, "it is valid for long");
     }
 
     #[test]
     fn key_files_are_only_readable_by_their_owner() {
-        let folder = Folder::new("mode");
-        folder.open();
+        let dir = TestDir::new("mode");
+        dir.open();
         for name in ["ca.key", "admin.key", "server.key", "kubelet-client.key"] {
-            let mode = fs::metadata(folder.0.join(name)).expect("a key").permissions().mode();
+            let mode = fs::metadata(dir.0.join(name)).expect("a key").permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");
         }
     }
 
     #[test]
     fn a_node_is_named_in_its_certificate() {
-        let folder = Folder::new("node");
-        let identity = folder.open().issue_node("amber").expect("a certificate");
+        let dir = TestDir::new("node");
+        let identity = dir.open().issue_node("amber").expect("a certificate");
         let (certificates, _) = identity.to_rustls().expect("usable");
         let expected = ("system:node:amber".to_owned(), vec!["system:nodes".to_owned()]);
         assert_eq!(subject(&certificates[0]), Some(expected));

@@ -90,9 +90,9 @@ fn alternative(name: &GeneralName<'_>) -> Option<SanType> {
 }
 
 /// The cluster's certificate authority, for signing requests.
-pub struct Authority(pub(super) Arc<Issuer<'static, KeyPair>>);
+pub struct CertificateAuthority(pub(super) Arc<Issuer<'static, KeyPair>>);
 
-impl Authority {
+impl CertificateAuthority {
     /// Issues a certificate as PEM. `usages` are spelled as in the API.
     ///
     /// # Errors
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn an_issued_certificate_has_all_organizations_of_the_request() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let pki = Pki::open(folder.path(), &["localhost".into()]).expect("an authority");
+        let dir = tempfile::tempdir().expect("a directory");
+        let pki = Pki::open(dir.path(), &["localhost".into()]).expect("a CA");
         let long = "x".repeat(200);
         let jane = together(COMMON_NAME, &["jane"]);
         let cases = [
@@ -219,11 +219,10 @@ mod tests {
             assert_eq!(subject(&pem), Some(("jane".into(), expected)));
             // The signature is valid although the subject was replaced.
             let (_, certificate) = X509Certificate::from_der(&pem).expect("a certificate");
-            let authority = pki.authority();
-            let authority =
-                rustls::pki_types::CertificateDer::from_pem_slice(authority.as_bytes()).expect("PEM");
-            let (_, authority) = X509Certificate::from_der(&authority).expect("a certificate");
-            certificate.verify_signature(Some(authority.public_key())).expect("it is the authority's");
+            let ca = pki.ca();
+            let ca = rustls::pki_types::CertificateDer::from_pem_slice(ca.as_bytes()).expect("PEM");
+            let (_, ca) = X509Certificate::from_der(&ca).expect("a certificate");
+            certificate.verify_signature(Some(ca.public_key())).expect("it is the CA's");
             let names = certificate.subject_alternative_name().expect("readable").expect("there are some");
             assert!(matches!(names.value.general_names[..], [GeneralName::DNSName("jane.example.com")]));
         }

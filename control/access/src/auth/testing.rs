@@ -20,13 +20,13 @@ pub struct Server {
     /// `https://localhost:1234`
     pub url: String,
     /// The server's certificate as PEM.
-    pub authority: String,
+    pub ca: String,
 }
 
 impl Server {
-    /// Starts a server. `answer` gets the path and the JSON body and returns the JSON response, or null for status 400.
+    /// Starts a server. `handler` gets the path and the JSON body and returns the JSON response, or null for status 400.
     /// The text `SERVER` in a response is replaced by the server's address.
-    pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
+    pub async fn start(handler: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let pair = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec!["localhost".into()]).expect("a name");
         let certificate = params.self_signed(&pair).expect("a certificate");
@@ -43,17 +43,17 @@ impl Server {
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("https://localhost:{}", listener.local_addr().expect("an address").port());
-        let (answer, own) = (Arc::new(answer), url.clone());
+        let (handler, own) = (Arc::new(handler), url.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
-                let (answer, own) = (answer.clone(), own.clone());
+                let (handler, own) = (handler.clone(), own.clone());
                 let service = service_fn(move |request: Request<Incoming>| {
-                    let (answer, own) = (answer.clone(), own.clone());
+                    let (handler, own) = (handler.clone(), own.clone());
                     async move {
                         let path = request.uri().path().to_owned();
                         let sent = request.into_body().collect().await?.to_bytes();
-                        let said = answer(&path, &serde_json::from_slice(&sent).unwrap_or_default());
+                        let said = handler(&path, &serde_json::from_slice(&sent).unwrap_or_default());
                         let status = if said.is_null() { StatusCode::BAD_REQUEST } else { StatusCode::OK };
                         let mut response =
                             Response::new(Full::new(Bytes::from(said.to_string().replace("SERVER", &own))));
@@ -65,22 +65,22 @@ impl Server {
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }
         });
-        Self { url, authority: certificate.pem() }
+        Self { url, ca: certificate.pem() }
     }
 
-    /// Writes a kubeconfig to `folder` that points to `path` of the server.
-    pub fn kubeconfig(&self, folder: &Path, path: &str) -> PathBuf {
-        let authority = folder.join("authority.pem");
-        std::fs::write(&authority, &self.authority).expect("written");
+    /// Writes a kubeconfig to `dir` that points to `path` of the server.
+    pub fn kubeconfig(&self, dir: &Path, path: &str) -> PathBuf {
+        let ca = dir.join("authority.pem");
+        std::fs::write(&ca, &self.ca).expect("written");
         let config = json!({
             "current-context": "x",
             "contexts": [{ "name": "x", "context": { "cluster": "x" } }],
             "clusters": [{ "name": "x", "cluster": {
                 "server": format!("{}{path}", self.url),
-                "certificate-authority": authority,
+                "certificate-authority": ca,
             } }],
         });
-        let file = folder.join("kubeconfig");
+        let file = dir.join("kubeconfig");
         std::fs::write(&file, config.to_string()).expect("written");
         file
     }

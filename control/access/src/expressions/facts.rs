@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value as Json;
 
-use super::{Expression, Failure, POLICY_STEPS};
+use super::{Expression, ExpressionError, POLICY_STEPS};
 use naru_cel::{
     Access, AccessCheck, Authorize, Budget, Decision, EvalError, Evaluated, KubernetesValue, LazyObject,
     ObjectType, Type, Value,
@@ -215,11 +215,11 @@ impl LazyObject for Variables {
         budget.spend_outside(POLICY_STEPS - own.left());
         let result = match (&expression.program, outcome) {
             (_, Ok(value)) => Ok(value),
-            (_, Err(Failure::OutOfBudget)) => Err(EvalError::TooExpensive),
+            (_, Err(ExpressionError::OutOfBudget)) => Err(EvalError::TooExpensive),
             (Err(problem), _) => {
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to compile: {problem}")))
             }
-            (Ok(_), Err(Failure::Failed(text))) => {
+            (Ok(_), Err(ExpressionError::Failed(text))) => {
                 let told = format!("expression '{}' resulted in error: ", expression.source());
                 let text = text.strip_prefix(&told).unwrap_or(&text);
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to evaluate: {text}")))

@@ -5,7 +5,7 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, ClusterTrust
 
 use super::refused;
 use naru_access::auth::{Attributes, Authorizer, MASTERS, signing::SigningRequest};
-use naru_apimachinery::{AnyObject, Part};
+use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::ApiError;
 
 use crate::registry::ApiCall;
@@ -32,7 +32,7 @@ pub(super) fn admit_create(call: &ApiCall<'_>, object: &mut dyn AnyObject) -> Re
 pub(super) fn admit_update(
     authorizer: &Authorizer,
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     new: &dyn AnyObject,
     old: &dyn AnyObject,
 ) -> Result<(), ApiError> {
@@ -41,9 +41,9 @@ pub(super) fn admit_update(
     else {
         return Ok(());
     };
-    let verb = match part {
-        Part::Approval => "approve",
-        Part::Status if signs(new, old) => "sign",
+    let verb = match subresource {
+        Subresource::Approval => "approve",
+        Subresource::Status if signs(new, old) => "sign",
         _ => return Ok(()),
     };
     let signer = &old.spec.signer_name;
@@ -81,7 +81,7 @@ fn signs(new: &CertificateSigningRequest, old: &CertificateSigningRequest) -> bo
 
 /// Whether the user may `verb` for the signer: by its full name, or for all signers of its domain.
 pub(super) fn may(authorizer: &Authorizer, call: &ApiCall<'_>, verb: &str, signer: &str) -> bool {
-    let asked = |name: &str| {
+    let is_allowed_for = |name: &str| {
         let attributes = Attributes {
             verb,
             group: "certificates.k8s.io",
@@ -92,5 +92,5 @@ pub(super) fn may(authorizer: &Authorizer, call: &ApiCall<'_>, verb: &str, signe
         authorizer.is_allowed(call.user, &attributes)
     };
     let domain = signer.split('/').next().unwrap_or_default();
-    asked(signer) || asked(&format!("{domain}/*"))
+    is_allowed_for(signer) || is_allowed_for(&format!("{domain}/*"))
 }

@@ -8,17 +8,17 @@ use super::{
     storage::{DefaultStorageClass, ProtectInUse, Resize},
     topology,
 };
-use naru_apimachinery::{AnyObject, Part};
+use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::ApiError;
 use naru_store::Snapshot;
 
 use crate::registry::ApiCall;
 
-/// The write that is being admitted. An update changes `part` of the stored object `old`.
+/// The write that is being admitted. An update changes `subresource` of the stored object `old`.
 #[derive(Clone, Copy)]
 pub(super) struct Write<'a> {
     pub call: &'a ApiCall<'a>,
-    pub part: Part,
+    pub subresource: Subresource,
     pub view: &'a Snapshot,
     pub old: Option<&'a dyn AnyObject>,
 }
@@ -30,7 +30,7 @@ impl Write<'_> {
 
     /// Whether the write may set the resources of a pod's containers: creation and `resize` do.
     pub fn sets_resources(&self) -> bool {
-        self.is_create() || self.part == Part::Spec("resize")
+        self.is_create() || self.subresource == Subresource::Spec("resize")
     }
 
     /// The error `pods "web" is forbidden: MESSAGE`.
@@ -72,20 +72,20 @@ static PLUGINS: [&dyn Plugin; 11] = [
     &declared_features::NodeDeclaredFeatures,
 ];
 
-/// Whether plugins see writes of `part`. They do not for status and scale.
-fn is_asked_about(part: Part) -> bool {
-    matches!(part, Part::Whole | Part::Spec(_))
+/// Whether plugins see writes of `subresource`. They do not for status and scale.
+fn is_admission_target(subresource: Subresource) -> bool {
+    matches!(subresource, Subresource::Whole | Subresource::Spec(_))
 }
 
 pub(super) fn mutate(write: &Write<'_>, object: &mut dyn AnyObject) -> Result<(), ApiError> {
-    if !is_asked_about(write.part) {
+    if !is_admission_target(write.subresource) {
         return Ok(());
     }
     PLUGINS.iter().try_for_each(|plugin| plugin.mutate(write, object))
 }
 
 pub(super) fn validate(write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
-    if !is_asked_about(write.part) {
+    if !is_admission_target(write.subresource) {
         return Ok(());
     }
     PLUGINS.iter().try_for_each(|plugin| plugin.validate(write, object))

@@ -42,7 +42,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use naru_access::auth::Authorizer;
-use naru_apimachinery::{AnyObject, Catalog, Part};
+use naru_apimachinery::{AnyObject, Catalog, Subresource};
 use naru_model::{ApiError, Delete, Object};
 use naru_store::{Scope, Snapshot, Store};
 use serde::{Serialize, de::DeserializeOwned};
@@ -82,9 +82,9 @@ impl Admission {
         &self,
         view: &Snapshot,
         call: &ApiCall<'_>,
-        is_patient: bool,
+        may_wait: bool,
     ) -> Option<quota::QuotaTurn<'_>> {
-        self.quota_queues.take_turn(view, call, is_patient).await
+        self.quota_queues.take_turn(view, call, may_wait).await
     }
 
     /// Changes a write before it is validated. If policies or webhooks changed the object, returns it as it
@@ -142,8 +142,8 @@ impl Admission {
         let call = preparation.call;
         match preparation.stage {
             Stage::Create { .. } => self.admit_create(store, call, object).await,
-            Stage::Update { part: Part::Finalize, .. } => Ok(()),
-            Stage::Update { part, old } => self.admit_update(store, call, part, object, old),
+            Stage::Update { subresource: Subresource::Finalize, .. } => Ok(()),
+            Stage::Update { subresource, old } => self.admit_update(store, call, subresource, object, old),
         }
     }
 
@@ -164,21 +164,24 @@ impl Admission {
             service_account::admit(store, call, pod).await?;
             pods::admit_create(store, &self.default_class, call, pod)?;
         }
-        chain::mutate(&Write { call, part: Part::Whole, view: &store.snapshot(), old: None }, object)
+        chain::mutate(
+            &Write { call, subresource: Subresource::Whole, view: &store.snapshot(), old: None },
+            object,
+        )
     }
 
     fn admit_update(
         &self,
         store: &Store,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         new: &mut dyn AnyObject,
         old: &dyn AnyObject,
     ) -> Result<(), ApiError> {
-        nodes::admit_update(call, part, new, old)?;
-        certificates::admit_update(&self.authorizer, call, part, new, old)?;
-        pod_certificates::admit_update(&self.authorizer, call, part, new, old)?;
-        if matches!(part, Part::Whole | Part::Scale) {
+        nodes::admit_update(call, subresource, new, old)?;
+        certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
+        pod_certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
+        if matches!(subresource, Subresource::Whole | Subresource::Scale) {
             certificates::admit_bundle(&self.authorizer, call, new)?;
             rbac::admit(store, &self.authorizer, call, new, Some(old))?;
             priority::of_class(store, &self.default_class, call, new)?;
@@ -187,7 +190,7 @@ impl Admission {
                 priority::keep(pod, old.get::<Pod>());
             }
         }
-        chain::mutate(&Write { call, part, view: &store.snapshot(), old: Some(old) }, new)
+        chain::mutate(&Write { call, subresource, view: &store.snapshot(), old: Some(old) }, new)
     }
 
     /// Checks the complete object, after validation of its fields.
@@ -198,7 +201,8 @@ impl Admission {
         object: &dyn AnyObject,
     ) -> Result<(), ApiError> {
         let (call, view) = (preparation.call, store.snapshot());
-        let write = Write { call, part: preparation.part(), view: &view, old: preparation.old() };
+        let write =
+            Write { call, subresource: preparation.subresource(), view: &view, old: preparation.old() };
         chain::validate(&write, object)?;
         self.run_validating(
             store,
@@ -362,12 +366,12 @@ fn request_parts<'a>(preparation: &Preparation<'a>, object: &dyn AnyObject) -> R
         Stage::Create { has_generated_name: false } => (Operation::Create, object.name(), "CreateOptions"),
         Stage::Update { .. } => (Operation::Update, call.name, "UpdateOptions"),
     };
-    let part = preparation.part();
+    let subresource = preparation.subresource();
     RequestParts {
         operation,
-        subresource: part.subresource(),
+        subresource: subresource.name(),
         name: name.into(),
-        shape: if part == Part::Scale { Shape::Scale } else { Shape::Whole },
+        shape: if subresource == Subresource::Scale { Shape::Scale } else { Shape::Whole },
         old: preparation.old(),
         options: options(call, kind),
     }

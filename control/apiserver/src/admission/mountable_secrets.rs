@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, PodSpec, ServiceAccount};
-use naru_apimachinery::{AnyObject, Part};
+use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::{ApiError, Object as _};
 use naru_store::Key;
 
@@ -19,8 +19,9 @@ pub(super) struct MountableSecrets;
 
 impl Plugin for MountableSecrets {
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
-        let is_asked = write.is_create() || write.part == Part::Spec("ephemeralcontainers");
-        let Some(spec) = object.get::<Pod>().filter(|_| is_asked).and_then(|pod| pod.spec.as_ref()) else {
+        let is_requested = write.is_create() || write.subresource == Subresource::Spec("ephemeralcontainers");
+        let Some(spec) = object.get::<Pod>().filter(|_| is_requested).and_then(|pod| pod.spec.as_ref())
+        else {
             return Ok(());
         };
         let name = spec.service_account_name.as_deref().unwrap_or_default();

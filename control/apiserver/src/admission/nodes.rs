@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
-use naru_apimachinery::{AnyObject, Part};
+use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::{
     ApiError, Object,
     node_volumes::{self, NODE_LABEL, node_label},
@@ -68,21 +68,21 @@ pub(super) fn admit_create(
 
 pub(super) fn admit_update(
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     new: &dyn AnyObject,
     old: &dyn AnyObject,
 ) -> Result<(), ApiError> {
     let Some(node) = call.user.node() else { return Ok(()) };
     let refuse = |message: String| Err(refused(call, call.name, message));
     if let Some(pod) = old.get::<Pod>() {
-        return match part {
-            Part::Status if node_of(pod) != node => refuse(format!(
+        return match subresource {
+            Subresource::Status if node_of(pod) != node => refuse(format!(
                 "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
             )),
-            Part::Status if new.meta().labels != old.meta().labels => {
+            Subresource::Status if new.meta().labels != old.meta().labels => {
                 refuse(format!("node {node:?} cannot update labels through pod status"))
             }
-            Part::Status => Ok(()),
+            Subresource::Status => Ok(()),
             _ => refuse(format!(
                 "unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"
             )),
@@ -95,8 +95,11 @@ pub(super) fn admit_update(
         return if is_fine { Ok(()) } else { refuse(message) };
     }
     if let (Some(new), Some(old)) = (new.get::<PersistentVolumeClaim>(), old.get::<PersistentVolumeClaim>()) {
-        let is_fine =
-            if part == Part::Status { has_same_binding(new, old) } else { is_given_back(node, new, old) };
+        let is_fine = if subresource == Subresource::Status {
+            has_same_binding(new, old)
+        } else {
+            is_given_back(node, new, old)
+        };
         let message = format!(
             "node {node:?} is not allowed to update fields other than status.quantity and status.conditions"
         );

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::{Node, Pod, PodSpec, ServiceAccount},
 };
 use naru_access::auth::{Attributes, Authorizer};
-use naru_apimachinery::{AnyObject, Part};
+use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::{
     ApiError, Object,
     validation::{FieldErrors, Path},
@@ -58,7 +58,7 @@ pub(super) fn admit_create(
 pub(super) fn admit_update(
     authorizer: &Authorizer,
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     new: &dyn AnyObject,
     old: &dyn AnyObject,
 ) -> Result<(), ApiError> {
@@ -67,7 +67,8 @@ pub(super) fn admit_update(
         return Ok(());
     };
     let signer = &old.spec.signer_name;
-    if part != Part::Status || new.status == old.status || may(authorizer, call, "sign", signer) {
+    if subresource != Subresource::Status || new.status == old.status || may(authorizer, call, "sign", signer)
+    {
         return Ok(());
     }
     let mut errors = FieldErrors::default();
@@ -105,7 +106,7 @@ fn check(
             pod.uid()
         ));
     }
-    let (pod_spec, asked) = (pod.spec.clone().unwrap_or_default(), &spec.service_account_name);
+    let (pod_spec, requested) = (pod.spec.clone().unwrap_or_default(), &spec.service_account_name);
     if pod_spec.node_name.as_deref() != Some(node) {
         return Err(format!(
             "pod {named:?} is not running on node {node:?} named in the PodCertificateRequest"
@@ -115,9 +116,9 @@ fn check(
         return Err(format!("pod {named:?} is a mirror pod"));
     }
     let account = pod_spec.service_account_name.unwrap_or_default();
-    if account != *asked {
+    if account != *requested {
         return Err(format!(
-            "PodCertificateRequest for pod {named:?} contains serviceAccountName ({asked:?}) that differs from running \
+            "PodCertificateRequest for pod {named:?} contains serviceAccountName ({requested:?}) that differs from running \
              pod ({account:?})"
         ));
     }
@@ -232,12 +233,13 @@ mod tests {
         let new = PodCertificateRequest { status: Some(Default::default()), ..old.clone() };
         let told = |user: &User| {
             let call = ApiCall::of(user, &served, "shop", "req");
-            let admitted = admit_update(client.registry().authorizer(), &call, Part::Status, &new, &old);
+            let admitted =
+                admit_update(client.registry().authorizer(), &call, Subresource::Status, &new, &old);
             admitted.err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(told(&User::internal("system:apiserver")), "");
-        let refusal = "spec.signerName: Forbidden: User \"jane\" is not permitted to \"sign\" for signer \"example.com/pods\"";
+        let rejection = "spec.signerName: Forbidden: User \"jane\" is not permitted to \"sign\" for signer \"example.com/pods\"";
         let told = told(&User::new("jane", Vec::new()));
-        assert!(told.ends_with(refusal), "{told}");
+        assert!(told.ends_with(rejection), "{told}");
     }
 }

@@ -58,16 +58,16 @@ pub(super) fn of_pod(
         message,
         causes: Vec::new(),
     };
-    let asked = spec.priority_class_name.clone().unwrap_or_default();
-    let (class, value, policy) = if asked.is_empty() {
+    let requested = spec.priority_class_name.clone().unwrap_or_default();
+    let (class, value, policy) = if requested.is_empty() {
         let default = default.get(&store.snapshot());
         let class = default.as_ref().map(|class| class.name().to_owned());
         let policy = default.as_ref().and_then(|class| class.preemption_policy.clone());
         (class, default.and_then(|class| class.value).unwrap_or(0), policy)
     } else {
-        let (value, policy) = find(store, &asked)
-            .ok_or_else(|| refuse(format!("no PriorityClass with name {asked} was found")))?;
-        (Some(asked), value, policy)
+        let (value, policy) = find(store, &requested)
+            .ok_or_else(|| refuse(format!("no PriorityClass with name {requested} was found")))?;
+        (Some(requested), value, policy)
     };
     let policy = policy.unwrap_or_else(|| PREEMPTS.into());
     if let Some(given) = spec.priority.filter(|given| *given != value) {

@@ -226,7 +226,7 @@ mod tests {
                 let served = Arc::clone(registry.kinds().of::<ClusterRole>().expect("it is served"));
                 let call = ApiCall::of(user, &served, "", "mine");
                 registry
-                    .patch(&call, naru_apimachinery::Part::Whole, &Patch::Merge(patch), &[])
+                    .patch(&call, naru_apimachinery::Subresource::Whole, &Patch::Merge(patch), &[])
                     .await
                     .map(drop)
             })

@@ -18,7 +18,7 @@ use naru_store::{Entry, Key, Scope, Store};
 use crate::registry::ApiCall;
 
 /// How long to wait for the `default` account of a new namespace, which a controller creates.
-const ACCOUNT_PATIENCE: Duration = Duration::from_secs(1);
+const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const ACCOUNTS: &str = "serviceaccounts";
 const DEFAULT: &str = "default";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -56,9 +56,9 @@ pub(super) async fn admit(store: &Store, call: &ApiCall<'_>, pod: &mut Pod) -> R
 
 /// Sets both fields with the account's name, to `default` if neither is set, and returns it.
 fn name_account(spec: &mut PodSpec) -> String {
-    let asked = [&spec.service_account_name, &spec.service_account];
-    let asked = asked.into_iter().flatten().find(|name| !name.is_empty()).cloned();
-    let account = asked.unwrap_or_else(|| DEFAULT.into());
+    let requested = [&spec.service_account_name, &spec.service_account];
+    let requested = requested.into_iter().flatten().find(|name| !name.is_empty()).cloned();
+    let account = requested.unwrap_or_else(|| DEFAULT.into());
     spec.service_account_name = Some(account.clone());
     spec.service_account = Some(account.clone());
     account
@@ -74,7 +74,7 @@ async fn find(store: &Store, namespace: &str, account: &str) -> Option<Arc<Entry
     let scope =
         Scope { resource: ACCOUNTS.into(), namespace: Some(namespace.into()), name: Some(account.into()) };
     let mut watch = store.watch(scope, view.revision()).ok()?;
-    let _ = timeout_at(Instant::now() + ACCOUNT_PATIENCE, watch.next()).await;
+    let _ = timeout_at(Instant::now() + ACCOUNT_TIMEOUT, watch.next()).await;
     store.snapshot().get(&key)
 }
 
@@ -109,7 +109,7 @@ fn volume(name: String) -> Volume {
         expiration_seconds: Some(TOKEN_SECONDS),
         ..ServiceAccountTokenProjection::default()
     };
-    let authority = ConfigMapProjection {
+    let ca = ConfigMapProjection {
         name: "kube-root-ca.crt".into(),
         items: Some(vec![KeyToPath { key: "ca.crt".into(), path: "ca.crt".into(), ..KeyToPath::default() }]),
         optional: None,
@@ -123,7 +123,7 @@ fn volume(name: String) -> Volume {
     };
     let sources = vec![
         VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() },
-        VolumeProjection { config_map: Some(authority), ..VolumeProjection::default() },
+        VolumeProjection { config_map: Some(ca), ..VolumeProjection::default() },
         VolumeProjection {
             downward_api: Some(DownwardAPIProjection { items: Some(vec![namespace]) }),
             ..VolumeProjection::default()

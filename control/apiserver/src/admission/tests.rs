@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::{apps::v1::Deployment, scheduling::v1::PriorityClass, storage::v1::StorageClass};
 use naru_access::{auth::User, notes::Notes};
-use naru_apimachinery::Part;
+use naru_apimachinery::Subresource;
 use naru_model::{ApiError, Delete, Object, Patch};
 use naru_store::{Change, Draft, Key, Op, Precondition, Scope, Store};
 use serde::de::DeserializeOwned;
@@ -95,7 +95,7 @@ async fn a_memory_limit_quota_requires_pods_to_set_memory_limits() {
     );
     let map =
         |name: &str| -> ConfigMap { object(json!({ "metadata": { "name": name, "namespace": "shop" } })) };
-    client.create(&map("first")).await.expect("there is room");
+    client.create(&map("first")).await.expect("there is capacity");
     assert_eq!(
         text(client.create(&map("second")).await),
         "configmaps \"second\" is forbidden: exceeded quota: all, requested: count/configmaps=1, used: \
@@ -240,7 +240,7 @@ async fn durable_cluster(dir: &std::path::Path) -> TestClient {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creates_share_log_entries_and_never_exceed_a_quota() {
     const CREATORS: usize = 64;
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let client = durable_cluster(dir.path()).await;
     put(&client, "resourcequotas", &quota(json!({ "count/configmaps": "40", "pods": "1" }))).await;
     // Each name is created twice, so that some of the transactions that others build on fail.
@@ -258,11 +258,11 @@ async fn concurrent_creates_share_log_entries_and_never_exceed_a_quota() {
     for creator in creators {
         match creator.await.expect("no panic") {
             Ok(()) => created += 1,
-            Err(refusal) => assert!(
-                refusal.contains(
+            Err(rejection) => assert!(
+                rejection.contains(
                     "exceeded quota: all, requested: count/configmaps=1, used: count/configmaps=40"
-                ) || refusal.ends_with("already exists"),
-                "{refusal}"
+                ) || rejection.ends_with("already exists"),
+                "{rejection}"
             ),
         }
     }
@@ -297,7 +297,7 @@ async fn a_pod_update_that_needs_a_feature_its_node_lacks_is_refused() {
     let served = Arc::clone(client.registry().kinds().of::<Pod>().expect("served"));
     let call = ApiCall::of(&user, &served, "shop", "web");
     let patch = Patch::Merge(json!({ "spec": { "resources": { "requests": { "cpu": "2" } } } }));
-    let resize = || client.registry().patch(&call, Part::Spec("resize"), &patch, &[]);
+    let resize = || client.registry().patch(&call, Subresource::Spec("resize"), &patch, &[]);
     assert_eq!(
         text(resize().await),
         "pods \"web\" is forbidden: pod update requires features InPlacePodLevelResourcesVerticalScaling which are \

@@ -267,7 +267,7 @@ impl MemoryShare<'_> {
         let more = self.memory.0.clone().acquire_many_owned(missing as u32);
         let Ok(Ok(more)) = tokio::time::timeout(GAP_DEADLINE, more).await else {
             return Err(ApiError::TooManyRequests {
-                message: "too many large requests are under way, please try again later".into(),
+                message: "too many large requests are in flight, please try again later".into(),
                 retry_after: Duration::from_secs(1),
             });
         };

@@ -23,7 +23,7 @@ use super::{
 use crate::registry::ApiCall;
 
 /// Handles a request for a computed resource, for one object or the collection.
-pub async fn answer(
+pub async fn handle(
     exchange: Exchange<'_>,
     served: &Arc<Served>,
     call: &ApiCall<'_>,
@@ -32,10 +32,10 @@ pub async fn answer(
     match (served.qualified.as_str(), verb) {
         ("componentstatuses", _) => components(exchange, served, call, verb).await,
         ("nodes.metrics.k8s.io" | "pods.metrics.k8s.io", _) => {
-            resource_metrics::answer(exchange, served, call, verb).await
+            resource_metrics::handle(exchange, served, call, verb).await
         }
         ("bindings", "create") => bind(exchange, call).await,
-        _ => reviews::answer(exchange, call).await,
+        _ => reviews::handle(exchange, call).await,
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn listed(
     (form, encoding): (Form, Encoding),
     entries: Vec<Arc<Entry>>,
 ) -> Result<Response<Body>, ApiError> {
-    let body = list::answer(served, (form, encoding), entries, json!({})).await?;
+    let body = list::handle(served, (form, encoding), entries, json!({})).await?;
     Ok(resources::list_response(encoding, body))
 }
 

@@ -43,29 +43,29 @@ impl Deadline {
         let after = match query.text("timeout") {
             "" => longest,
             text => {
-                let asked = parse_go(text).map_err(|error| {
+                let requested = parse_go(text).map_err(|error| {
                     ApiError::BadRequest(format!("invalid timeout specified in the request URL - {error}"))
                 })?;
                 // Zero and negative values mean no limit of the client's own.
-                let asked = Duration::try_from(asked).ok().filter(|asked| !asked.is_zero());
-                asked.map_or(longest, |asked| asked.min(longest))
+                let requested = Duration::try_from(requested).ok().filter(|requested| !requested.is_zero());
+                requested.map_or(longest, |requested| requested.min(longest))
             }
         };
         let is_of_writes = after > OF_WRITES && is_write(parts) && !is_passed_on();
         Ok(Some(Self { after: if is_of_writes { OF_WRITES } else { after }, is_of_writes }))
     }
 
-    /// Awaits `answer` until the deadline of a request that began at `began`.
+    /// Awaits `response` until the deadline of a request that began at `began`.
     ///
     /// A response that is ready at once, as for most reads, costs no timer.
     pub async fn keep<T>(
         self,
         began: std::time::Instant,
-        answer: Pin<&mut impl Future<Output = Result<T, ApiError>>>,
+        response: Pin<&mut impl Future<Output = Result<T, ApiError>>>,
     ) -> Result<T, ApiError> {
         let due = Instant::from_std(began) + self.after;
         let late = if self.is_of_writes { ApiError::WriteOutOfTime } else { ApiError::OutOfTime };
-        tokio::time::timeout_at(due, answer).await.unwrap_or(Err(late))
+        tokio::time::timeout_at(due, response).await.unwrap_or(Err(late))
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
             "/api/v1/watch/pods?timeout=1s".into(),
             "/naru/v1/blobs/sha256:00?timeout=1s".into(),
         ] {
-            assert_eq!(of("GET", &uri, false).expect("nothing is asked"), None, "{uri}");
+            assert_eq!(of("GET", &uri, false).expect("nothing is requested"), None, "{uri}");
         }
         assert_eq!(found("POST", &format!("{PODS}/p/exec"), false), None);
     }

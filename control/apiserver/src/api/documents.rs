@@ -132,7 +132,7 @@ impl Documents {
 }
 
 /// Handles `/`, `/index.html`, `/api…`, `/apis…` and `/openapi…`.
-pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     exchange.get_only()?;
     let path = exchange.parts.uri.path();
     if let Some((group, version)) = path.strip_prefix("/openapi/v3/apis/").and_then(|of| of.split_once('/'))
@@ -256,7 +256,7 @@ const JSON: &str = "application/json";
 /// The media type with which kubectl requests the v2 document.
 const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 /// The media type of the response: Go's parser refuses media types with an `@`.
-const V2_PROTOBUF_ANSWER: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const V2_PROTOBUF_RESPONSE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 fn discovery_document(
     state: &State,
@@ -316,7 +316,7 @@ fn openapi_document(state: &State, path: &str, accept: &str) -> Result<(Document
             if !is_protobuf {
                 refuse_protobuf(accept)?;
             }
-            let content_type = if is_protobuf { V2_PROTOBUF_ANSWER } else { JSON };
+            let content_type = if is_protobuf { V2_PROTOBUF_RESPONSE } else { JSON };
             Ok((v2_document(state, kinds, is_protobuf)?, content_type.into()))
         }
         "/openapi/v3" => {

@@ -24,7 +24,7 @@ struct Eviction {
 }
 
 /// Handles `POST …/pods/NAME/eviction`.
-pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
     let typed = |eviction: &mut Eviction| {
         (eviction.api_version, eviction.kind) = ("policy/v1".into(), "Eviction".into());

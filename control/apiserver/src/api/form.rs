@@ -327,7 +327,7 @@ fn scale_table(version: MetaVersion, include: Include, scale: &Value) -> Bytes {
     let column = |name: &str, kind: &str, format: &str, description: &str| json!({ "name": name, "type": kind, "format": format, "description": description, "priority": 0 });
     let columns = json!([
         column("Name", "string", "name", "Name of the object that is scaled."),
-        column("Desired", "integer", "", "Number of replicas that are asked for."),
+        column("Desired", "integer", "", "Number of replicas that are desired."),
         column("Available", "integer", "", "Number of replicas that were observed."),
         column("Age", "string", "", "Time since the object was created."),
     ]);

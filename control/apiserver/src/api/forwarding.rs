@@ -35,10 +35,10 @@ pub async fn forward(
         return server.send(request, shutdown).await.map(pass_back).map_err(unreachable);
     };
     let request = Request::from_parts(head, Empty::<Bytes>::new());
-    let answer = server.send(request, shutdown).await.map_err(unreachable)?;
-    Ok(match answer.status() {
-        StatusCode::SWITCHING_PROTOCOLS => tunnel(client, answer, shutdown.clone()),
-        _ => pass_back(answer),
+    let response = server.send(request, shutdown).await.map_err(unreachable)?;
+    Ok(match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => tunnel(client, response, shutdown.clone()),
+        _ => pass_back(response),
     })
 }
 
@@ -52,24 +52,24 @@ pub fn upgrade_of(parts: &Parts) -> Option<OnUpgrade> {
 
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let connection = headers.get_all(header::CONNECTION).into_iter().filter_map(|value| value.to_str().ok());
-    let asks = connection
+    let wants_upgrade = connection
         .flat_map(|value| value.split(','))
         .any(|option| option.trim().eq_ignore_ascii_case("upgrade"));
-    asks && headers.contains_key(header::UPGRADE)
+    wants_upgrade && headers.contains_key(header::UPGRADE)
 }
 
 /// Joins two upgraded connections until one of them closes, or `shutdown`. Returns the response for the client.
 pub fn tunnel(
     client: OnUpgrade,
-    mut answer: Response<Incoming>,
+    mut upstream_response: Response<Incoming>,
     shutdown: CancellationToken,
 ) -> Response<Body> {
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = answer.headers().clone();
+    *response.headers_mut() = upstream_response.headers().clone();
     tokio::spawn(async move {
         let joined = async {
-            let (client, server) = tokio::try_join!(client, hyper::upgrade::on(&mut answer))?;
+            let (client, server) = tokio::try_join!(client, hyper::upgrade::on(&mut upstream_response))?;
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             // Errors are normal here: many clients end by resetting the connection.
             let copied = tokio::io::copy_bidirectional_with_sizes(
@@ -145,8 +145,8 @@ fn without_bearer(headers: &mut HeaderMap) {
 }
 
 /// The server's response for the client, without hop-by-hop headers.
-pub fn pass_back(answer: Response<Incoming>) -> Response<Body> {
-    let (mut parts, body) = answer.into_parts();
+pub fn pass_back(response: Response<Incoming>) -> Response<Body> {
+    let (mut parts, body) = response.into_parts();
     for name in HOP_BY_HOP {
         parts.headers.remove(name);
     }
@@ -156,10 +156,10 @@ pub fn pass_back(answer: Response<Incoming>) -> Response<Body> {
 }
 
 /// Converts a server's error response, keeping its message.
-pub async fn refusal(answer: Response<Incoming>) -> ApiError {
+pub async fn rejection(response: Response<Incoming>) -> ApiError {
     const MAX_BYTES: usize = 64 << 10;
-    let status = answer.status();
-    let body = http_body_util::Limited::new(answer.into_body(), MAX_BYTES);
+    let status = response.status();
+    let body = http_body_util::Limited::new(response.into_body(), MAX_BYTES);
     let body = http_body_util::BodyExt::collect(body).await.map(http_body_util::Collected::to_bytes);
     let text = String::from_utf8_lossy(&body.unwrap_or_default()).trim().to_owned();
     match status.as_u16() {

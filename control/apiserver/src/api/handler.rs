@@ -66,7 +66,7 @@ pub struct State {
     /// Cancelled when the server shuts down; ends watches and other long-running responses.
     pub(super) shutdown: CancellationToken,
     /// The supervised tasks of the process, for their health and metrics.
-    pub(super) parts: Supervisor,
+    pub(super) supervisor: Supervisor,
 }
 
 impl State {
@@ -82,11 +82,11 @@ impl State {
         images: Arc<ImageLibrary>,
         aggregator: Arc<Aggregator>,
         kubelet_client: &Arc<RenewedIdentity>,
-        parts: Supervisor,
+        supervisor: Supervisor,
     ) -> Result<Self, String> {
         let nodes = NodeClient::new(kubelet_client)?;
         let resource_metrics = ResourceMetrics::new(registry.store().clone(), nodes.clone());
-        let shutdown = parts.shutdown().clone();
+        let shutdown = supervisor.shutdown().clone();
         let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());
         Ok(Self {
             registry,
@@ -106,7 +106,7 @@ impl State {
             build: Build::default(),
             request_timeout: deadline::DEFAULT,
             shutdown,
-            parts,
+            supervisor,
         })
     }
 
@@ -236,32 +236,32 @@ pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Inc
     let audit = state.registry.audit();
     let record = audit.map(|audit| audit.begin(&parts, query.flag("watch"), caller.address));
     let notes = Notes::new(record.is_some());
-    let answer = {
+    let handled = {
         // Pinned here, because passing a future by value copies it, and this one is large.
-        let answer = pin!(async {
+        let handled = pin!(async {
             let (deadline, record) = (deadline?, record.as_ref());
-            let answer = pin!(async {
+            let handled = pin!(async {
                 // Authentication may call webhooks, so the deadline includes it.
                 let user = identify(&state, &caller.certificate, &parts, record, &notes).await?;
                 let (label, encoding, seats) = (&mut label, &mut encoding, &mut seats);
                 let (state, parts, notes) = (&state, &parts, &notes);
                 let exchange =
                     Exchange { state, user, parts, query, body, label, encoding, seats, record, notes };
-                let answer = pin!(route(exchange));
-                answer.await
+                let handled = pin!(route(exchange));
+                handled.await
             });
             match deadline {
-                None => answer.await,
-                Some(deadline) => deadline.keep(began, answer).await,
+                None => handled.await,
+                Some(deadline) => deadline.keep(began, handled).await,
             }
         });
         // A panic in one request must not end the connection's other requests.
-        AssertUnwindSafe(answer).catch_unwind().await
+        AssertUnwindSafe(handled).catch_unwind().await
     };
-    let has_failed = answer.is_err();
-    let response = match answer {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(ApiError::NoSuchPath)) => not_found::answer(&state, parts.uri.path()),
+    let has_failed = handled.is_err();
+    let response = match handled {
+        Ok(Ok(handled)) => handled,
+        Ok(Err(ApiError::NoSuchPath)) => not_found::handle(&state, parts.uri.path()),
         Ok(Err(error)) => failure(&error),
         Err(_) => {
             failure(&ApiError::Internal(format!("a handler of {} {} failed", parts.method, parts.uri.path())))
@@ -273,11 +273,11 @@ pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Inc
     let mut response = match record {
         Some(record) => {
             record.annotate(notes.take_annotations());
-            recording::answered(record, response, &label, has_failed).boxed().await
+            recording::record_response(record, response, &label, has_failed).boxed().await
         }
         None => response,
     };
-    identify_answer(&parts, &mut response);
+    identify_response(&parts, &mut response);
     state.metrics.end(label, &parts.method, response.status().as_u16(), began);
     let response = encoding.write(response);
     let response = if is_pretty { prettify(response) } else { response };
@@ -312,7 +312,7 @@ fn is_pretty(query: &Query<'_>, parts: &Parts) -> bool {
 
 /// Adds an `Audit-Id` header if the audit log or another server has not set one: the request's own id, or a
 /// new one.
-fn identify_answer(parts: &Parts, response: &mut Response<Body>) {
+fn identify_response(parts: &Parts, response: &mut Response<Body>) {
     if let header::Entry::Vacant(place) = response.headers_mut().entry(audit::ID) {
         let given = parts.headers.get(audit::ID).filter(|id| !id.is_empty());
         place.insert(given.cloned().unwrap_or_else(audit::new_id_header));
@@ -358,7 +358,7 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
                 exchange.get_only()?;
             }
             exchange.enter_path().await?;
-            return probes::answer(exchange.state, head.0, check, &exchange.query).boxed().await;
+            return probes::handle(exchange.state, head.0, check, &exchange.query).boxed().await;
         }
         ("version", None, None) => {
             exchange.get_only()?;
@@ -368,26 +368,26 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
                 form::to_bytes(&health::version(&exchange.state.build)),
             ));
         }
-        ("api", Some(_), Some(_)) => return resources::answer(exchange).await,
+        ("api", Some(_), Some(_)) => return resources::handle(exchange).await,
         ("apis", Some(group), Some(rest)) => {
             let version = rest.split('/').next().unwrap_or_default();
             if let Some(remote) = exchange.state.aggregator.find(group, version) {
-                return aggregation::answer(exchange, &remote).boxed().await;
+                return aggregation::handle(exchange, &remote).boxed().await;
             }
             if matches!(group, traffic_metrics::CUSTOM | traffic_metrics::EXTERNAL)
                 && !exchange.state.aggregator.has_group(group)
             {
-                return traffic_metrics::answer(exchange).boxed().await;
+                return traffic_metrics::handle(exchange).boxed().await;
             }
             if rest.contains('/') {
-                return resources::answer(exchange).await;
+                return resources::handle(exchange).await;
             }
         }
         _ => (),
     }
     exchange.enter_path().await?;
     match head {
-        ("" | "index.html" | "api" | "apis" | "openapi", _, _) => documents::answer(exchange).boxed().await,
+        ("" | "index.html" | "api" | "apis" | "openapi", _, _) => documents::handle(exchange).boxed().await,
         ("metrics", None, None) => {
             exchange.get_only()?;
             let registry = &exchange.state.registry;
@@ -395,7 +395,7 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             let stored = kinds.stored().map(|served| served.qualified.as_str());
             let levels = exchange.state.fairness.loads();
             let format = metrics::Format::of(exchange.accept());
-            let failures = exchange.state.parts.failures();
+            let failures = exchange.state.supervisor.failures();
             let text = exchange.state.metrics.render(registry.store(), stored, &levels, failures, format);
             Ok(text_response(StatusCode::OK, format.content_type(), text))
         }
@@ -434,12 +434,12 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             let table = exchange.state.fairness.dump(name, with_details).ok_or(ApiError::NoSuchPath)?;
             Ok(text_response(StatusCode::OK, "text/plain; charset=utf-8", table))
         }
-        ("naru", Some("v1"), Some("snapshot")) => snapshot::answer(&exchange).boxed().await,
-        ("naru", Some("v1"), Some("members")) => members::answer(exchange, None).boxed().await,
+        ("naru", Some("v1"), Some("snapshot")) => snapshot::handle(&exchange).boxed().await,
+        ("naru", Some("v1"), Some("members")) => members::handle(exchange, None).boxed().await,
         ("naru", Some("v1"), Some(rest)) if rest.starts_with("members/") => {
-            members::answer(exchange, rest.strip_prefix("members/")).boxed().await
+            members::handle(exchange, rest.strip_prefix("members/")).boxed().await
         }
-        ("naru", Some("v1"), Some(_)) => images::answer(exchange).boxed().await,
+        ("naru", Some("v1"), Some(_)) => images::handle(exchange).boxed().await,
         _ => Err(ApiError::NoSuchPath),
     }
 }

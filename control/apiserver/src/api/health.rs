@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn health_answers_ok_or_a_list_if_verbose() {
+    fn health_returns_ok_or_a_list_if_verbose() {
         assert_eq!(report("readyz", &checks(None), &[], false).text, "ok");
         let verbose = report("readyz", &checks(None), &[], true);
         assert_eq!(verbose.text, "[+]ping ok\n[+]store ok\nreadyz check passed\n");

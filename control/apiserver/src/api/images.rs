@@ -27,12 +27,12 @@ use crate::images::LibraryError;
 
 const PIECE_BYTES: usize = 256 << 10;
 /// Longest wait for a change, after which the node polls again.
-const PATIENCE: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(4);
 const FEW_COPIES: &str = "most members of the control plane have not copied this image yet, so it may be lost with this \
                           server; they go on trying (see `naru member ls`)";
 
 /// Handles a request below `/naru/v1/`.
-pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     let library = &exchange.state.images;
     let path = exchange.parts.uri.path().trim_start_matches("/naru/v1/");
     let name = exchange.query.text("name");
@@ -44,7 +44,7 @@ pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
                 Some(since) if exchange.query.flag("wait") => {
                     exchange.label.verb = "WATCH";
                     exchange.seats.release();
-                    let changes = library.changes(Revision(since), PATIENCE);
+                    let changes = library.changes(Revision(since), TIMEOUT);
                     let ended = || ApiError::Unavailable("the server is shutting down".into());
                     let changes = exchange.state.shutdown.run_until_cancelled(changes).await;
                     changes.ok_or_else(ended)?.map_err(explain)?
@@ -60,11 +60,11 @@ pub async fn answer(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
             let body = body::pieces(exchange.body);
             let id = Some(exchange.query.text("id")).filter(|id| !id.is_empty());
             let image = library.import(name, id, body, Timestamp::now()).await.map_err(explain)?;
-            let mut answer = json!(image);
+            let mut response = json!(image);
             if !library.wait_for_copies(&image).await {
-                answer["warning"] = FEW_COPIES.into();
+                response["warning"] = FEW_COPIES.into();
             }
-            Ok(json_response(StatusCode::OK, form::to_bytes(&answer)))
+            Ok(json_response(StatusCode::OK, form::to_bytes(&response)))
         }
         (&Method::DELETE, "images") => {
             library.remove(name).await.map_err(explain)?;

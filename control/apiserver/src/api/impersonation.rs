@@ -13,7 +13,7 @@ use naru_access::{
     audit::Target,
     auth::{
         ANONYMOUS, AUTHENTICATED, Attributes, Authorizer, Extra, MASTERS, NODES, UNAUTHENTICATED, User,
-        account_of, refusal,
+        account_of, rejection,
     },
 };
 use naru_model::{
@@ -71,18 +71,18 @@ async fn permitted(
     let mut refused = None;
     for constraint in wanted.constraints(sender) {
         let check = PermissionCheck { sender, authorizer, verb: constraint };
-        let asking = async {
+        let authorizing = async {
             check.request(&target).await?;
             check.identity(&wanted).await
         };
-        match asking.await {
+        match authorizing.await {
             Ok(()) => return Ok(wanted.granted(Some(constraint))),
-            Err(refusal) => _ = refused.get_or_insert(refusal),
+            Err(rejection) => _ = refused.get_or_insert(rejection),
         }
     }
     match (PermissionCheck { sender, authorizer, verb: "impersonate" }).identity(&wanted).await {
         Ok(()) => Ok(wanted.granted(None)),
-        Err(refusal) => Err(refused.unwrap_or(refusal)),
+        Err(rejection) => Err(refused.unwrap_or(rejection)),
     }
 }
 
@@ -255,7 +255,7 @@ impl PermissionCheck<'_> {
     }
 
     fn refuse(&self, attributes: Attributes<'_>, why: &str) -> Result<(), ApiError> {
-        Err(refusal(self.sender, &Attributes { verb: self.verb, ..attributes }, why))
+        Err(rejection(self.sender, &Attributes { verb: self.verb, ..attributes }, why))
     }
 }
 
@@ -319,8 +319,8 @@ mod tests {
         }
         let request = http::Request::get("/api/v1/namespaces/shop/pods").body(()).expect("a request");
         let target = || Target::of(&request.into_parts().0, false);
-        let answer = impersonated(sender, &map, target, authorizer).now_or_never();
-        answer.expect("nobody outside is asked").map_err(|error| error.to_string())
+        let response = impersonated(sender, &map, target, authorizer).now_or_never();
+        response.expect("nobody outside is queried").map_err(|error| error.to_string())
     }
 
     fn root() -> User {
@@ -362,8 +362,8 @@ mod tests {
         let name = HeaderValue::from_bytes(b"j\xf6rg").expect("a value");
         let headers = HeaderMap::from_iter([(HeaderName::from_static(USER), name)]);
         let (root, authorizer) = (root(), Authorizer::of_defaults());
-        let answer = impersonated(&root, &headers, Target::default, &authorizer).now_or_never();
-        let refused = answer.expect("nobody outside is asked").expect_err("refused");
+        let response = impersonated(&root, &headers, Target::default, &authorizer).now_or_never();
+        let refused = response.expect("nobody outside is queried").expect_err("refused");
         assert_eq!(refused.to_string(), "impersonation headers must be UTF-8");
     }
 

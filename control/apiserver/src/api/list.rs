@@ -27,7 +27,7 @@ use super::{
 use crate::registry::{ApiCall, Registry};
 
 /// Longest wait for a revision that this member does not have yet.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Lists larger than this are sent in chunks of this size, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 /// Items from this size on are sent without copying them, in bytes. Smaller ones are copied, which is faster
@@ -185,7 +185,7 @@ pub async fn view(store: &Store, served: &Served, options: &ListOptions) -> Resu
             other => other.into(),
         });
     }
-    let asked = match options.resource_version.as_str() {
+    let requested = match options.resource_version.as_str() {
         "" => {
             store.read_index().await?;
             return Ok(store.snapshot());
@@ -193,21 +193,23 @@ pub async fn view(store: &Store, served: &Served, options: &ListOptions) -> Resu
         "0" => return Ok(store.snapshot()),
         text => revision_of(text)?,
     };
-    wait_for(store, asked).await?;
+    wait_for(store, requested).await?;
     // Without `resourceVersionMatch`, Kubernetes reads exactly the given version if a page is requested.
     let is_exact = options.version_match == VersionMatch::Exact
         || (options.version_match == VersionMatch::Unset && options.limit > 0);
-    if is_exact { Ok(store.resource_at(&served.storage, asked)?) } else { Ok(store.snapshot()) }
+    if is_exact { Ok(store.resource_at(&served.storage, requested)?) } else { Ok(store.snapshot()) }
 }
 
 /// Waits a few seconds for a revision that the client knows from another member.
-pub async fn wait_for(store: &Store, asked: Revision) -> Result<(), ApiError> {
-    if store.snapshot().revision() >= asked {
+pub async fn wait_for(store: &Store, requested: Revision) -> Result<(), ApiError> {
+    if store.snapshot().revision() >= requested {
         return Ok(());
     }
-    match tokio::time::timeout(PATIENCE, store.wait_for(asked)).await {
+    match tokio::time::timeout(TIMEOUT, store.wait_for(requested)).await {
         Ok(result) => Ok(result?),
-        Err(_) => Err(ApiError::NotYetThere { asked: asked.0, current: store.snapshot().revision().0 }),
+        Err(_) => {
+            Err(ApiError::NotYetThere { requested: requested.0, current: store.snapshot().revision().0 })
+        }
     }
 }
 
@@ -225,11 +227,11 @@ pub async fn list(
     let page = Page::read(&view, &filter, &options, served);
     served.kind.prepare(&page.entries).await.map_err(ApiError::Internal)?;
     let metadata = page.metadata();
-    answer(served, (form, encoding), page.entries, metadata).await
+    handle(served, (form, encoding), page.entries, metadata).await
 }
 
 /// A list of `entries` in the requested form.
-pub async fn answer(
+pub async fn handle(
     served: &Served,
     (form, encoding): (Form, Encoding),
     entries: Vec<Arc<Entry>>,

@@ -21,7 +21,7 @@ use naru_model::ApiError;
 use crate::registry::ApiCall;
 
 /// Handles `GET …/pods/NAME/log`.
-pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state;
     let entry = state.registry.entry(call)?;
     let pod: Arc<Pod> = entry.typed().map_err(|error| ApiError::Internal(error.to_string()))?;
@@ -35,7 +35,7 @@ pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
     let path = log_path(call, &container, &exchange.query);
     let response = state.nodes.get(state.registry.store(), node, &path, &state.shutdown).await?;
     if !response.status().is_success() {
-        return Err(forwarding::refusal(response).await);
+        return Err(forwarding::rejection(response).await);
     }
     let shutdown = state.shutdown.clone();
     let pieces = BodyDataStream::new(response.into_body())

@@ -49,7 +49,7 @@ pub struct Welcome {
 }
 
 /// Handles a request for `/naru/v1/members` or, with a `name`, for one member.
-pub async fn answer(exchange: Exchange<'_>, name: Option<&str>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>, name: Option<&str>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state.clone();
     let store = state.registry.store();
     match (&exchange.parts.method, name) {
@@ -144,7 +144,7 @@ fn check(candidate: &Candidate) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::BadRequest(format!(
-        "other machines do not reach {}; the new member needs --listen with an address that they reach",
+        "other hosts do not reach {}; the new member needs --listen with an address that they reach",
         candidate.address
     )))
 }

@@ -32,7 +32,7 @@ pub struct RequestKind {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct AnswerLabels {
+struct ResponseLabels {
     code: u16,
     #[prometheus(flatten)]
     kind: RequestKind,
@@ -44,8 +44,8 @@ struct ResourceLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PartLabels {
-    part: String,
+struct TaskLabels {
+    task: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -60,7 +60,7 @@ struct SchemaLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RefusalLabels {
+struct RejectionLabels {
     reason: &'static str,
     #[prometheus(flatten)]
     schema: SchemaLabels,
@@ -74,21 +74,21 @@ struct LevelMetrics {
     seats_in_use: Family<LevelLabels, Gauge>,
     waiting: Family<LevelLabels, Gauge>,
     dispatched: Family<SchemaLabels, Counter>,
-    rejected: Family<RefusalLabels, Counter>,
+    rejected: Family<RejectionLabels, Counter>,
 }
 
 /// The metrics of the API server.
 pub struct Metrics {
     registry: Registry,
-    requests: Family<AnswerLabels, Counter>,
+    requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestKind, Histogram, fn() -> Histogram>,
     /// The counters for each combination of labels that has occurred. Found here with one look-up, instead of
     /// one for each metric.
-    known: RwLock<HashMap<AnswerLabels, Counters, ahash::RandomState>>,
+    known: RwLock<HashMap<ResponseLabels, Counters, ahash::RandomState>>,
     inflight: Gauge,
     objects: Family<ResourceLabels, Gauge>,
     revision: Gauge<u64, AtomicU64>,
-    failures: Family<PartLabels, Counter>,
+    failures: Family<TaskLabels, Counter>,
     levels: LevelMetrics,
 }
 
@@ -143,16 +143,16 @@ impl Default for Metrics {
         own.register("apiserver_request", "Requests by verb, resource and code", requests.clone());
         own.register_with_unit(
             "apiserver_request_duration",
-            "Time from request to answer, watches and streams left out",
+            "Time from request to response, watches and streams left out",
             Unit::Seconds,
             durations.clone(),
         );
-        registry.register("apiserver_current_inflight_requests", "Requests being answered", inflight.clone());
+        registry.register("apiserver_current_inflight_requests", "Requests being served", inflight.clone());
         registry.register("apiserver_storage_objects", "Objects that are stored", objects.clone());
         registry.register("naru_store_revision", "The newest revision of the store", revision.clone());
-        let failures = Family::<PartLabels, Counter>::default();
-        let help = "Panics and early ends of the server's long-running parts, which were started again";
-        registry.register("naru_part_failures", help, failures.clone());
+        let failures = Family::<TaskLabels, Counter>::default();
+        let help = "Panics and early exits of the server's long-running tasks, which were started again";
+        registry.register("naru_task_failures", help, failures.clone());
         let levels = LevelMetrics::register(&mut registry);
         let known = RwLock::default();
         Self { registry, requests, durations, known, inflight, objects, revision, failures, levels }
@@ -193,7 +193,7 @@ impl LevelMetrics {
             let schema = SchemaLabels { flow_schema: schema.clone(), priority_level: level.name.clone() };
             raise(&self.dispatched.get_or_create(&schema), counts.dispatched());
             for (reason, count) in counts.rejected() {
-                let labels = RefusalLabels { reason, schema: schema.clone() };
+                let labels = RejectionLabels { reason, schema: schema.clone() };
                 raise(&self.rejected.get_or_create(&labels), count);
             }
         }
@@ -224,7 +224,7 @@ impl Metrics {
         if kind.verb.is_empty() {
             kind.verb = verb_of(method);
         }
-        let labels = AnswerLabels { code, kind };
+        let labels = ResponseLabels { code, kind };
         if let Some(counters) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&labels) {
             return counters.count(began);
         }
@@ -244,8 +244,8 @@ impl Metrics {
         failures: BTreeMap<String, u64>,
         format: Format,
     ) -> String {
-        for (part, count) in failures {
-            raise(&self.failures.get_or_create(&PartLabels { part }), count);
+        for (task, count) in failures {
+            raise(&self.failures.get_or_create(&TaskLabels { task }), count);
         }
         for level in levels {
             self.levels.set(level);
@@ -351,7 +351,7 @@ mod tests {
             r#"apiserver_request_total{component="apiserver",code="404",dry_run="",group="",resource="pods",scope="resource",subresource="",verb="GET",version="v1"} 1"#,
             r#"apiserver_request_total{component="apiserver",code="201",dry_run="",group="",resource="",scope="",subresource="",verb="POST",version=""} 1"#,
             r#"apiserver_storage_objects{resource="pods"} 0"#,
-            r#"naru_part_failures_total{part="scheduler"} 2"#,
+            r#"naru_task_failures_total{part="scheduler"} 2"#,
             "# TYPE apiserver_request_duration_seconds histogram",
         ] {
             assert!(page.lines().any(|of| of == line), "{line} in {page}");

@@ -9,7 +9,7 @@ use super::{
 use naru_model::ApiError;
 
 /// The 404 for `path`.
-pub fn answer(state: &State, path: &str) -> Response<Body> {
+pub fn handle(state: &State, path: &str) -> Response<Body> {
     if is_of_the_api(state, path) {
         return failure(&ApiError::NoSuchPath);
     }

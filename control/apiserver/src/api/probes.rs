@@ -15,7 +15,7 @@ use super::{
 use naru_model::ApiError;
 
 pub const PLAIN: &str = "text/plain; charset=utf-8";
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Steps of the start, by the names that Kubernetes has for them. They always pass: a member only serves
 /// requests after it has read the store and its definitions, and created the default objects.
@@ -32,7 +32,7 @@ const BEFORE_SERVING: &[&str] = &[
 ];
 
 /// Handles `/ENDPOINT` or `/ENDPOINT/CHECK`.
-pub async fn answer(
+pub async fn handle(
     state: &State,
     endpoint: &str,
     check: Option<&str>,
@@ -68,10 +68,10 @@ pub async fn observe(state: &State) {
 }
 
 async fn checks(state: &State, for_readiness: bool) -> Vec<Check> {
-    let store = match tokio::time::timeout(PATIENCE, state.registry.store().read_index()).await {
+    let store = match tokio::time::timeout(TIMEOUT, state.registry.store().read_index()).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(error.to_string()),
-        Err(_) => Some("no answer in time".into()),
+        Err(_) => Some("no response in time".into()),
     };
     // Kubernetes' tools know the store's check as `etcd`. Once the store responds, this member's cache is up to date,
     // too.
@@ -80,7 +80,7 @@ async fn checks(state: &State, for_readiness: bool) -> Vec<Check> {
     let mut checks = vec![
         Check { name: "ping", failure: None },
         Check { name: "log", failure: log().await },
-        Check { name: "parts", failure: state.parts.failure() },
+        Check { name: "tasks", failure: state.supervisor.failure() },
     ];
     checks.extend(of_store.iter().map(|&name| Check { name, failure: store.clone() }));
     checks.extend(BEFORE_SERVING.iter().map(|&name| Check { name, failure: None }));
@@ -103,6 +103,6 @@ async fn log() -> Option<String> {
         })
         .await
     };
-    let answer = tokio::time::timeout(PATIENCE, write).await;
-    answer.is_err().then(|| "logging blocked".into())
+    let response = tokio::time::timeout(TIMEOUT, write).await;
+    response.is_err().then(|| "logging blocked".into())
 }

@@ -17,18 +17,18 @@ use super::{body::Body, forwarding, handler::Exchange};
 use crate::registry::ApiCall;
 use crate::upstream::Upstream;
 
-/// Handles `…/NAME/proxy` and all paths below it. `asked` is the path after `proxy` in the URL, and `path` the one that
+/// Handles `…/NAME/proxy` and all paths below it. `requested` is the path after `proxy` in the URL, and `path` the one that
 /// the server gets, which admission may have changed.
-pub async fn answer(
+pub async fn handle(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,
-    asked: &str,
+    requested: &str,
     path: &str,
 ) -> Result<Response<Body>, ApiError> {
     let target = Target::parse(call.name)?;
     let server = target.server(&exchange, call)?;
     let parts = exchange.parts;
-    if asked.is_empty() && matches!(parts.method, Method::GET | Method::HEAD) {
+    if requested.is_empty() && matches!(parts.method, Method::GET | Method::HEAD) {
         return redirect_to_root(&parts.uri);
     }
 
@@ -47,7 +47,7 @@ pub async fn answer(
         headers.insert("x-forwarded-uri", uri);
     }
     let mut response = forwarding::forward(&server, exchange, &path_and_query, headers).await?;
-    let prefix = parts.uri.path().strip_suffix(asked).unwrap_or_default();
+    let prefix = parts.uri.path().strip_suffix(requested).unwrap_or_default();
     let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
     let rewritten =
         location.and_then(|location| seen_from_outside(location, prefix, &server.address(), &host));
@@ -74,9 +74,9 @@ fn seen_from_outside(location: &str, prefix: &str, server: &str, host: &str) -> 
         Some((_, rest)) => rest.find(['/', '?']).map_or((rest, ""), |slash| rest.split_at(slash)),
         None => ("", location),
     };
-    let is_elsewhere = !authority.is_empty() && authority != server && authority != host;
+    let is_external = !authority.is_empty() && authority != server && authority != host;
     let is_relative = authority.is_empty() && !path.starts_with('/') || path.starts_with("//");
-    if is_elsewhere || is_relative || path.starts_with(prefix) {
+    if is_external || is_relative || path.starts_with(prefix) {
         return None;
     }
     Some(format!("{prefix}{path}"))

@@ -4,7 +4,7 @@ use http::Response;
 
 use super::{body::Body, form, handler::Exchange, metrics::RequestKind};
 use naru_access::{
-    audit::{Answer, ID, Record},
+    audit::{AuditedResponse, ID, Record},
     auth::{Attributes, User},
 };
 use naru_apimachinery::{AnyObject, Served};
@@ -35,7 +35,7 @@ pub fn object(record: Option<&Record>, served: &Served, object: &dyn AnyObject) 
 }
 
 /// Records the response, or the start of a long-running one, and tells the client the record's id.
-pub async fn answered(
+pub async fn record_response(
     record: Record,
     mut response: Response<Body>,
     label: &RequestKind,
@@ -50,12 +50,12 @@ pub async fn answered(
             response.map(|body| body.with_guard(ending))
         }
         Body::Full(body) => {
-            record.answered(Answer { code, body: body.as_ref() }, has_failed).await;
+            record.record_response(AuditedResponse { code, body: body.as_ref() }, has_failed).await;
             response
         }
         // Streamed responses are too large to be recorded.
         _ => {
-            record.answered(Answer { code, body: None }, has_failed).await;
+            record.record_response(AuditedResponse { code, body: None }, has_failed).await;
             response
         }
     }

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Handles a get or a list.
-pub async fn answer(
+pub async fn handle(
     exchange: Exchange<'_>,
     served: &Arc<Served>,
     call: &ApiCall<'_>,

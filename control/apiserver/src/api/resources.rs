@@ -7,7 +7,7 @@ use naru_access::{
     audit::{Level, Target},
     auth::Attributes,
 };
-use naru_apimachinery::{Part, Served, decode, protobuf};
+use naru_apimachinery::{Served, Subresource, decode, protobuf};
 use naru_model::{ApiError, Patch, selector::FieldSelector};
 use naru_store::{Entry, Scope};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Handles a request below `/api/v1/` or `/apis/GROUP/VERSION/`.
-pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     let path = match ResourcePath::parse(&exchange) {
         Ok(path) => path,
         Err(error) => {
@@ -96,12 +96,12 @@ pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
         let stored = matches!(verb, "update" | "patch").then(|| exchange.state.registry.store().snapshot());
         stored.and_then(|view| view.get(&call.key())).is_some_and(|entry| entry.json.len() > LONG_BODY)
     };
-    let answer = match path.subresource.as_str() {
-        "" if served.is_virtual => computed::answer(exchange, &path.served, &call, verb).boxed(),
+    let response = match path.subresource.as_str() {
+        "" if served.is_virtual => computed::handle(exchange, &path.served, &call, verb).boxed(),
         "" => whole(exchange, &path, &call, verb).boxed(),
         _ => subresource(exchange, &path, &call, verb).boxed(),
     };
-    if is_long { run_on_extra_thread(answer).await } else { answer.await }
+    if is_long { run_on_extra_thread(response).await } else { response.await }
 }
 
 async fn subresource(
@@ -111,23 +111,25 @@ async fn subresource(
     verb: &str,
 ) -> Result<Response<Body>, ApiError> {
     match path.subresource.as_str() {
-        "status" => part(exchange, call, Part::Status, verb).await,
-        "approval" => part(exchange, call, Part::Approval, verb).await,
-        "finalize" => part(exchange, call, Part::Finalize, verb).await,
-        "ephemeralcontainers" => part(exchange, call, Part::Spec("ephemeralcontainers"), verb).await,
-        "resize" => part(exchange, call, Part::Spec("resize"), verb).await,
+        "status" => read_or_update(exchange, call, Subresource::Status, verb).await,
+        "approval" => read_or_update(exchange, call, Subresource::Approval, verb).await,
+        "finalize" => read_or_update(exchange, call, Subresource::Finalize, verb).await,
+        "ephemeralcontainers" => {
+            read_or_update(exchange, call, Subresource::Spec("ephemeralcontainers"), verb).await
+        }
+        "resize" => read_or_update(exchange, call, Subresource::Spec("resize"), verb).await,
         "scale" => scale(exchange, call, verb).await,
         "binding" if verb == "create" => bind(exchange, call).await,
-        "token" if verb == "create" => tokens::answer(exchange, call).await,
-        "eviction" if verb == "create" => evictions::answer(exchange, call).await,
-        "log" if verb == "get" => logs::answer(exchange, call).await,
+        "token" if verb == "create" => tokens::handle(exchange, call).await,
+        "eviction" if verb == "create" => evictions::handle(exchange, call).await,
+        "log" if verb == "get" => logs::handle(exchange, call).await,
         "attach" | "exec" | "portforward" if matches!(verb, "get" | "create") => {
-            streams::answer(exchange, call, verb, &path.subresource).await
+            streams::handle(exchange, call, verb, &path.subresource).await
         }
         "proxy" => {
             let registry = &exchange.state.registry;
             let options = connections::admit(registry, call, "proxy", &exchange.query, &path.rest).await?;
-            proxy::answer(exchange, call, &path.rest, &options.path).await
+            proxy::handle(exchange, call, &path.rest, &options.path).await
         }
         _ => Err(ApiError::MethodNotAllowed),
     }
@@ -216,10 +218,10 @@ async fn whole(
                 }
             }
             let metadata = json!({ "resourceVersion": registry.store().snapshot().revision().0.to_string() });
-            let body = list::answer(call.served, (form, encoding), entries, metadata).await?;
+            let body = list::handle(call.served, (form, encoding), entries, metadata).await?;
             Ok(list_response(encoding, body))
         }
-        _ => part(exchange, call, Part::Whole, verb).await,
+        _ => read_or_update(exchange, call, Subresource::Whole, verb).await,
     }
 }
 
@@ -246,15 +248,15 @@ async fn watch_collection(
     let shutdown = state.shutdown.child_token();
     let body = watch::watch(&state.registry, &path.served, call, (form, encoding), &exchange.query, shutdown)
         .await?;
-    let answer = encoded_response(encoding.stream_content_type(), body);
-    websocket::carry(exchange.parts, answer, Content::Events(encoding), &state.shutdown)
+    let response = encoded_response(encoding.stream_content_type(), body);
+    websocket::carry(exchange.parts, response, Content::Events(encoding), &state.shutdown)
 }
 
 /// Gets, updates or patches the whole object, or a subresource that has the same type.
-async fn part(
+async fn read_or_update(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     verb: &str,
 ) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
@@ -270,16 +272,16 @@ async fn part(
             call.warn(warnings);
             call.set_namespace(object.meta_mut())?;
             check_name(call, object.name())?;
-            let outcome = registry.update(call, part, |_| Ok(object.boxed())).await?;
+            let outcome = registry.update(call, subresource, |_| Ok(object.boxed())).await?;
             write_response(call, form, outcome)
         }
         "patch" => {
             let outcome = if exchange.content_type() == managers::APPLY {
                 let config = managers::read_configuration(exchange, call).await?;
-                registry.apply(call, part, &config).await?
+                registry.apply(call, subresource, &config).await?
             } else {
                 let (patch, problems) = read_patch(exchange, call).await?;
-                registry.patch(call, part, &patch, &problems).await?
+                registry.patch(call, subresource, &patch, &problems).await?
             };
             write_response(call, form, outcome)
         }

@@ -34,7 +34,7 @@ use super::{
 use crate::registry::ApiCall;
 
 /// Handles a review that the user is authorized to send.
-pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state.clone();
     let form = Form::negotiate_without_tables(exchange.accept())?;
     form.check(false, || form::go_type(call.served, false))?;
@@ -70,8 +70,8 @@ async fn fill(state: &State, call: &ApiCall<'_>, review: &mut dyn AnyObject, err
         review.status = Some(of_subject(state, &review.spec, errors).await);
     } else if let Some(review) = review.get_mut::<SelfSubjectAccessReview>() {
         let spec = &review.spec;
-        let asked = (spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
-        review.status = Some(decide(state, call.user, asked, errors).await);
+        let requested = (spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
+        review.status = Some(decide(state, call.user, requested, errors).await);
     } else if let Some(review) = review.get_mut::<SelfSubjectRulesReview>() {
         let namespace = review.spec.namespace.as_deref().unwrap_or_default();
         if namespace.is_empty() {
@@ -82,8 +82,8 @@ async fn fill(state: &State, call: &ApiCall<'_>, review: &mut dyn AnyObject, err
 }
 
 async fn token_status(state: &State, review: &TokenReview) -> TokenReviewStatus {
-    let asked = review.spec.audiences.clone().filter(|audiences| !audiences.is_empty());
-    let audiences = asked.unwrap_or_else(|| state.authenticator.issuer().api_audiences());
+    let requested = review.spec.audiences.clone().filter(|audiences| !audiences.is_empty());
+    let audiences = requested.unwrap_or_else(|| state.authenticator.issuer().api_audiences());
     match state.authenticator.authenticate_token(&review.spec.token, &audiences, state.registry.store()).await
     {
         Ok(accepted) => TokenReviewStatus {
@@ -120,10 +120,11 @@ fn check_subject(spec: &SubjectAccessReviewSpec, errors: &mut FieldErrors) {
 
 fn check_namespace(namespace: &str, spec: &SubjectAccessReviewSpec, errors: &mut FieldErrors) {
     let path = Path::new("spec");
-    let asked = spec.resource_attributes.as_ref().and_then(|of| of.namespace.as_deref()).unwrap_or_default();
-    if spec.resource_attributes.is_some() && asked != namespace {
+    let requested =
+        spec.resource_attributes.as_ref().and_then(|of| of.namespace.as_deref()).unwrap_or_default();
+    if spec.resource_attributes.is_some() && requested != namespace {
         let path = path.child("resourceAttributes").child("namespace");
-        errors.invalid(&path, asked, "must match metadata.namespace");
+        errors.invalid(&path, requested, "must match metadata.namespace");
     }
     if spec.non_resource_attributes.is_some() {
         let detail = "disallowed on this kind of request";
@@ -203,21 +204,21 @@ async fn of_subject(
         extra: spec.extra.clone().unwrap_or_default().into(),
         is_own: false,
     };
-    let asked = (spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
-    decide(state, &user, asked, errors).await
+    let requested = (spec.resource_attributes.as_ref(), spec.non_resource_attributes.as_ref());
+    decide(state, &user, requested, errors).await
 }
 
 async fn decide(
     state: &State,
     user: &User,
-    asked: (Option<&ResourceAttributes>, Option<&NonResourceAttributes>),
+    requested: (Option<&ResourceAttributes>, Option<&NonResourceAttributes>),
     errors: &mut FieldErrors,
 ) -> SubjectAccessReviewStatus {
-    if let Some(of) = asked.0 {
+    if let Some(of) = requested.0 {
         check_selectors(of, errors);
     }
     let (fields, labels);
-    let attributes = match asked {
+    let attributes = match requested {
         (Some(of), None) => {
             fields = of.field_selector.as_ref().map(field_selector).unwrap_or_default();
             labels = of.label_selector.as_ref().map(label_selector).unwrap_or_default();

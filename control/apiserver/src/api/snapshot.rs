@@ -19,7 +19,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The capacity of the queue to the client, in chunks.
 const QUEUE: usize = 4;
 
-pub async fn answer(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError> {
     exchange.get_only()?;
     let state = exchange.state;
     let backup = Backup::collect(&state.backup, &state.images, Timestamp::now()).await;

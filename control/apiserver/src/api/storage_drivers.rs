@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::node_client::{NodeClient, send};
 
 /// gRPC's limit for a message.
-const MAX_ANSWER: usize = 4 << 20;
+const MAX_RESPONSE: usize = 4 << 20;
 const DEADLINE_EXCEEDED: i32 = 4;
 const UNAVAILABLE: i32 = 14;
 /// The extra time that the agent gets for a call, on top of the driver's timeout.
@@ -37,10 +37,10 @@ impl NodeStorageDrivers {
             .header("grpc-timeout", format!("{}S", limit.as_secs()))
             .body(Full::<Bytes>::from(request));
         let request = request.map_err(|error| error.to_string())?;
-        let answer = send(&agent, request, &self.shutdown).await.map_err(|error| error.to_string())?;
-        let is_success = answer.status().is_success();
-        let code = answer.headers().get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
-        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+        let response = send(&agent, request, &self.shutdown).await.map_err(|error| error.to_string())?;
+        let is_success = response.status().is_success();
+        let code = response.headers().get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
+        let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         if is_success {
             return Ok(Ok(body));
@@ -55,11 +55,11 @@ impl StorageDrivers for NodeStorageDrivers {
         Box::pin(async move {
             let (node, limit) = (call.node, call.limit);
             match tokio::time::timeout(limit + AGENT_TIME, self.forward(call)).await {
-                Ok(answer) => {
-                    answer.unwrap_or_else(|message| Err(DriverFailure { code: UNAVAILABLE, message }))
+                Ok(response) => {
+                    response.unwrap_or_else(|message| Err(DriverFailure { code: UNAVAILABLE, message }))
                 }
                 Err(_) => {
-                    let message = format!("node {node:?} did not answer within {:?}", limit + AGENT_TIME);
+                    let message = format!("node {node:?} did not respond within {:?}", limit + AGENT_TIME);
                     Err(DriverFailure { code: DEADLINE_EXCEEDED, message })
                 }
             }

@@ -34,7 +34,7 @@ const NEGOTIATION: [HeaderName; 7] = [
 ];
 
 /// Handles `…/pods/NAME/SUBRESOURCE`.
-pub async fn answer(
+pub async fn handle(
     exchange: Exchange<'_>,
     call: &ApiCall<'_>,
     verb: &str,
@@ -72,11 +72,11 @@ pub async fn answer(
     }
     let request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let agent = state.nodes.agent(state.registry.store(), node)?;
-    let answer = node_client::send(&agent, request, &state.shutdown).await?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(forwarding::refusal(answer).await);
+    let response = node_client::send(&agent, request, &state.shutdown).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(forwarding::rejection(response).await);
     }
-    Ok(forwarding::tunnel(client, answer, state.shutdown.clone()))
+    Ok(forwarding::tunnel(client, response, state.shutdown.clone()))
 }
 
 fn negotiation(headers: &HeaderMap) -> HeaderMap {
@@ -93,7 +93,8 @@ fn ports(options: &Options) -> String {
 fn streams(options: &Options) -> String {
     let Options { stdin, stdout, stderr, tty, .. } = options;
     let flags = [(stdin, "input"), (stdout, "output"), (stderr, "error"), (tty, "tty")];
-    let flags = flags.into_iter().filter(|(is_asked, _)| **is_asked).map(|(_, told)| (told, "1".to_owned()));
+    let flags =
+        flags.into_iter().filter(|(is_requested, _)| **is_requested).map(|(_, told)| (told, "1".to_owned()));
     join(flags.chain(options.command.iter().map(|argument| ("command", argument.clone()))))
 }
 

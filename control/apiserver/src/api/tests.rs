@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-mod answers;
 mod bad_input;
 mod corners;
 mod deletions;
@@ -24,6 +23,7 @@ mod managers;
 mod messages;
 mod patched;
 mod reads;
+mod responses;
 mod tables;
 
 use super::{Caller, State, handle};
@@ -48,19 +48,19 @@ struct Cluster {
     client: TestClient,
     state: Arc<State>,
     shutdown: CancellationToken,
-    _folder: Folder,
+    _dir: TestDir,
 }
 
 /// A temporary directory for certificates and images.
-struct Folder(std::path::PathBuf);
+struct TestDir(std::path::PathBuf);
 
-impl Folder {
+impl TestDir {
     fn new() -> Self {
         Self(std::env::temp_dir().join(format!("naru-api-{}", uuid::Uuid::new_v4())))
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -73,13 +73,13 @@ impl Drop for Cluster {
 }
 
 /// A complete response.
-struct Answer {
+struct TestResponse {
     status: u16,
     headers: http::HeaderMap,
     body: Value,
 }
 
-impl Answer {
+impl TestResponse {
     fn message(&self) -> &str {
         self.body["message"].as_str().unwrap_or_default()
     }
@@ -115,12 +115,12 @@ impl Cluster {
         user: Option<User>,
         request_timeout: Duration,
     ) -> Self {
-        let folder = Folder::new();
-        let pki = Pki::open(&folder.0, &["localhost".into()]).expect("certificates");
-        let issuer = Arc::new(TokenIssuer::open(&folder.0, "cluster.local").expect("a key"));
+        let dir = TestDir::new();
+        let pki = Pki::open(&dir.0, &["localhost".into()]).expect("certificates");
+        let issuer = Arc::new(TokenIssuer::open(&dir.0, "cluster.local").expect("a key"));
         let authenticator = Authenticator::new(settings, issuer).expect("usable");
         let client = crate::testing::client();
-        let images = ImageLibrary::open(&folder.0.join("images"), client.store().clone()).await;
+        let images = ImageLibrary::open(&dir.0.join("images"), client.store().clone()).await;
         let shutdown = CancellationToken::new();
         let state = State::new(
             client.registry().clone(),
@@ -151,7 +151,7 @@ impl Cluster {
                 );
             }
         });
-        let cluster = Self { address, client, state, shutdown, _folder: folder };
+        let cluster = Self { address, client, state, shutdown, _dir: dir };
         cluster.make_namespace("shop").await;
         cluster
     }
@@ -188,16 +188,23 @@ impl Cluster {
         tokio::time::timeout(DEADLINE, sender.send_request(request))
             .await
             .expect("in time")
-            .expect("an answer")
+            .expect("a response")
     }
 
-    async fn exchange(&self, method: &str, path: &str, kind: &str, accept: &str, body: Bytes) -> Answer {
+    async fn exchange(
+        &self,
+        method: &str,
+        path: &str,
+        kind: &str,
+        accept: &str,
+        body: Bytes,
+    ) -> TestResponse {
         let response = self.send(method, path, kind, accept, body).await;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         let body = serde_json::from_slice(&bytes)
             .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&bytes).into_owned()));
-        Answer { status, headers, body }
+        TestResponse { status, headers, body }
     }
 
     /// Sends `GET path` with one more header.
@@ -210,25 +217,25 @@ impl Cluster {
         tokio::time::timeout(DEADLINE, sender.send_request(request))
             .await
             .expect("in time")
-            .expect("an answer")
+            .expect("a response")
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> TestResponse {
         self.exchange("GET", path, JSON, JSON, Bytes::new()).await
     }
-    async fn get_as(&self, path: &str, accept: &str) -> Answer {
+    async fn get_as(&self, path: &str, accept: &str) -> TestResponse {
         self.exchange("GET", path, JSON, accept, Bytes::new()).await
     }
-    async fn post(&self, path: &str, object: &Value) -> Answer {
+    async fn post(&self, path: &str, object: &Value) -> TestResponse {
         self.exchange("POST", path, JSON, JSON, object.to_string().into()).await
     }
-    async fn put(&self, path: &str, object: &Value) -> Answer {
+    async fn put(&self, path: &str, object: &Value) -> TestResponse {
         self.exchange("PUT", path, JSON, JSON, object.to_string().into()).await
     }
-    async fn patch(&self, path: &str, kind: &str, patch: &Value) -> Answer {
+    async fn patch(&self, path: &str, kind: &str, patch: &Value) -> TestResponse {
         self.exchange("PATCH", path, kind, JSON, patch.to_string().into()).await
     }
-    async fn delete(&self, path: &str, options: &Value) -> Answer {
+    async fn delete(&self, path: &str, options: &Value) -> TestResponse {
         self.exchange("DELETE", path, JSON, JSON, options.to_string().into()).await
     }
 
@@ -296,16 +303,16 @@ fn event(kind: &str, name: &str) -> (String, String) {
 }
 
 #[tokio::test]
-async fn client_errors_are_answered_with_a_status_object() {
+async fn client_errors_return_a_status_object() {
     let cluster = Cluster::start().await;
-    let check = |answer: Answer, status: u16, reason: &str| {
+    let check = |response: TestResponse, status: u16, reason: &str| {
         assert_eq!(
-            (answer.status, answer.body["reason"].as_str()),
+            (response.status, response.body["reason"].as_str()),
             (status, Some(reason)),
             "{}",
-            answer.body
+            response.body
         );
-        assert_eq!(answer.body["kind"], "Status");
+        assert_eq!(response.body["kind"], "Status");
     };
     check(cluster.get("/apis/apps/v1/things").await, 404, "NotFound");
     check(cluster.get("/api/v1/pods/web").await, 404, "NotFound");
@@ -325,20 +332,20 @@ async fn client_errors_are_answered_with_a_status_object() {
 #[tokio::test]
 async fn anonymous_requests_may_only_read_health_and_version() {
     let cluster = Cluster::start_for(None).await;
-    let answer = cluster.get(MAPS).await;
-    assert_eq!(answer.status, 403);
-    assert!(answer.message().contains("User \"system:anonymous\" cannot list"), "{}", answer.message());
+    let response = cluster.get(MAPS).await;
+    assert_eq!(response.status, 403);
+    assert!(response.message().contains("User \"system:anonymous\" cannot list"), "{}", response.message());
     assert_eq!(cluster.get("/api").await.status, 403);
     assert_eq!(cluster.get("/readyz").await.status, 200);
     assert_eq!(cluster.get("/version").await.body["minor"], "37");
 }
 
 #[tokio::test]
-async fn a_forbidden_answer_names_the_missing_right() {
+async fn a_forbidden_response_names_the_missing_right() {
     let cluster = Cluster::start_for(Some(User::new("jane", vec![]))).await;
-    let answer = cluster.get(MAPS).await;
+    let response = cluster.get(MAPS).await;
     assert_eq!(
-        (answer.status, answer.message()),
+        (response.status, response.message()),
         (
             403,
             "configmaps is forbidden: User \"jane\" cannot list resource \"configmaps\" in API group \"\" in the namespace \"shop\""
@@ -426,15 +433,15 @@ async fn field_validation_applies_to_patches() {
 async fn a_value_of_the_wrong_type_is_reported_with_its_path() {
     let cluster = Cluster::start().await;
     let path = "/apis/apps/v1/namespaces/shop/deployments";
-    let answer = cluster.post(path, &deployment("web", json!("three"))).await;
+    let response = cluster.post(path, &deployment("web", json!("three"))).await;
     assert_eq!(
-        answer.message(),
+        response.message(),
         "Deployment in version \"v1\" cannot be handled as a Deployment: json: cannot unmarshal string into Go struct \
          field DeploymentSpec.spec.replicas of type int32"
     );
-    let answer = cluster.post(MAPS, &config_map("a", json!({ "on": true }))).await;
+    let response = cluster.post(MAPS, &config_map("a", json!({ "on": true }))).await;
     assert_eq!(
-        answer.message(),
+        response.message(),
         "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: json: cannot unmarshal bool into Go struct field \
          ObjectMeta.metadata.labels of type string"
     );
@@ -483,8 +490,9 @@ async fn a_scale_is_read_and_written() {
 #[tokio::test]
 async fn a_dry_run_changes_nothing() {
     let cluster = Cluster::start().await;
-    let answer = cluster.post(&format!("{MAPS}?dryRun=All"), &config_map("tea", json!({}))).await.expect(201);
-    assert!(answer["metadata"]["uid"].is_string());
+    let response =
+        cluster.post(&format!("{MAPS}?dryRun=All"), &config_map("tea", json!({}))).await.expect(201);
+    assert!(response["metadata"]["uid"].is_string());
     assert_eq!(cluster.get(&format!("{MAPS}/tea")).await.status, 404);
     cluster.post(MAPS, &config_map("tea", json!({}))).await.expect(201);
     let patch = json!({ "data": { "a": "2" } });
@@ -548,12 +556,12 @@ async fn bodies_may_be_yaml() {
 async fn discovery_is_served_aggregated_and_as_api_group_list() {
     let cluster = Cluster::start().await;
     let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-    let answer = cluster.get_as("/apis", accept).await;
+    let response = cluster.get_as("/apis", accept).await;
     assert_eq!(
-        answer.headers[header::CONTENT_TYPE],
+        response.headers[header::CONTENT_TYPE],
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     );
-    assert_eq!(answer.body["kind"], "APIGroupDiscoveryList");
+    assert_eq!(response.body["kind"], "APIGroupDiscoveryList");
     assert_eq!(cluster.get("/apis").await.body["kind"], "APIGroupList");
     let yaml = cluster.send("GET", "/apis/apps", JSON, "application/yaml", Bytes::new()).await;
     assert_eq!(yaml.headers()[header::CONTENT_TYPE], "application/yaml");

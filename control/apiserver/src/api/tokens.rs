@@ -31,7 +31,7 @@ const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
 
-pub async fn answer(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let state = exchange.state.clone();
     let form = Form::negotiate_without_tables(exchange.accept())?;
     form.check(false, || "*authentication.TokenRequest".into())?;
@@ -116,15 +116,15 @@ fn check_identity(call: &ApiCall<'_>, request: &TokenRequest) -> Result<(), ApiE
 
 /// Checks that the account has the requested uid, and is not another one of the same name.
 fn check_uid(call: &ApiCall<'_>, request: &TokenRequest, account: &ServiceAccount) -> Result<(), ApiError> {
-    let (asked, is) = (request.metadata.uid.as_deref().unwrap_or_default(), account.uid());
-    if asked.is_empty() || asked == is {
+    let (requested, is) = (request.metadata.uid.as_deref().unwrap_or_default(), account.uid());
+    if requested.is_empty() || requested == is {
         return Ok(());
     }
     Err(ApiError::Conflict {
         resource: "TokenRequest.authentication.k8s.io".into(),
         name: call.name.into(),
         message: format!(
-            "the UID in the token request ({asked}) does not match the UID of the service account ({is})"
+            "the UID in the token request ({requested}) does not match the UID of the service account ({is})"
         ),
     })
 }

@@ -31,12 +31,12 @@ pub const EXTERNAL: &str = "external.metrics.k8s.io";
 pub const GROUPS: [(&str, &[&str]); 2] = [(CUSTOM, &["v1beta2", "v1beta1"]), (EXTERNAL, &["v1beta1"])];
 
 /// Handles a request below `/apis/custom.metrics.k8s.io/` or `/apis/external.metrics.k8s.io/`.
-pub async fn answer(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
+pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     aggregation::enter(&mut exchange).await?;
     exchange.get_only()?;
     let (state, uri) = (exchange.state, &exchange.parts.uri);
-    let answer = find(&state.registry, &state.traffic, uri.path(), uri.query()).await?;
-    Ok(json_response(StatusCode::OK, form::to_bytes(&answer)))
+    let response = find(&state.registry, &state.traffic, uri.path(), uri.query()).await?;
+    Ok(json_response(StatusCode::OK, form::to_bytes(&response)))
 }
 
 /// The metrics at a path, with its query.

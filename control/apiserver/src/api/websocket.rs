@@ -42,17 +42,20 @@ pub enum Content {
 /// Sends a long-running response over a WebSocket if the client requests one, and otherwise unchanged.
 pub fn carry(
     parts: &Parts,
-    answer: Response<Body>,
+    http_response: Response<Body>,
     content: Content,
     shutdown: &CancellationToken,
 ) -> Result<Response<Body>, ApiError> {
     let protocol = parts.headers.get(header::UPGRADE);
-    let is_asked = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let Some(client) = forwarding::upgrade_of(parts).filter(|_| is_asked) else { return Ok(answer) };
+    let is_requested = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let Some(client) = forwarding::upgrade_of(parts).filter(|_| is_requested) else {
+        return Ok(http_response);
+    };
     // `passed_on` removes the token that browsers send as a protocol.
     let (protocol, headers) = agree(&forwarding::passed_on(&parts.headers), content)?;
     let format = Format { content, is_base64: protocol == BASE64 };
-    let serving = shutdown.clone().run_until_cancelled_owned(serve(client, answer.into_body(), format));
+    let serving =
+        shutdown.clone().run_until_cancelled_owned(serve(client, http_response.into_body(), format));
     tokio::spawn(serving);
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -86,17 +89,17 @@ fn agree(headers: &HeaderMap, content: Content) -> Result<(String, HeaderMap), A
             "unable to upgrade: the client offers [{offered}], this server speaks [{known}]"
         )));
     };
-    let mut answer = HeaderMap::new();
-    answer.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    answer.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    let mut response = HeaderMap::new();
+    response.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    response.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes())).expect("base64 is a header value");
-    answer.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    response.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     if let Ok(name) = HeaderValue::from_str(protocol)
         && !protocol.is_empty()
     {
-        answer.insert(header::SEC_WEBSOCKET_PROTOCOL, name);
+        response.insert(header::SEC_WEBSOCKET_PROTOCOL, name);
     }
-    Ok((protocol.to_owned(), answer))
+    Ok((protocol.to_owned(), response))
 }
 
 /// Sends all of `body`; stops when the client disconnects.
@@ -180,10 +183,10 @@ mod tests {
         if !offered.is_empty() {
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_str(offered).unwrap());
         }
-        let (protocol, answer) = agree(&headers, content)?;
+        let (protocol, response) = agree(&headers, content)?;
         // The example in RFC 6455.
-        assert_eq!(answer[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        let told = answer.get(header::SEC_WEBSOCKET_PROTOCOL).map_or("", |name| name.to_str().unwrap());
+        assert_eq!(response[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        let told = response.get(header::SEC_WEBSOCKET_PROTOCOL).map_or("", |name| name.to_str().unwrap());
         assert_eq!(told, protocol);
         Ok(protocol)
     }

@@ -30,7 +30,7 @@ pub enum RestoreError {
     Newer { path: PathBuf, format: u32 },
     #[error("{} is damaged or incomplete: its checksum is wrong; use another snapshot", .0.display())]
     Damaged(PathBuf),
-    #[error("{} is not empty: a cluster can only be restored into an empty or new folder", .0.display())]
+    #[error("{} is not empty: a cluster can only be restored into an empty or new directory", .0.display())]
     NotEmpty(PathBuf),
     #[error("cannot write {}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },

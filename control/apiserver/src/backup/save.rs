@@ -201,7 +201,7 @@ fn name(root: &Path, path: &Path) -> Result<String, String> {
     let below = path.strip_prefix(root).ok().and_then(Path::to_str);
     below
         .map(|below| format!("{FILES}/{below}"))
-        .ok_or_else(|| format!("{} is not in the data folder {}", path.display(), root.display()))
+        .ok_or_else(|| format!("{} is not in the data directory {}", path.display(), root.display()))
 }
 
 fn unreadable(path: impl AsRef<Path>, error: &io::Error) -> String {

@@ -95,13 +95,13 @@ async fn an_unusable_snapshot_is_refused_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn only_an_empty_folder_is_filled() {
+async fn only_an_empty_directory_is_filled() {
     let saved = Saved::new().await;
     let dir = saved.dir.path().join("new");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("mine"), "text").unwrap();
     let error = saved.restore(&saved.bytes, "new").unwrap_err();
-    assert!(error.ends_with("is not empty: a cluster can only be restored into an empty or new folder"));
+    assert!(error.ends_with("is not empty: a cluster can only be restored into an empty or new directory"));
     let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
     assert_eq!(names(&dir), 1);
     fs::remove_file(dir.join("mine")).unwrap();

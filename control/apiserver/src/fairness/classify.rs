@@ -165,7 +165,7 @@ fn has(list: &[String], text: &str) -> bool {
 }
 
 fn is_resource_of(rule: &ResourcePolicyRule, attributes: &Attributes<'_>) -> bool {
-    let is_resource = |asked: &String| asked == ALL || attributes.is_of(asked);
+    let is_resource = |pattern: &String| pattern == ALL || attributes.is_of(pattern);
     let is_in_scope = if attributes.namespace.is_empty() {
         rule.cluster_scope.unwrap_or_default()
     } else {
@@ -179,9 +179,9 @@ fn is_resource_of(rule: &ResourcePolicyRule, attributes: &Attributes<'_>) -> boo
 
 fn is_path_of(rule: &NonResourcePolicyRule, attributes: &Attributes<'_>) -> bool {
     let path = attributes.path;
-    let is_path = |asked: &String| match asked.strip_suffix('*') {
+    let is_path = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) => path.starts_with(prefix),
-        None => asked == path,
+        None => pattern == path,
     };
     has(&rule.verbs, attributes.verb) && rule.non_resource_urls.iter().any(is_path)
 }

@@ -13,7 +13,7 @@ pub struct Counts {
 
 impl Counts {
     /// Counts one request as dispatched or rejected.
-    pub(super) fn note<T>(&self, outcome: &Result<T, Refused>) {
+    pub(super) fn record<T>(&self, outcome: &Result<T, Refused>) {
         let count = match outcome {
             Ok(_) => &self.dispatched,
             Err(why) => &self.refused[*why as usize],
@@ -41,7 +41,7 @@ mod tests {
     fn each_outcome_of_a_request_is_counted_separately() {
         let counts = Counts::default();
         for outcome in [Ok(()), Ok(()), Err(Refused::QueueFull), Err(Refused::TimedOut)] {
-            counts.note(&outcome);
+            counts.record(&outcome);
         }
         assert_eq!(counts.dispatched(), 2);
         assert_eq!(counts.rejected(), [("concurrency-limit", 0), ("queue-full", 1), ("time-out", 1)]);

@@ -84,8 +84,8 @@ async fn maintain(client: &ApiClient, view: &Snapshot) -> Result<(), ApiError> {
             Some(entry) => {
                 let Ok(found) = entry.typed::<PriorityLevelConfiguration>() else { continue };
                 if follows_ours(&*found) && found.spec != level.spec {
-                    let mended = PriorityLevelConfiguration { spec: level.spec, ..found.as_ref().clone() };
-                    absent(client.update(&mended).await)?;
+                    let fixed = PriorityLevelConfiguration { spec: level.spec, ..found.as_ref().clone() };
+                    absent(client.update(&fixed).await)?;
                 }
             }
         }

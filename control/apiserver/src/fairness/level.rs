@@ -196,7 +196,7 @@ impl Level {
             let next = state + u64::from(width);
             match self.state.compare_exchange_weak(state, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => {
-                    self.note_demand(in_use(next));
+                    self.record_demand(in_use(next));
                     return Some(Permit { level: self.clone(), width, queued: None });
                 }
                 Err(changed) => state = changed,
@@ -205,12 +205,12 @@ impl Level {
         None
     }
 
-    /// Takes `width` seats, waiting for them up to `patience` where the level lets requests wait.
+    /// Takes `width` seats, waiting for them up to `timeout` where the level lets requests wait.
     pub async fn acquire(
         self: &Arc<Self>,
         width: u32,
         flow: u64,
-        patience: Duration,
+        timeout: Duration,
         request: WaitingRequest,
     ) -> Result<Permit, Refused> {
         let wait = match self.enqueue(width, flow, request) {
@@ -218,7 +218,7 @@ impl Level {
             Enqueued::Refused(why) => return Err(why),
             Enqueued::Waits(wait) => wait,
         };
-        tokio::time::timeout(patience, wait.seated()).await.map_err(|_| {
+        tokio::time::timeout(timeout, wait.seated()).await.map_err(|_| {
             // Dropping `QueuedRequest` counted it as cancelled, but it timed out.
             self.cancelled.fetch_sub(1, Ordering::Relaxed);
             Refused::TimedOut
@@ -239,7 +239,7 @@ impl Level {
             }
             let next = state + WAITER;
             if self.state.compare_exchange(state, next, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-                self.note_demand(wanted(next));
+                self.record_demand(wanted(next));
                 break;
             }
         }
@@ -277,7 +277,7 @@ impl Level {
         used.saturating_add(width) <= limit || (used == 0 && limit > 0)
     }
 
-    fn note_demand(&self, seats: u32) {
+    fn record_demand(&self, seats: u32) {
         if seats > self.peak.load(Ordering::Relaxed) {
             self.peak.fetch_max(seats, Ordering::Relaxed);
         }
@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     const QUEUES: Settings = Settings { queues: 16, hand_size: 2, queue_length: 2 };
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn level(policy: Policy, limit: u32) -> Arc<Level> {
         let uid = HeaderValue::from_static("uid");
@@ -394,7 +394,7 @@ mod tests {
 
     fn spawn_request(level: &Arc<Level>, flow: u64) -> tokio::task::JoinHandle<Result<Permit, Refused>> {
         let level = level.clone();
-        tokio::spawn(async move { level.acquire(1, flow, PATIENCE, WaitingRequest::default()).await })
+        tokio::spawn(async move { level.acquire(1, flow, TIMEOUT, WaitingRequest::default()).await })
     }
 
     async fn becomes(level: &Level, waiting: u32) {
@@ -408,7 +408,7 @@ mod tests {
         let refusing = level(Policy::Reject, 2);
         let held = [refusing.try_acquire(1).expect("free"), refusing.try_acquire(1).expect("free")];
         assert_eq!(
-            refusing.acquire(1, 0, PATIENCE, WaitingRequest::default()).await.err(),
+            refusing.acquire(1, 0, TIMEOUT, WaitingRequest::default()).await.err(),
             Some(Refused::NoSeat)
         );
         assert_eq!(refusing.take_peak(), 3);
@@ -420,7 +420,7 @@ mod tests {
         let waits: Vec<_> = (0..4).map(|_| spawn_request(&queueing, 9)).collect();
         becomes(&queueing, 4).await;
         assert_eq!(
-            queueing.acquire(1, 9, PATIENCE, WaitingRequest::default()).await.err(),
+            queueing.acquire(1, 9, TIMEOUT, WaitingRequest::default()).await.err(),
             Some(Refused::QueueFull)
         );
         drop(held);
@@ -435,8 +435,8 @@ mod tests {
     async fn timed_out_and_cancelled_requests_leave_the_queue() {
         let level = level(Policy::Queue(QUEUES), 1);
         let held = level.try_acquire(1).expect("free");
-        let impatient = level.acquire(1, 1, Duration::from_millis(1), WaitingRequest::default()).await;
-        assert_eq!((impatient.err(), level.cancelled()), (Some(Refused::TimedOut), 0));
+        let timed_out = level.acquire(1, 1, Duration::from_millis(1), WaitingRequest::default()).await;
+        assert_eq!((timed_out.err(), level.cancelled()), (Some(Refused::TimedOut), 0));
         let wait = spawn_request(&level, 2);
         becomes(&level, 1).await;
         wait.abort();
@@ -472,10 +472,10 @@ mod tests {
             let (level, most, running) = (level.clone(), most.clone(), running.clone());
             tokio::spawn(async move {
                 for round in 0..200_u64 {
-                    let patience = if round % 7 == 0 { Duration::ZERO } else { PATIENCE };
+                    let timeout = if round % 7 == 0 { Duration::ZERO } else { TIMEOUT };
                     let permit = match level.try_acquire(1) {
                         Some(permit) => permit,
-                        None => match level.acquire(1, flow, patience, WaitingRequest::default()).await {
+                        None => match level.acquire(1, flow, timeout, WaitingRequest::default()).await {
                             Ok(permit) => permit,
                             Err(_) => continue,
                         },

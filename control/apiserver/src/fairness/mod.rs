@@ -58,7 +58,7 @@ const LEVELS: &str = "prioritylevelconfigurations.flowcontrol.apiserver.k8s.io";
 /// Seats of the whole server: Kubernetes' default for reads and writes together.
 pub const DEFAULT_SEATS: u32 = 600;
 /// Longest wait for a seat: a quarter of the request timeout, as in Kubernetes.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// A LIST takes one seat per this many objects, and at most [`MAX_WIDTH`].
 const OBJECTS_PER_SEAT: usize = 100;
 const MAX_WIDTH: u32 = 10;
@@ -137,10 +137,10 @@ impl Fairness {
                     resource: attributes.resource.into(),
                     subresource: attributes.subresource.into(),
                 };
-                schema.level.acquire(width, schema.flow(user, attributes), PATIENCE, request).await
+                schema.level.acquire(width, schema.flow(user, attributes), TIMEOUT, request).await
             }
         };
-        schema.counts.note(&outcome);
+        schema.counts.record(&outcome);
         outcome
     }
 
@@ -343,7 +343,7 @@ mod tests {
             held.push(permit);
         }
         assert_eq!(held.len() as u32, nominal);
-        let wait = schema.level.acquire(1, 0, PATIENCE, WaitingRequest::default());
+        let wait = schema.level.acquire(1, 0, TIMEOUT, WaitingRequest::default());
         tokio::pin!(wait);
         assert!(futures::poll!(&mut wait).is_pending());
         assert!(fairness.lend());

@@ -311,22 +311,22 @@ mod tests {
         let mut queues = Queues::new(Settings { queues: 2, hand_size: 1, queue_length: 10 });
         let (old, new) = (0, 1);
         for _ in 0..3 {
-            queues.enqueue(old, 1, "old").expect("room");
+            queues.enqueue(old, 1, "old").expect("capacity");
             assert_eq!(queues.next(), Some((0, 1)));
-            queues.enqueue(old, 1, "old").expect("room");
+            queues.enqueue(old, 1, "old").expect("capacity");
             queues.start(0).expect("waits");
             queues.finish(0, 1, Duration::from_secs(10));
         }
         let served = queues.served;
         assert!(served >= Duration::from_secs(20));
-        queues.enqueue(new, 1, "new").expect("room");
+        queues.enqueue(new, 1, "new").expect("capacity");
         assert_eq!(queues.active[&1].used, served);
         // The old queue's use counts, so the newcomer is first; but what the newcomer uses then is not
         // forgotten.
         assert_eq!(queues.next().map(|next| next.0), Some(1));
         queues.start(1).expect("waits");
         queues.finish(1, 1, Duration::from_secs(30));
-        queues.enqueue(new, 1, "new").expect("room");
+        queues.enqueue(new, 1, "new").expect("capacity");
         assert_eq!(queues.next().map(|next| next.0), Some(0));
     }
 
@@ -359,8 +359,8 @@ mod tests {
     #[test]
     fn the_state_of_all_queues_lists_waiting_requests() {
         let mut queues = Queues::new(Settings { queues: 2, hand_size: 1, queue_length: 10 });
-        queues.enqueue(1, 3, "wide").expect("room");
-        queues.enqueue(1, 1, "narrow").expect("room");
+        queues.enqueue(1, 3, "wide").expect("capacity");
+        queues.enqueue(1, 1, "narrow").expect("capacity");
         let idle = |index| QueueState { index, waiting: vec![], seats_in_use: 0, used: Duration::ZERO };
         let waiting = vec![(3, "wide"), (1, "narrow")];
         assert_eq!(queues.states(|item| *item), [idle(0), QueueState { waiting, ..idle(1) }]);

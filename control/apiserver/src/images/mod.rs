@@ -33,10 +33,10 @@ const MAX_WASM_BYTES: u64 = 512 << 20;
 /// Largest archive that can be imported, in bytes.
 const MAX_ARCHIVE_BYTES: u64 = 16 << 30;
 /// How long a node waits for content that this member is still copying.
-const COPY_PATIENCE: Duration = Duration::from_mins(1);
+const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 const COPY_POLL: Duration = Duration::from_millis(50);
 /// The least and the most time that an import waits for other members to copy its content.
-const MAJORITY_PATIENCE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(4));
+const MAJORITY_TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(4));
 /// Bytes per second at which other members are expected to copy, at least.
 const COPY_SPEED: u64 = 10 << 20;
 /// The internal resource under which names are stored; the API does not serve it.
@@ -159,9 +159,9 @@ impl ImageLibrary {
     /// time.
     pub async fn wait_for_copies(&self, image: &LibraryImage) -> bool {
         let Some(copies) = &self.copies else { return true };
-        let (least, most) = MAJORITY_PATIENCE;
-        let patience = most.min(least + Duration::from_secs(image.size / COPY_SPEED));
-        tokio::time::timeout(patience, copies.reach_majority(image.blob())).await.is_ok()
+        let (least, most) = MAJORITY_TIMEOUT;
+        let timeout = most.min(least + Duration::from_secs(image.size / COPY_SPEED));
+        tokio::time::timeout(timeout, copies.reach_majority(image.blob())).await.is_ok()
     }
 
     /// The name of an image whose content would be lost with the member `leaving`.
@@ -190,9 +190,9 @@ impl ImageLibrary {
     /// Whether one of these other members has the content.
     async fn is_at_any(&self, members: &[MemberStatus], digest: &str) -> bool {
         let Some(copies) = &self.copies else { return false };
-        let mut answers: FuturesUnordered<_> =
+        let mut responses: FuturesUnordered<_> =
             members.iter().map(|member| copies.is_at(&member.address, digest)).collect();
-        while let Some(has_it) = answers.next().await {
+        while let Some(has_it) = responses.next().await {
             if has_it {
                 return true;
             }
@@ -212,17 +212,17 @@ impl ImageLibrary {
         Listing { revision: view.revision().0, items: Some(images(&view).collect()) }
     }
 
-    /// All images as soon as they differ from those at revision `since`; after `patience` without a change, a
+    /// All images as soon as they differ from those at revision `since`; after `timeout` without a change, a
     /// listing without items.
-    pub async fn changes(&self, since: Revision, patience: Duration) -> Result<Listing, LibraryError> {
+    pub async fn changes(&self, since: Revision, timeout: Duration) -> Result<Listing, LibraryError> {
         self.store.read_index().await?;
         // The history no longer reaches back to `since`, so the images may have changed.
         let Ok(mut changes) = self.store.watch(Scope::all(IMAGES), since) else { return Ok(self.list()) };
-        let change = if patience.is_zero() {
+        let change = if timeout.is_zero() {
             // No timer, as the shortest one takes a millisecond, and each new pod waits for this response.
             changes.try_next().transpose()
         } else {
-            tokio::time::timeout(patience, changes.next()).await.ok()
+            tokio::time::timeout(timeout, changes.next()).await.ok()
         };
         match change {
             Some(_) => Ok(self.list()),
@@ -327,16 +327,16 @@ impl ImageLibrary {
         images(&view).map(|image| image.blob().to_owned()).filter(|blob| self.blob(blob).is_none()).collect()
     }
 
-    /// Waits for a change of the images, or `patience`.
-    pub async fn changed(&self, since: Revision, patience: Duration) {
+    /// Waits for a change of the images, or `timeout`.
+    pub async fn changed(&self, since: Revision, timeout: Duration) {
         if let Ok(mut changes) = self.store.watch(Scope::all(IMAGES), since) {
-            let _ = tokio::time::timeout(patience, changes.next()).await;
+            let _ = tokio::time::timeout(timeout, changes.next()).await;
         }
     }
 
     /// As [`ImageLibrary::blob`], but waits while this member copies the content from another one.
     pub async fn blob_when_copied(&self, digest: &str) -> Option<PathBuf> {
-        let deadline = Instant::now() + COPY_PATIENCE;
+        let deadline = Instant::now() + COPY_TIMEOUT;
         loop {
             let found = self.blob(digest);
             if self.store.members().len() <= 1
@@ -372,7 +372,7 @@ impl ImageLibrary {
                 self.store_blob(&upload, &blob)
                     .map_err(|source| LibraryError::Io { path: self.blob_path(&blob), source })
             }
-            Ok(_) => Err(LibraryError::Interrupted("it is not what was asked for".into())),
+            Ok(_) => Err(LibraryError::Interrupted("it is not what was requested".into())),
             Err(error) => Err(error),
         };
         if outcome.is_err() {
@@ -383,9 +383,9 @@ impl ImageLibrary {
 
     /// A new path for an upload.
     async fn begin_upload(&self) -> Result<PathBuf, LibraryError> {
-        for folder in [self.blobs_dir(), self.uploads_dir()] {
-            let made = tokio::fs::create_dir_all(&folder).await;
-            made.map_err(|source| LibraryError::Io { path: folder, source })?;
+        for dir in [self.blobs_dir(), self.uploads_dir()] {
+            let made = tokio::fs::create_dir_all(&dir).await;
+            made.map_err(|source| LibraryError::Io { path: dir, source })?;
         }
         Ok(self.uploads_dir().join(self.uploads.fetch_add(1, Ordering::Relaxed).to_string()))
     }
@@ -583,8 +583,8 @@ mod tests {
             self.images.list().items.unwrap().into_iter().map(|image| image.name).collect()
         }
 
-        fn count(&self, folder: &str) -> usize {
-            std::fs::read_dir(self.dir.path().join(folder)).map_or(0, Iterator::count)
+        fn count(&self, dir: &str) -> usize {
+            std::fs::read_dir(self.dir.path().join(dir)).map_or(0, Iterator::count)
         }
     }
 
@@ -696,7 +696,7 @@ mod tests {
         library.import("a", b"\0asm").await.unwrap();
         let known = Revision(library.images.list().revision);
         let unchanged = library.images.changes(known, Duration::ZERO).now_or_never();
-        let unchanged = unchanged.expect("without patience, it does not wait for a timer").unwrap();
+        let unchanged = unchanged.expect("with a zero timeout, it does not wait for a timer").unwrap();
         assert_eq!(unchanged, Listing { revision: known.0, items: None });
         let (changes, imported) = tokio::join!(
             library.images.changes(known, Duration::from_mins(1)),

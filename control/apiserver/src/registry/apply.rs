@@ -10,7 +10,7 @@ use naru_store::Entry;
 use serde_json::{Value, json};
 
 use super::{
-    AnyObject, ApiCall, Kinds, Outcome, Part, Registry,
+    AnyObject, ApiCall, Kinds, Outcome, Registry, Subresource,
     checks::check_name,
     decode,
     field_ownership::{self, Owners},
@@ -33,7 +33,7 @@ impl Registry {
     pub async fn apply(
         &self,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         config: &Configuration,
     ) -> Result<Outcome, ApiError> {
         check(call, &config.value)?;
@@ -41,20 +41,23 @@ impl Registry {
         for _ in 0..MAX_ATTEMPTS {
             let view = self.store().snapshot();
             let Some(entry) = view.get(&key) else {
-                if part != Part::Whole {
+                if subresource != Subresource::Whole {
                     return Err(call.not_found());
                 }
                 check_is_new(call, &config.value)?;
                 self.authorize(call.user, &call.attributes("create", "")).await?;
-                let (object, managers) = merge(call, &self.kinds(), part, None, config)?;
+                let (object, managers) = merge(call, &self.kinds(), subresource, None, config)?;
                 match self.create_owned(call, object, Some(managers)).await {
                     // Another client just created the object: merge into that.
                     Err(ApiError::AlreadyExists { .. }) => continue,
                     outcome => return outcome,
                 }
             };
-            let (object, managers) = merge(call, &self.kinds(), part, Some(&entry), config)?;
-            match self.replace(call, part, &view, &entry, object.into(), Owners::Replace(managers)).await {
+            let (object, managers) = merge(call, &self.kinds(), subresource, Some(&entry), config)?;
+            match self
+                .replace(call, subresource, &view, &entry, object.into(), Owners::Replace(managers))
+                .await
+            {
                 Ok((json, entry)) => return Ok(Outcome { json, entry, is_created: false }),
                 Err(WriteError::Other(error)) => return Err(error),
                 Err(WriteError::AlreadyExists | WriteError::Conflict) => (),
@@ -80,7 +83,7 @@ impl Registry {
             replicas => value["spec"]["replicas"] = replicas.clone(),
         }
         let config = Configuration { value, force: config.force };
-        let outcome = self.apply(call, Part::Scale, &config).await?;
+        let outcome = self.apply(call, Subresource::Scale, &config).await?;
         match &outcome.entry {
             Some(entry) => super::subresource::scale_of(call, entry),
             None => self.scale(call),
@@ -91,7 +94,7 @@ impl Registry {
 fn merge(
     call: &ApiCall<'_>,
     kinds: &Kinds,
-    part: Part,
+    subresource: Subresource,
     entry: Option<&Entry>,
     config: &Configuration,
 ) -> Result<Merged, ApiError> {
@@ -105,11 +108,11 @@ fn merge(
             versions,
             live.as_ref(),
             &config.value,
-            call.writer(part, &time),
-            &call.ignored(part),
+            call.writer(subresource, &time),
+            &call.ignored(subresource),
             config.force,
         )
-        .map_err(|error| refusal(&config.value, error))?;
+        .map_err(|error| rejection(&config.value, error))?;
     let (object, warnings) = decode::patched(
         call.served,
         merged,
@@ -121,7 +124,7 @@ fn merge(
     Ok((object, managers))
 }
 
-fn refusal(config: &Value, error: ApplyError) -> ApiError {
+fn rejection(config: &Value, error: ApplyError) -> ApiError {
     let message = error.to_string();
     match error {
         ApplyError::Misfit(_) => {

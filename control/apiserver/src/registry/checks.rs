@@ -9,7 +9,7 @@ use naru_model::{
 use naru_store::Entry;
 use serde_json::Value;
 
-use super::{AnyObject, ApiCall, Part, Preparation};
+use super::{AnyObject, ApiCall, Preparation, Subresource};
 
 pub(super) fn validate_name(call: &ApiCall<'_>, meta: &ObjectMeta, errors: &mut FieldErrors) {
     let prefix = meta.generate_name.as_deref().unwrap_or_default();
@@ -100,8 +100,8 @@ pub(super) fn check_update(
     let call = preparation.call;
     let kind = &call.served.kind;
     let mut errors = FieldErrors::default();
-    match preparation.part() {
-        Part::Whole | Part::Scale => {
+    match preparation.subresource() {
+        Subresource::Whole | Subresource::Scale => {
             validation::meta::object_meta_update(object.meta(), old.meta(), &mut errors);
             validate_finalizers(call, object.meta(), &mut errors);
             if kind.behavior().revalidates {
@@ -110,20 +110,20 @@ pub(super) fn check_update(
             kind.validate_update(object, old, &mut errors);
             call.served.validate_version(object, Some(old), &mut errors);
         }
-        Part::Status | Part::Approval => {
+        Subresource::Status | Subresource::Approval => {
             validation::meta::object_meta_update(object.meta(), old.meta(), &mut errors);
             validate_finalizers(call, object.meta(), &mut errors);
-            if preparation.part() == Part::Approval {
+            if preparation.subresource() == Subresource::Approval {
                 kind.validate_subresource("approval", object, old, &mut errors);
             } else {
                 kind.validate_status_update(object, old, &mut errors);
             }
         }
-        Part::Spec(name) => {
+        Subresource::Spec(name) => {
             kind.validate(object, &mut errors);
             kind.validate_subresource(name, object, old, &mut errors);
         }
-        Part::Finalize => kind.validate(object, &mut errors),
+        Subresource::Finalize => kind.validate(object, &mut errors),
     }
     call.check(call.name, errors)
 }

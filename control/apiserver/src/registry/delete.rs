@@ -151,7 +151,7 @@ fn grace_period(meta: &ObjectMeta, options: &Delete, fresh: impl FnOnce() -> Opt
         return Grace::Seconds(fresh().unwrap_or(0).max(0));
     }
     match (meta.deletion_grace_period_seconds, options.grace_period_seconds) {
-        (Some(present), Some(asked)) if asked < present => Grace::Seconds(asked.max(0)),
+        (Some(present), Some(requested)) if requested < present => Grace::Seconds(requested.max(0)),
         _ => Grace::Unchanged,
     }
 }

@@ -14,7 +14,7 @@ use naru_apimachinery::damaged;
 use naru_model::{ApiError, Delete, Object as _, condition, pod, selector::matches_api};
 use naru_store::Scope;
 
-use super::{ApiCall, Part, Registry};
+use super::{ApiCall, Registry, Subresource};
 
 const BUDGETS: &str = "poddisruptionbudgets.policy";
 /// Evictions that the budget's controller may leave unconfirmed before further ones are refused.
@@ -71,7 +71,7 @@ impl Registry {
         let served = self.kinds().named(BUDGETS).ok_or(ApiError::NoSuchPath)?.clone();
         let of_budget = ApiCall { served: &served, name: budget.name(), ..*call };
         let now = Timestamp::now();
-        self.update(&of_budget, Part::Status, |entry| {
+        self.update(&of_budget, Subresource::Status, |entry| {
             let entry = entry.ok_or_else(|| of_budget.not_found())?;
             let mut object = served.kind.load(entry).map_err(|error| damaged(entry, &error))?.boxed();
             if let Some(budget) = object.get_mut::<PodDisruptionBudget>() {
@@ -87,7 +87,7 @@ impl Registry {
     /// Adds the condition `DisruptionTarget` to the pod.
     async fn announce(&self, call: &ApiCall<'_>) -> Result<(), ApiError> {
         let now = Timestamp::now();
-        self.update(call, Part::Status, |entry| {
+        self.update(call, Subresource::Status, |entry| {
             let entry = entry.ok_or_else(|| call.not_found())?;
             let mut object = call.served.kind.load(entry).map_err(|error| damaged(entry, &error))?.boxed();
             if let Some(pod) = object.get_mut::<Pod>() {
@@ -197,13 +197,13 @@ mod tests {
         (budget, result)
     }
 
-    fn refusal(status: Value) -> Value {
+    fn rejection(status: Value) -> Value {
         serde_json::to_value(taken(status).1.expect_err("it is refused").to_status()).expect("JSON")
     }
 
     #[test]
     fn an_unobserved_budget_refuses_with_retry_after() {
-        let status = refusal(json!({ "observedGeneration": 1, "disruptionsAllowed": 1 }));
+        let status = rejection(json!({ "observedGeneration": 1, "disruptionsAllowed": 1 }));
         assert_eq!((&status["code"], &status["reason"]), (&json!(429), &json!("TooManyRequests")));
         assert_eq!(status["details"]["retryAfterSeconds"], 10);
         let cause = json!({
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn an_exhausted_budget_refuses_with_needed_and_current_healthy_pods() {
         let spent = json!({ "observedGeneration": 2, "desiredHealthy": 2, "currentHealthy": 2 });
-        let status = refusal(spent);
+        let status = rejection(spent);
         assert_eq!(status["details"].get("retryAfterSeconds"), None);
         let message = &status["details"]["causes"][0]["message"];
         assert_eq!(message, "The disruption budget web needs 2 healthy pods and has 2 currently");
@@ -224,7 +224,7 @@ mod tests {
             "type": "DisruptionAllowed", "status": "False", "reason": "SyncFailed", "message": "no scale",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         });
-        let status = refusal(json!({ "observedGeneration": 2, "conditions": [failed] }));
+        let status = rejection(json!({ "observedGeneration": 2, "conditions": [failed] }));
         let message = status["details"]["causes"][0]["message"].as_str().expect("a message");
         assert!(message.ends_with("because it failed sync: no scale"), "{message}");
     }

@@ -14,7 +14,7 @@ use naru_model::{
 use naru_store::{Entry, differing};
 use serde_json::Value;
 
-use super::{AnyObject, ApiCall, Kinds, Part, Served, managed_fields_cache::CacheKey};
+use super::{AnyObject, ApiCall, Kinds, Served, Subresource, managed_fields_cache::CacheKey};
 
 /// How a write changes `metadata.managedFields`.
 pub(super) enum Owners {
@@ -22,7 +22,7 @@ pub(super) enum Owners {
     Keep,
     /// The writer becomes the owner of all fields that it changes. `sent` are the managers that the client
     /// sent.
-    Update { part: Part, sent: Option<Vec<ManagedFieldsEntry>> },
+    Update { subresource: Subresource, sent: Option<Vec<ManagedFieldsEntry>> },
     /// Replaced by managers that the caller computed.
     Replace(ManagedFields),
     /// Replaced by this JSON.
@@ -30,18 +30,18 @@ pub(super) enum Owners {
 }
 
 impl ApiCall<'_> {
-    pub(super) fn writer<'a>(&'a self, part: Part, time: &'a str) -> Writer<'a> {
+    pub(super) fn writer<'a>(&'a self, subresource: Subresource, time: &'a str) -> Writer<'a> {
         Writer {
             manager: self.manager,
             api_version: &self.served.api_version,
-            subresource: part.subresource(),
+            subresource: subresource.name(),
             time,
         }
     }
 
-    /// Fields that the server resets on a write to `part`, so that the writer does not own them.
-    pub(super) fn ignored(&self, part: Part) -> Fields {
-        Fields::of_paths(self.served.kind.reset_fields(part.subresource()).iter().copied())
+    /// Fields that the server resets on a write to `subresource`, so that the writer does not own them.
+    pub(super) fn ignored(&self, subresource: Subresource) -> Fields {
+        Fields::of_paths(self.served.kind.reset_fields(subresource.name()).iter().copied())
     }
 }
 
@@ -69,11 +69,11 @@ pub(super) fn of_created(
     now: Timestamp,
 ) -> Result<Option<String>, ApiError> {
     let json = object.to_json().map_err(|error| ApiError::Internal(error.to_string()))?;
-    CacheKey::new(call, json, time(now)).get_or_compute(|asked| {
+    CacheKey::new(call, json, time(now)).get_or_compute(|requested| {
         let mut managers = ManagedFields::default();
-        let writer = call.writer(Part::Whole, &asked.time);
-        let ignored = call.ignored(Part::Whole);
-        as_served(call, &asked.object, |new| {
+        let writer = call.writer(Subresource::Whole, &requested.time);
+        let ignored = call.ignored(Subresource::Whole);
+        as_served(call, &requested.object, |new| {
             managers.update(call.served.object_type(), None, new, writer, &ignored, &|_| None);
         })?;
         Ok(managers.to_json())
@@ -86,8 +86,8 @@ impl Owners {
         let live = || stored(entry).unwrap_or_default();
         match self {
             Self::Keep | Self::Update { sent: None, .. } => true,
-            Self::Update { part, sent: Some(sent) } => {
-                base(entry, *part, Some(sent)).unwrap_or_default().is_same_but_for_times(&live())
+            Self::Update { subresource, sent: Some(sent) } => {
+                base(entry, *subresource, Some(sent)).unwrap_or_default().is_same_but_for_times(&live())
             }
             Self::Replace(managers) => managers.is_same_but_for_times(&live()),
             Self::ReplaceJson(json) => {
@@ -97,17 +97,17 @@ impl Owners {
         }
     }
 
-    /// Computes the managers from `asked`, the JSON of the object as the client sent it, before admission
+    /// Computes the managers from `requested`, the JSON of the object as the client sent it, before admission
     /// changes it.
     pub fn of_request(
         self,
         call: &ApiCall<'_>,
         kinds: &Kinds,
         entry: &Entry,
-        asked: &[u8],
+        requested: &[u8],
         now: Timestamp,
     ) -> Result<Self, ApiError> {
-        self.settle(call, kinds, entry, asked, now).map(Self::ReplaceJson)
+        self.settle(call, kinds, entry, requested, now).map(Self::ReplaceJson)
     }
 
     /// Computes `metadata.managedFields` as JSON for the new object, whose JSON is `new`.
@@ -123,14 +123,14 @@ impl Owners {
             Self::Keep => Ok(entry.managed_fields().map(|json| String::from_utf8_lossy(json).into_owned())),
             Self::Replace(managers) => Ok(managers.to_json()),
             Self::ReplaceJson(json) => Ok(json),
-            Self::Update { part, sent } => {
-                let mut managers = base(entry, part, sent.as_deref()).unwrap_or_default();
+            Self::Update { subresource, sent } => {
+                let mut managers = base(entry, subresource, sent.as_deref()).unwrap_or_default();
                 // Updates do not start field tracking for an object that has none; server-side apply does.
                 if managers.is_empty() {
                     return Ok(None);
                 }
-                let (time, ignored) = (time(now), call.ignored(part));
-                let writer = call.writer(part, &time);
+                let (time, ignored) = (time(now), call.ignored(subresource));
+                let writer = call.writer(subresource, &time);
                 let before = entry.plain_json();
                 let elsewhere = |version: &str| changes_in(call, kinds, (&before, new), version, &ignored);
                 both_as_served(call, (&before, new), |old, new| {
@@ -150,8 +150,12 @@ pub(super) fn stored(entry: &Entry) -> Option<ManagedFields> {
 
 /// The managers before a write: those that the client sent, because it may edit them, or else those stored.
 /// As in Kubernetes, an empty list or a single empty entry removes all.
-fn base(entry: &Entry, part: Part, sent: Option<&[ManagedFieldsEntry]>) -> Option<ManagedFields> {
-    match sent.filter(|_| part == Part::Whole) {
+fn base(
+    entry: &Entry,
+    subresource: Subresource,
+    sent: Option<&[ManagedFieldsEntry]>,
+) -> Option<ManagedFields> {
+    match sent.filter(|_| subresource == Subresource::Whole) {
         None => stored(entry),
         Some([]) => None,
         Some([only]) if *only == ManagedFieldsEntry::default() => None,

@@ -61,18 +61,18 @@ impl CacheKey {
         compute: impl FnOnce(&Self) -> Result<Option<String>, E>,
     ) -> Result<Option<String>, E> {
         let known = RECENT.with_borrow(|recent| {
-            recent.iter().find(|(asked, _)| asked.is(&self)).map(|(_, answer)| answer.clone())
+            recent.iter().find(|(requested, _)| requested.is(&self)).map(|(_, response)| response.clone())
         });
-        if let Some(answer) = known {
-            return Ok(answer);
+        if let Some(response) = known {
+            return Ok(response);
         }
-        let answer = compute(&self)?;
+        let response = compute(&self)?;
         if self.object.len() <= LONGEST {
             RECENT.with_borrow_mut(|recent| {
                 recent.truncate(REMEMBERED - 1);
-                recent.push_front((self, answer.clone()));
+                recent.push_front((self, response.clone()));
             });
         }
-        Ok(answer)
+        Ok(response)
     }
 }

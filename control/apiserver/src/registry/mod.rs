@@ -25,4 +25,4 @@ pub use path::{NewState, Outcome, Registry};
 pub use prepare::{Preparation, Stage};
 pub(crate) use subresource::scale_value;
 
-use naru_apimachinery::{AnyObject, Context, ErasedKind, Kinds, Part, Served, decode, kind};
+use naru_apimachinery::{AnyObject, Context, ErasedKind, Kinds, Served, Subresource, decode, kind};

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use naru_model::{
     ApiError, Patch,
-    json::from_value_noting,
+    json::from_value_reporting,
     patch::{PatchError, apply_json, apply_merge, apply_strategic, go_type},
 };
 use naru_store::Entry;
 use serde_json::{Map, Value, json};
 
 use super::{
-    ApiCall, NewState, Outcome, Part, Registry, Served,
+    ApiCall, NewState, Outcome, Registry, Served, Subresource,
     decode::{self, PatchErrorValue},
 };
 
@@ -21,12 +21,12 @@ impl Registry {
     pub async fn patch(
         &self,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         patch: &Patch,
         problems: &[String],
     ) -> Result<Outcome, ApiError> {
         let is_about_managers = is_about_managers(patch);
-        self.update(call, part, |entry| {
+        self.update(call, subresource, |entry| {
             let entry = entry.ok_or_else(|| call.not_found())?;
             if problems.is_empty()
                 && !is_about_managers
@@ -79,7 +79,7 @@ fn with_patched_metadata(served: &Served, entry: &Entry, patch: &Patch) -> Optio
         return None;
     }
     let mut is_known = true;
-    let metadata = from_value_noting(document.get("metadata")?, &mut |_| is_known = false).ok()?;
+    let metadata = from_value_reporting(document.get("metadata")?, &mut |_| is_known = false).ok()?;
     let mut object = served.kind.load(entry).ok().filter(|_| is_known)?.boxed();
     *object.meta_mut() = metadata;
     Some(NewState { object, survives_round_trip: true })

@@ -30,7 +30,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
-    AnyObject, ApiCall, Context, Kinds, Part,
+    AnyObject, ApiCall, Context, Kinds, Subresource,
     checks::{
         annotation_warnings, check_identity, check_update, finalizer_warnings, validate_finalizers,
         validate_name,
@@ -314,10 +314,10 @@ impl Registry {
         let object = ops.first().map(|op| op.key.clone());
         ops.extend(charges.ops);
         let proposed = self.store().propose(ops).await.map_err(|error| WriteError::Other(error.into()))?;
-        let underway = charges.turn.zip(object).map(|(turn, object)| turn.proposed(object, charges.leaves));
+        let in_flight = charges.turn.zip(object).map(|(turn, object)| turn.proposed(object, charges.leaves));
         let entry = written_entry(proposed.outcome().await, on_first)?;
-        if let Some(underway) = underway {
-            underway.written();
+        if let Some(in_flight) = in_flight {
+            in_flight.written();
         }
         Ok(entry)
     }
@@ -358,18 +358,18 @@ impl Registry {
     pub async fn update<N: Into<NewState>>(
         &self,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         mut make: impl FnMut(Option<&Arc<Entry>>) -> Result<N, ApiError> + Send,
     ) -> Result<Outcome, ApiError> {
         let key = call.key();
         for _ in 0..MAX_ATTEMPTS {
             let view = self.store().snapshot();
             let Some(entry) = view.get(&key) else {
-                return self.create_on_update(call, part, make).await;
+                return self.create_on_update(call, subresource, make).await;
             };
             let mut new = make(Some(&entry))?.into();
-            let owners = Owners::Update { part, sent: new.object.meta_mut().managed_fields.take() };
-            match self.replace(call, part, &view, &entry, new, owners).await {
+            let owners = Owners::Update { subresource, sent: new.object.meta_mut().managed_fields.take() };
+            match self.replace(call, subresource, &view, &entry, new, owners).await {
                 Ok((json, entry)) => return Ok(Outcome { json, entry, is_created: false }),
                 Err(WriteError::Other(error)) => return Err(error),
                 Err(WriteError::AlreadyExists | WriteError::Conflict) => (),
@@ -381,10 +381,10 @@ impl Registry {
     async fn create_on_update<N: Into<NewState>>(
         &self,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         mut make: impl FnMut(Option<&Arc<Entry>>) -> Result<N, ApiError> + Send,
     ) -> Result<Outcome, ApiError> {
-        if part != Part::Whole || !call.served.kind.behavior().allows_create_on_update {
+        if subresource != Subresource::Whole || !call.served.kind.behavior().allows_create_on_update {
             return Err(call.not_found());
         }
         let NewState { mut object, .. } = make(None)?.into();
@@ -400,7 +400,7 @@ impl Registry {
     pub(super) async fn replace(
         &self,
         call: &ApiCall<'_>,
-        part: Part,
+        subresource: Subresource,
         view: &Snapshot,
         entry: &Arc<Entry>,
         new: NewState,
@@ -412,10 +412,10 @@ impl Registry {
         check_identity(call, entry, object.meta())?;
         let now = Timestamp::now();
         let context = Context { now, view };
-        prepare::update(call, part, &mut *object, &*old, &context);
-        let preparation = Preparation { call, context, stage: Stage::Update { part, old: &*old } };
+        prepare::update(call, subresource, &mut *object, &*old, &context);
+        let preparation = Preparation { call, context, stage: Stage::Update { subresource, old: &*old } };
         let before = self.0.admission.mutate(self.store(), &preparation, &mut object).await?;
-        prepare::count_generation(call, part, &mut *object, &*old);
+        prepare::count_generation(call, subresource, &mut *object, &*old);
         // Objects from webhooks may have times with fractions, too.
         let survives_round_trip = survives_round_trip && before.is_none();
         let owners = match before {
@@ -424,7 +424,9 @@ impl Registry {
             None => owners,
         };
         check_update(&preparation, &*object, &*old)?;
-        if call.wants_warnings() && matches!(part, Part::Whole | Part::Scale | Part::Spec(_)) {
+        if call.wants_warnings()
+            && matches!(subresource, Subresource::Whole | Subresource::Scale | Subresource::Spec(_))
+        {
             let (generation, before) = (object.meta().generation, old.meta().generation);
             if generation.is_none() || generation != before {
                 call.warn(kind.warnings(&*object, Some(&*old)));
@@ -432,7 +434,7 @@ impl Registry {
             call.warn(annotation_warnings(call, &*object));
             call.warn(finalizer_warnings(call, object.meta(), Some(old.meta())));
         }
-        if matches!(part, Part::Whole | Part::Scale) {
+        if matches!(subresource, Subresource::Whole | Subresource::Scale) {
             self.allocate(call, view, &mut *object, Some(&*old))?;
         }
         self.0.admission.validate(self.store(), &preparation, &*object).await?;

@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use rand::Rng;
 
-use super::{AnyObject, ApiCall, Context, Part, subresource};
+use super::{AnyObject, ApiCall, Context, Subresource, subresource};
 use naru_model::ApiError;
 
 /// A write whose object has been prepared; keeps what it takes to prepare it again.
@@ -26,14 +26,14 @@ pub enum Stage<'a> {
         has_generated_name: bool,
     },
     /// `old` is the stored object.
-    Update { part: Part, old: &'a dyn AnyObject },
+    Update { subresource: Subresource, old: &'a dyn AnyObject },
 }
 
 impl<'a> Preparation<'a> {
-    pub fn part(&self) -> Part {
+    pub fn subresource(&self) -> Subresource {
         match self.stage {
-            Stage::Create { .. } => Part::Whole,
-            Stage::Update { part, .. } => part,
+            Stage::Create { .. } => Subresource::Whole,
+            Stage::Update { subresource, .. } => subresource,
         }
     }
 
@@ -53,7 +53,7 @@ impl<'a> Preparation<'a> {
                 restore_initial_metadata(new.meta_mut(), before.meta());
                 kind.default(new);
             }
-            Stage::Update { part, old } => update(self.call, part, new, old, &self.context),
+            Stage::Update { subresource, old } => update(self.call, subresource, new, old, &self.context),
         }
         drop_repeated_owners(self.call, new.meta_mut(), " after mutating admission happens");
         Ok(())
@@ -74,46 +74,46 @@ pub(super) fn create(
     Ok(has_generated_name)
 }
 
-/// Restores all fields of `object` that an update of `part` may not change, and sets defaults.
+/// Restores all fields of `object` that an update of `subresource` may not change, and sets defaults.
 pub(super) fn update(
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     object: &mut dyn AnyObject,
     old: &dyn AnyObject,
     context: &Context<'_>,
 ) {
     let kind = &call.served.kind;
-    carry_over(object.meta_mut(), old.meta(), part);
+    carry_over(object.meta_mut(), old.meta(), subresource);
     drop_repeated_owners(call, object.meta_mut(), "");
-    match part {
-        Part::Whole | Part::Scale => {
+    match subresource {
+        Subresource::Whole | Subresource::Scale => {
             kind.default(object);
             kind.prepare_update(object, old, context);
         }
-        Part::Status => {
+        Subresource::Status => {
             kind.default(object);
             kind.prepare_status_update(object, old, context);
         }
-        Part::Approval | Part::Spec(_) => {
+        Subresource::Approval | Subresource::Spec(_) => {
             kind.default(object);
-            kind.prepare_subresource(part.subresource(), object, old, context);
+            kind.prepare_subresource(subresource.name(), object, old, context);
         }
-        Part::Finalize => subresource::keep_all_but_finalizers(object, old),
+        Subresource::Finalize => subresource::keep_all_but_finalizers(object, old),
     }
-    count_generation(call, part, object, old);
+    count_generation(call, subresource, object, old);
 }
 
 /// Increases `metadata.generation` if the spec changed. Called again after admission, which may undo the
 /// change.
 pub(super) fn count_generation(
     call: &ApiCall<'_>,
-    part: Part,
+    subresource: Subresource,
     object: &mut dyn AnyObject,
     old: &dyn AnyObject,
 ) {
     let kind = &call.served.kind;
-    let may_grow =
-        matches!(part, Part::Whole | Part::Scale | Part::Spec(_)) && kind.behavior().has_generation;
+    let may_grow = matches!(subresource, Subresource::Whole | Subresource::Scale | Subresource::Spec(_))
+        && kind.behavior().has_generation;
     let grows = may_grow && kind.is_spec_changed(object, old);
     object.meta_mut().generation = old.meta().generation.map(|of| of + i64::from(grows));
 }
@@ -201,7 +201,7 @@ fn drop_empty(meta: &mut ObjectMeta) {
 }
 
 /// Restores metadata that an update may not change or need not repeat.
-fn carry_over(new: &mut ObjectMeta, old: &ObjectMeta, part: Part) {
+fn carry_over(new: &mut ObjectMeta, old: &ObjectMeta, subresource: Subresource) {
     new.uid.clone_from(&old.uid);
     new.namespace.clone_from(&old.namespace);
     // Objects copied from another cluster have another time of creation.
@@ -209,10 +209,10 @@ fn carry_over(new: &mut ObjectMeta, old: &ObjectMeta, part: Part) {
     new.generate_name.clone_from(&old.generate_name);
     new.generation = old.generation;
     // An update cannot undo a deletion. It cannot begin one either: validation refuses that.
-    if old.deletion_timestamp.is_some() || part != Part::Whole {
+    if old.deletion_timestamp.is_some() || subresource != Subresource::Whole {
         new.deletion_timestamp.clone_from(&old.deletion_timestamp);
     }
-    if new.deletion_grace_period_seconds.is_none() || part != Part::Whole {
+    if new.deletion_grace_period_seconds.is_none() || subresource != Subresource::Whole {
         new.deletion_grace_period_seconds = old.deletion_grace_period_seconds;
     }
     new.resource_version = None;

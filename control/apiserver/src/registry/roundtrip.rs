@@ -79,13 +79,13 @@ fn check(served: &Served, definitions: &Value) -> Vec<String> {
     assert!(schema["properties"].is_object(), "{} has no schema", served.type_name);
     let before = fill(schema, definitions, &mut vec![served.type_name.clone()]).expect("an object");
     let mut unknown = Vec::new();
-    let mut note = |path: String| unknown.push(path);
+    let mut record = |path: String| unknown.push(path);
     let stored = match served.conversion {
         None => Ok(before.clone()),
-        Some(conversion) => (conversion.to_stored)(before.clone(), &mut note),
+        Some(conversion) => (conversion.to_stored)(before.clone(), &mut record),
     };
     let mut object = stored
-        .and_then(|stored| served.kind.decode_value(stored, &mut note))
+        .and_then(|stored| served.kind.decode_value(stored, &mut record))
         .unwrap_or_else(|error| panic!("{}: {error} in {before}", served.qualified));
     assert_eq!(unknown, [] as [String; 0], "{}", served.qualified);
     served.kind.default(&mut *object);

@@ -19,7 +19,7 @@ use serde_json::Value;
 use naru_apimachinery::damaged;
 
 use super::{
-    AnyObject, ApiCall, ErasedKind, Part, Registry, field_ownership::Owners, kind, path::WriteError,
+    AnyObject, ApiCall, ErasedKind, Registry, Subresource, field_ownership::Owners, kind, path::WriteError,
 };
 use crate::admission::{self, matching::Operation};
 
@@ -88,7 +88,7 @@ impl Registry {
     ) -> Result<Value, ApiError> {
         let kind = &call.served.kind;
         let outcome = self
-            .update(call, Part::Scale, |entry| {
+            .update(call, Subresource::Scale, |entry| {
                 let entry = entry.ok_or_else(|| call.not_found())?;
                 let scale = wanted(entry)?;
                 let mut object = kind.load(entry).map_err(|error| damaged(entry, &error))?.boxed();

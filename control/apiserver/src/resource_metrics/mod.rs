@@ -62,9 +62,9 @@ const SCHEDULE: ReadingSchedule = ReadingSchedule {
     interest: Duration::from_mins(5),
 };
 /// Timeout for one agent's response.
-const AGENT_PATIENCE: Duration = Duration::from_secs(4);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a request waits for the first figures.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Greatest age of a reading that is compared with a new one; a node may miss a round or two.
 const MAX_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// Number of agents that are scraped concurrently.
@@ -78,7 +78,7 @@ pub struct ResourceMetrics {
     nodes: NodeClient,
     schedule: ReadingSchedule,
     /// The time of the last client request. Locked for one statement.
-    asked_at: Mutex<Option<Instant>>,
+    requested_at: Mutex<Option<Instant>>,
     wanted: Notify,
     /// `None` while no nodes are read.
     usages: watch::Sender<Option<Arc<Usages>>>,
@@ -91,7 +91,7 @@ impl ResourceMetrics {
             store,
             nodes,
             schedule: SCHEDULE,
-            asked_at: Mutex::default(),
+            requested_at: Mutex::default(),
             wanted: Notify::new(),
             usages: watch::Sender::new(None),
         }
@@ -100,12 +100,12 @@ impl ResourceMetrics {
     /// The newest figures. They are available at once if there was a request in the last minutes, else after about a
     /// second; empty if no node responds in time.
     pub async fn usages(&self) -> Arc<Usages> {
-        *self.asked_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         let mut usages = self.usages.subscribe();
         if usages.borrow().is_none() {
             self.wanted.notify_one();
         }
-        let known = tokio::time::timeout(PATIENCE, usages.wait_for(Option::is_some)).await;
+        let known = tokio::time::timeout(TIMEOUT, usages.wait_for(Option::is_some)).await;
         known.ok().and_then(Result::ok).and_then(|usages| usages.clone()).unwrap_or_default()
     }
 
@@ -123,7 +123,7 @@ impl ResourceMetrics {
 
     async fn read_while_wanted(&self, shutdown: &CancellationToken) {
         let mut readings = HashMap::new();
-        let mut pause = self.schedule.first_window;
+        let mut delay = self.schedule.first_window;
         let mut is_first = true;
         while self.is_wanted() {
             let last = self.read(shutdown).await;
@@ -132,13 +132,13 @@ impl ResourceMetrics {
                 self.usages.send_replace(Some(Arc::new(usages)));
             }
             keep(&mut readings, last, Timestamp::now());
-            tokio::time::sleep(std::mem::replace(&mut pause, self.schedule.resolution)).await;
+            tokio::time::sleep(std::mem::replace(&mut delay, self.schedule.resolution)).await;
         }
     }
 
     fn is_wanted(&self) -> bool {
-        let asked_at = *self.asked_at.lock().unwrap_or_else(PoisonError::into_inner);
-        asked_at.is_some_and(|asked_at| asked_at.elapsed() < self.schedule.interest)
+        let requested_at = *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner);
+        requested_at.is_some_and(|requested_at| requested_at.elapsed() < self.schedule.interest)
     }
 
     /// Scrapes all ready nodes; returns the readings by node name. A node that does not respond is left out.
@@ -152,8 +152,8 @@ impl ResourceMetrics {
     }
 
     async fn try_node(&self, name: String, shutdown: &CancellationToken) -> Option<(String, Reading)> {
-        let read = tokio::time::timeout(AGENT_PATIENCE, self.read_node(&name, shutdown)).await;
-        match read.unwrap_or_else(|_| Err(format!("no answer within {AGENT_PATIENCE:?}"))) {
+        let read = tokio::time::timeout(AGENT_TIMEOUT, self.read_node(&name, shutdown)).await;
+        match read.unwrap_or_else(|_| Err(format!("no response within {AGENT_TIMEOUT:?}"))) {
             Ok(reading) => Some((name, reading)),
             Err(why) => {
                 tracing::debug!(node = name, why, "cannot read a node's resource metrics");
@@ -163,13 +163,13 @@ impl ResourceMetrics {
     }
 
     async fn read_node(&self, node: &str, shutdown: &CancellationToken) -> Result<Reading, String> {
-        let answer =
+        let response =
             self.nodes.get(&self.store, node, PATH, shutdown).await.map_err(|error| error.to_string())?;
-        let status = answer.status();
+        let status = response.status();
         if !status.is_success() {
-            return Err(format!("{PATH} is answered with {status}"));
+            return Err(format!("{PATH} returns {status}"));
         }
-        let body = Limited::new(answer.into_body(), MAX_READING_BYTES).collect().await;
+        let body = Limited::new(response.into_body(), MAX_READING_BYTES).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
         let now = Timestamp::now();
         // A full node's response is large: parsing it here would block a thread that serves other requests.
@@ -192,13 +192,13 @@ mod tests {
 
     #[tokio::test]
     async fn nodes_are_scraped_only_while_metrics_are_requested() {
-        let folder = tempfile::tempdir().expect("a temp dir");
-        let pki = Pki::open(folder.path(), &["localhost".into()]).expect("certificates");
+        let dir = tempfile::tempdir().expect("a temp dir");
+        let pki = Pki::open(dir.path(), &["localhost".into()]).expect("certificates");
         let nodes = NodeClient::new(&pki.kubelet_client).expect("a client");
         let metrics = ResourceMetrics::new(Store::in_memory(), nodes);
-        let pause = Duration::from_millis(2);
+        let delay = Duration::from_millis(2);
         let schedule =
-            ReadingSchedule { resolution: pause, first_window: pause, interest: Duration::from_millis(50) };
+            ReadingSchedule { resolution: delay, first_window: delay, interest: Duration::from_millis(50) };
         let metrics = Arc::new(ResourceMetrics { schedule, ..metrics });
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(metrics.clone().run(shutdown.clone()));
@@ -208,7 +208,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(*metrics.usages().await, Usages::default());
             // Scraping stops by itself, and starts again with the next request.
-            let ended = tokio::time::timeout(PATIENCE, seen.wait_for(Option::is_none)).await;
+            let ended = tokio::time::timeout(TIMEOUT, seen.wait_for(Option::is_none)).await;
             ended.expect("in time").expect("it runs");
         }
         shutdown.cancel();

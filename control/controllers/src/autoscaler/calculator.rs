@@ -96,9 +96,9 @@ pub fn replicas(
     let all: Vec<_> = all.collect();
     let ratio = aim.usage(all.iter().copied())?.ratio;
     let wanted = count(ratio * all.len() as f64);
-    let is_other_way = (is_low && ratio > 1.0) || (is_high && ratio < 1.0);
+    let is_opposite_direction = (is_low && ratio > 1.0) || (is_high && ratio < 1.0);
     let is_contrary = (ratio < 1.0 && wanted > current) || (ratio > 1.0 && wanted < current);
-    let stays = tolerances.covers(ratio) || is_other_way || is_contrary;
+    let stays = tolerances.covers(ratio) || is_opposite_direction || is_contrary;
     Ok((if stays { current } else { wanted }, usage))
 }
 
@@ -152,8 +152,8 @@ mod tests {
         let aim = Aim::Amount(100);
         let (wanted, usage) = replicas(&aim, &three(150), 3, USUAL).expect("values");
         assert_eq!((wanted, usage), (5, Usage { ratio: 1.5, percent: None, average: 150 }));
-        let patient = Tolerances { down: 0.1, up: 0.6 };
-        assert_eq!(replicas(&aim, &three(150), 3, patient).expect("values").0, 3);
+        let tolerant = Tolerances { down: 0.1, up: 0.6 };
+        assert_eq!(replicas(&aim, &three(150), 3, tolerant).expect("values").0, 3);
     }
 
     #[test]

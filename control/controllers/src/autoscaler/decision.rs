@@ -18,11 +18,11 @@ use super::{
     limits::{Limits, horizons},
     memory::{Memories, Memory},
     metric_values::{MetricQueries, MetricValues},
-    metrics::{Failure, MetricContext},
+    metrics::{MetricContext, MetricError},
     pods::{self, Worker},
     target::Target,
 };
-use crate::framework::{Cache, Member, Note, resource_of};
+use crate::framework::{Cache, Event, Member, resource_of};
 
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
@@ -32,7 +32,7 @@ const SCALING_LIMITED: &str = "ScalingLimited";
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// The input for one decision about an autoscaler.
-pub struct Look<'a> {
+pub struct Reconciliation<'a> {
     pub autoscaler: &'a HorizontalPodAutoscaler,
     pub cache: &'a Cache,
     pub kinds: &'a Kinds,
@@ -41,19 +41,19 @@ pub struct Look<'a> {
     /// The state of all autoscalers.
     pub others: &'a Memories,
     /// The API's error if it refused to scale the target a moment ago.
-    pub refusal: Option<&'a str>,
+    pub rejection: Option<&'a str>,
 }
 
 pub enum Outcome {
     /// These values must be fetched before a decision is possible.
-    Ask(MetricQueries, Memory),
+    Fetch(MetricQueries, Memory),
     Decided(Box<Decision>),
 }
 
 pub struct Decision {
     pub status: HorizontalPodAutoscalerStatus,
     pub memory: Memory,
-    pub events: Vec<Note>,
+    pub events: Vec<Event>,
     pub rescale: Option<Rescale>,
 }
 
@@ -72,12 +72,12 @@ struct LargestProposal {
 
 /// Why no metric can be used: an event and a condition.
 struct Undecided {
-    event: Note,
+    event: Event,
     reason: &'static str,
     message: String,
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     pub fn decide(&self, memory: Memory) -> Outcome {
         let status = self.autoscaler.status.clone().unwrap_or_default();
         let mut decision = Decision { status, memory, events: Vec::new(), rescale: None };
@@ -86,14 +86,14 @@ impl Look<'_> {
         match Target::find(&spec.scale_target_ref, namespace, self.cache, self.kinds) {
             Ok(target) => {
                 if let Some(queries) = self.decide_on(target, &mut decision) {
-                    return Outcome::Ask(queries, decision.memory);
+                    return Outcome::Fetch(queries, decision.memory);
                 }
             }
             Err(why) => {
                 decision.memory.pods = None;
                 let message =
                     format!("the HPA controller was unable to get the target's current scale: {why}");
-                decision.events.push(Note::warning("FailedGetScale", why));
+                decision.events.push(Event::warning("FailedGetScale", why));
                 self.tell(&mut decision, ABLE_TO_SCALE, false, "FailedGetScale", message);
             }
         }
@@ -135,7 +135,7 @@ impl Look<'_> {
         self.count(decision, current, metrics);
         if replicas == current {
             decision.status.desired_replicas = current;
-        } else if let Some(why) = self.refusal {
+        } else if let Some(why) = self.rejection {
             let message = format!("the HPA controller was unable to update the target scale: {why}");
             self.tell(decision, ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         } else {
@@ -172,7 +172,7 @@ impl Look<'_> {
             Ok(pods) => pods,
             Err(Undecided { event, reason, message }) => {
                 let why = event.message.clone();
-                decision.events.extend([event, Note::warning("FailedComputeMetricsReplicas", why)]);
+                decision.events.extend([event, Event::warning("FailedComputeMetricsReplicas", why)]);
                 self.tell(decision, SCALING_ACTIVE, false, reason, message);
                 return Ok((None, None));
             }
@@ -186,7 +186,7 @@ impl Look<'_> {
             now: self.now,
         };
         let queries = context.queries(metrics);
-        if !self.values.answer(&queries) {
+        if !self.values.covers(&queries) {
             return Err(queries);
         }
         let (mut wanted, mut failures) = (None::<LargestProposal>, Vec::new());
@@ -201,7 +201,7 @@ impl Look<'_> {
                     statuses.push(proposal.status);
                 }
                 Err(failure) => {
-                    decision.events.push(Note::warning(failure.reason, failure.why.clone()));
+                    decision.events.push(Event::warning(failure.reason, failure.why.clone()));
                     failures.push(failure);
                     // A placeholder, which keeps the other statuses at their index.
                     statuses.push(MetricStatus::default());
@@ -211,11 +211,11 @@ impl Look<'_> {
         // A failed metric might propose more replicas, so the others must not shrink the target.
         let wanted = wanted.filter(|most| failures.is_empty() || most.replicas >= target.scale.spec_replicas);
         match (&wanted, failures.first()) {
-            (None, Some(Failure { reason, why, in_full })) => {
+            (None, Some(MetricError { reason, why, in_full })) => {
                 let (bad, all) = (failures.len(), metrics.len());
                 let message =
                     format!("invalid metrics ({bad} invalid out of {all}), first error is: {in_full}");
-                decision.events.push(Note::warning("FailedComputeMetricsReplicas", message));
+                decision.events.push(Event::warning("FailedComputeMetricsReplicas", message));
                 let message = format!("the HPA was unable to compute the replica count: {why}");
                 self.tell(decision, SCALING_ACTIVE, false, reason, message);
             }
@@ -234,11 +234,11 @@ impl Look<'_> {
         let text = &target.scale.selector;
         if text.is_empty() {
             let message = "the HPA target's scale is missing a selector".into();
-            let event = Note::warning("SelectorRequired", "selector is required");
+            let event = Event::warning("SelectorRequired", "selector is required");
             return Err(Undecided { event, reason: "InvalidSelector", message });
         }
         let undecided = |reason, message: String| {
-            let event = Note::warning(reason, message.clone());
+            let event = Event::warning(reason, message.clone());
             Undecided { event, reason, message }
         };
         let selector = Selector::parse(text).map_err(|error| {

@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{
     calculator::{Aim, replicas, replicas_for_share, replicas_for_whole},
     metric_values::MetricValues,
-    metrics::{Failure, Found, MetricContext, Proposal},
+    metrics::{MetricContext, MetricError, MetricResult, Proposal},
     pods::{self, Sample},
     target::{group_of, no_match},
 };
@@ -30,9 +30,13 @@ const EXTERNAL: &str = "external.metrics.k8s.io";
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 impl MetricContext<'_> {
-    pub(super) fn pods(&self, source: &PodsMetricSource, values: &MetricValues) -> Result<Proposal, Failure> {
+    pub(super) fn pods(
+        &self,
+        source: &PodsMetricSource,
+        values: &MetricValues,
+    ) -> Result<Proposal, MetricError> {
         let found = self.among_pods(source, values);
-        let found = found.map_err(|why| Failure::of("FailedGetPodsMetric", "pods metric value", why))?;
+        let found = found.map_err(|why| MetricError::of("FailedGetPodsMetric", "pods metric value", why))?;
         Ok(found.proposal(|current| MetricStatus {
             type_: "Pods".into(),
             pods: Some(PodsMetricStatus { metric: source.metric.clone(), current }),
@@ -40,7 +44,7 @@ impl MetricContext<'_> {
         }))
     }
 
-    fn among_pods(&self, source: &PodsMetricSource, values: &MetricValues) -> Result<Found, String> {
+    fn among_pods(&self, source: &PodsMetricSource, values: &MetricValues) -> Result<MetricResult, String> {
         let name = &source.metric.name;
         let items = self.pods_query(source).and_then(|query| custom(values, &query));
         let items = items.and_then(|items| match items {
@@ -56,16 +60,16 @@ impl MetricContext<'_> {
         let groups = pods::grouped(&self.pods, &samples, false, self.now)?;
         let aim = Aim::Amount(source.target.average_value.as_ref().map_or(0, milli));
         let (replicas, usage) = replicas(&aim, &groups, self.scale.spec_replicas, self.tolerances)?;
-        Ok(Found { replicas, value: average(usage.average), metric: format!("pods metric {name}") })
+        Ok(MetricResult { replicas, value: average(usage.average), metric: format!("pods metric {name}") })
     }
 
     pub(super) fn object(
         &self,
         source: &ObjectMetricSource,
         values: &MetricValues,
-    ) -> Result<Proposal, Failure> {
+    ) -> Result<Proposal, MetricError> {
         let found = self.of_object(source, values).map_err(|why| {
-            let mut failure = Failure::of("FailedGetObjectMetric", "object metric value", why);
+            let mut failure = MetricError::of("FailedGetObjectMetric", "object metric value", why);
             if source.target.type_ == "AverageValue" {
                 let (name, why) = (&source.metric.name, &failure.why);
                 failure.in_full =
@@ -81,7 +85,7 @@ impl MetricContext<'_> {
         }))
     }
 
-    fn of_object(&self, source: &ObjectMetricSource, values: &MetricValues) -> Result<Found, String> {
+    fn of_object(&self, source: &ObjectMetricSource, values: &MetricValues) -> Result<MetricResult, String> {
         let (object, name) = (&source.described_object, &source.metric.name);
         let items = self.object_query(source).and_then(|query| custom(values, &query));
         let figure = items.and_then(|items| match items {
@@ -109,7 +113,7 @@ impl MetricContext<'_> {
         &self,
         source: &ExternalMetricSource,
         values: &MetricValues,
-    ) -> Result<Proposal, Failure> {
+    ) -> Result<Proposal, MetricError> {
         let found = self.of_external(source, values).map_err(|why| {
             let name = &source.metric.name;
             let what = match source.target.average_value {
@@ -117,7 +121,7 @@ impl MetricContext<'_> {
                 None => format!("external metric {name}"),
             };
             let in_full = format!("failed to get {name} external metric value: failed to get {what}: {why}");
-            Failure { reason: "FailedGetExternalMetric", why, in_full }
+            MetricError { reason: "FailedGetExternalMetric", why, in_full }
         })?;
         Ok(found.proposal(|current| MetricStatus {
             type_: "External".into(),
@@ -126,7 +130,11 @@ impl MetricContext<'_> {
         }))
     }
 
-    fn of_external(&self, source: &ExternalMetricSource, values: &MetricValues) -> Result<Found, String> {
+    fn of_external(
+        &self,
+        source: &ExternalMetricSource,
+        values: &MetricValues,
+    ) -> Result<MetricResult, String> {
         let name = &source.metric.name;
         let absent = || format!("the server could not find the requested resource (get {name}.{EXTERNAL})");
         let figure = self.external_query(source).and_then(|query| {
@@ -150,7 +158,7 @@ impl MetricContext<'_> {
     }
 
     /// Compares a single value with the target `aim`, regardless of the number of pods.
-    fn whole(&self, figure: i64, aim: &ApiQuantity, metric: String) -> Result<Found, String> {
+    fn whole(&self, figure: i64, aim: &ApiQuantity, metric: String) -> Result<MetricResult, String> {
         let current = self.scale.spec_replicas;
         let ready = self.pods.iter().filter(|pod| pod.serves()).count();
         let replicas = replicas_for_whole(figure, milli(aim), current, ready, self.tolerances);
@@ -160,14 +168,14 @@ impl MetricContext<'_> {
         }
         let value =
             MetricValueStatus { value: Some(Quantity::from_milli(figure).into()), ..Default::default() };
-        Ok(Found { replicas, value, metric })
+        Ok(MetricResult { replicas, value, metric })
     }
 
     /// Compares the value per replica with the target `aim`.
-    fn share(&self, figure: i64, aim: &ApiQuantity, metric: &MetricIdentifier) -> Found {
+    fn share(&self, figure: i64, aim: &ApiQuantity, metric: &MetricIdentifier) -> MetricResult {
         let current = self.scale.status_replicas;
         let (replicas, share) = replicas_for_share(figure, milli(aim), current, self.tolerances);
-        Found { replicas, value: average(share), metric: in_words(metric) }
+        MetricResult { replicas, value: average(share), metric: in_words(metric) }
     }
 
     pub(super) fn pods_query(&self, source: &PodsMetricSource) -> Result<MetricQuery, String> {

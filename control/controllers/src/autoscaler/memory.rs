@@ -12,7 +12,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use naru_model::selector::Selector;
 
 use super::metric_values::MetricValues;
-use crate::{common::until, framework::Errand};
+use crate::{common::until, framework::Effect};
 
 /// The interval between two decisions.
 const PERIOD: SignedDuration = SignedDuration::from_secs(15);
@@ -120,7 +120,7 @@ impl fmt::Debug for Remembering {
     }
 }
 
-impl Errand for Remembering {
+impl Effect for Remembering {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.memories.keep(&self.uid, self.memory.clone(), None);

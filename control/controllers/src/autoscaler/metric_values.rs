@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::memory::{Memories, Memory};
 use naru_apimachinery::resource_usage::Usages;
 
-use crate::framework::Errand;
+use crate::framework::Effect;
 
 /// The values that a decision needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct MetricValues {
 
 impl MetricValues {
     /// Whether all requested values are present.
-    pub fn answer(&self, queries: &MetricQueries) -> bool {
+    pub fn covers(&self, queries: &MetricQueries) -> bool {
         (self.usages.is_some() || !queries.usages)
             && queries.others.iter().all(|query| self.others.contains_key(query))
     }
@@ -64,7 +64,7 @@ impl fmt::Debug for FetchMetricValues {
     }
 }
 
-impl Errand for FetchMetricValues {
+impl Effect for FetchMetricValues {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let usages = async { if self.queries.usages { Some(self.apis.usages().await) } else { None } };
@@ -72,7 +72,7 @@ impl Errand for FetchMetricValues {
                 .queries
                 .others
                 .iter()
-                .map(|query| async move { (query.clone(), self.apis.ask(query).await) })
+                .map(|query| async move { (query.clone(), self.apis.query(query).await) })
                 .collect();
             let (usages, others) = futures::join!(usages, others.collect());
             self.memories.keep(&self.uid, self.memory.clone(), Some(MetricValues { usages, others }));

@@ -36,7 +36,7 @@ pub struct Proposal {
 }
 
 /// Why a metric cannot be evaluated.
-pub struct Failure {
+pub struct MetricError {
     pub reason: &'static str,
     pub why: String,
     /// The full message, with the name of the metric.
@@ -44,19 +44,19 @@ pub struct Failure {
 }
 
 /// The result of evaluating a metric of any type.
-pub(super) struct Found {
+pub(super) struct MetricResult {
     pub replicas: i32,
     pub value: MetricValueStatus,
     pub metric: String,
 }
 
-impl Found {
+impl MetricResult {
     pub fn proposal(self, status: impl FnOnce(MetricValueStatus) -> MetricStatus) -> Proposal {
         Proposal { replicas: self.replicas, metric: self.metric, status: status(self.value) }
     }
 }
 
-impl Failure {
+impl MetricError {
     /// A failure to get `what`, with the reason `why`.
     pub fn of(reason: &'static str, what: &str, why: String) -> Self {
         Self { reason, in_full: format!("failed to get {what}: {why}"), why }
@@ -78,7 +78,7 @@ impl MetricContext<'_> {
         MetricQueries { usages, others: metrics.iter().filter_map(query).collect() }
     }
 
-    pub fn propose(&self, metric: &MetricSpec, values: &MetricValues) -> Result<Proposal, Failure> {
+    pub fn propose(&self, metric: &MetricSpec, values: &MetricValues) -> Result<Proposal, MetricError> {
         match metric {
             MetricSpec { resource: Some(source), .. } => self.resource(source, values),
             MetricSpec { container_resource: Some(source), .. } => self.container_resource(source, values),
@@ -87,7 +87,7 @@ impl MetricContext<'_> {
             MetricSpec { external: Some(source), .. } => self.external(source, values),
             MetricSpec { type_, .. } => {
                 let why = format!("unknown metric source type {type_:?}");
-                Err(Failure { reason: "InvalidMetricSourceType", in_full: why.clone(), why })
+                Err(MetricError { reason: "InvalidMetricSourceType", in_full: why.clone(), why })
             }
         }
     }

@@ -37,12 +37,12 @@ use naru_store::Key;
 
 use super::{
     common::reference,
-    framework::{Action, Cache, Change, ClusterView, Note, Plan, Reconciler, Report, Write},
+    framework::{Action, Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write},
 };
 
 pub use target::group_of;
 
-use decision::{Decision, Look, Outcome, Rescale};
+use decision::{Decision, Outcome, Reconciliation, Rescale};
 use memory::{Memories, Remembering};
 use metric_values::FetchMetricValues;
 
@@ -65,17 +65,17 @@ impl Autoscalers {
             decision
                 .events
                 .into_iter()
-                .map(|note| Write::from(Action::Tell).reported(about(Some(note), None))),
+                .map(|event| Write::from(Action::Tell).reported(about(Some(event), None))),
         );
         if let Some(Rescale { target, replicas, reason }) = decision.rescale {
             let message = format!("New size: {replicas}; reason: {reason}");
-            let failure = Note::warning("FailedRescale", format!("{message}; error: {{error}}"));
+            let failure = Event::warning("FailedRescale", format!("{message}; error: {{error}}"));
             let scale = Action::Scale { key: target.key, uid: target.uid, replicas };
-            let success = Note::normal("SuccessfulRescale", message);
+            let success = Event::normal("SuccessfulRescale", message);
             plan.then([Write::from(scale).reported(about(Some(success), Some(failure)))]);
         }
         // Save the autoscaler's state only after the plan was carried out.
-        plan.then([Write::errand(Remembering {
+        plan.then([Write::effect(Remembering {
             memories: self.memories.clone(),
             uid: autoscaler.uid().into(),
             memory: decision.memory,
@@ -94,7 +94,7 @@ impl Reconciler for Autoscalers {
         "horizontal-pod-autoscaler"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
         if change.is_deleted && change.is::<HorizontalPodAutoscaler>() {
             self.memories.forget(&change.entry.meta.uid);
         }
@@ -105,20 +105,20 @@ impl Reconciler for Autoscalers {
         let (memory, values) = self.memories.of(autoscaler.uid());
         let generation = autoscaler.metadata.generation.unwrap_or_default();
         if let Some(rest) = memory.rest(generation, view.now) {
-            plan.look_again(rest);
+            plan.requeue_after(rest);
             return plan;
         }
-        let look = Look {
+        let reconciliation = Reconciliation {
             autoscaler,
             cache: view.cache,
             kinds: &self.catalog.kinds(),
             now: view.now,
             values: &values.unwrap_or_default(),
             others: &self.memories,
-            refusal: view.last_failure,
+            rejection: view.last_failure,
         };
-        match look.decide(memory) {
-            Outcome::Ask(queries, memory) => plan.then([Write::errand(FetchMetricValues {
+        match reconciliation.decide(memory) {
+            Outcome::Fetch(queries, memory) => plan.then([Write::effect(FetchMetricValues {
                 apis: self.apis.clone(),
                 memories: self.memories.clone(),
                 uid: autoscaler.uid().into(),
@@ -127,7 +127,7 @@ impl Reconciler for Autoscalers {
             })]),
             Outcome::Decided(decision) => self.carry_out(autoscaler, *decision, &mut plan),
         }
-        plan.look_again(Duration::ZERO);
+        plan.requeue_after(Duration::ZERO);
         plan
     }
 }

@@ -12,7 +12,7 @@ use naru_model::quantity::{Format, Quantity};
 use super::{
     calculator::{Aim, replicas},
     metric_values::MetricValues,
-    metrics::{Failure, Found, MetricContext, Proposal},
+    metrics::{MetricContext, MetricError, MetricResult, Proposal},
     pods::{self, Sample},
 };
 
@@ -21,10 +21,10 @@ impl MetricContext<'_> {
         &self,
         source: &ResourceMetricSource,
         values: &MetricValues,
-    ) -> Result<Proposal, Failure> {
+    ) -> Result<Proposal, MetricError> {
         let ResourceMetricSource { name, target } = source;
         let found = self.usage(name, None, target, values).map_err(|why| {
-            Failure::of("FailedGetResourceMetric", &format!("{name} resource metric value"), why)
+            MetricError::of("FailedGetResourceMetric", &format!("{name} resource metric value"), why)
         })?;
         Ok(found.proposal(|current| MetricStatus {
             type_: "Resource".into(),
@@ -37,11 +37,11 @@ impl MetricContext<'_> {
         &self,
         source: &ContainerResourceMetricSource,
         values: &MetricValues,
-    ) -> Result<Proposal, Failure> {
+    ) -> Result<Proposal, MetricError> {
         let ContainerResourceMetricSource { name, container, target } = source;
         let found = self.usage(name, Some(container), target, values).map_err(|why| {
             let what = format!("{container} container metric value");
-            Failure::of("FailedGetContainerResourceMetric", &what, why)
+            MetricError::of("FailedGetContainerResourceMetric", &what, why)
         })?;
         let (name, container) = (name.clone(), container.clone());
         Ok(found.proposal(|current| MetricStatus {
@@ -57,7 +57,7 @@ impl MetricContext<'_> {
         container: Option<&str>,
         target: &MetricTarget,
         values: &MetricValues,
-    ) -> Result<Found, String> {
+    ) -> Result<MetricResult, String> {
         let is_amount = target.average_value.is_some();
         let what = if is_amount { "usage" } else { "utilization" };
         let failed = |why: String| format!("failed to get {name} {what}: {why}");
@@ -91,7 +91,7 @@ impl MetricContext<'_> {
             None => format!("{name} resource utilization (percentage of request)"),
             Some(_) => format!("{name} container resource utilization (percentage of request)"),
         };
-        Ok(Found { replicas, value, metric })
+        Ok(MetricResult { replicas, value, metric })
     }
 
     /// The measured usage of each pod.

@@ -28,17 +28,17 @@ use crate::{
 struct Meters {
     usages: Mutex<Arc<Usages>>,
     result: Mutex<Option<Value>>,
-    asked: Mutex<Vec<String>>,
+    received: Mutex<Vec<String>>,
 }
 
 impl MetricsApis for Meters {
     fn usages(&self) -> BoxFuture<'_, Arc<Usages>> {
-        self.asked.lock().unwrap().push("usages".into());
+        self.received.lock().unwrap().push("usages".into());
         Box::pin(async { self.usages.lock().unwrap().clone() })
     }
 
-    fn ask<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
-        self.asked.lock().unwrap().push(format!("{}/{}", query.group, query.path));
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
+        self.received.lock().unwrap().push(format!("{}/{}", query.group, query.path));
         Box::pin(async { Ok(self.result.lock().unwrap().clone()) })
     }
 }
@@ -127,7 +127,7 @@ impl AutoscalerTest {
         *self.meters.result.lock().unwrap() = list;
     }
 
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         self.cluster.events.clear();
         self.cluster.settle(&self.controller, &key());
     }
@@ -157,7 +157,7 @@ impl AutoscalerTest {
 fn a_busy_deployment_grows_and_the_status_says_why() {
     let mut test = AutoscalerTest::new(3, &cpu(50));
     test.use_up(80, 1);
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 5);
     let reason = "New size: 5; reason: cpu resource utilization (percentage of request) above target";
     assert_eq!(test.events(), [("SuccessfulRescale", reason)]);
@@ -182,15 +182,15 @@ fn a_busy_deployment_grows_and_the_status_says_why() {
     assert_eq!(test.condition("ScalingLimited").1, "DesiredWithinRange");
 
     // No metrics are fetched and nothing is scaled before the next interval.
-    assert_eq!(*test.meters.asked.lock().unwrap(), ["usages"]);
+    assert_eq!(*test.meters.received.lock().unwrap(), ["usages"]);
     test.cluster.advance(14);
-    let plan = test.cluster.look(&test.controller, &key());
+    let plan = test.cluster.reconcile(&test.controller, &key());
     assert!(plan.is_nothing() && plan.again.is_some_and(|again| again.as_secs() == 1), "{plan:?}");
     test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |of| of.spec.max_replicas = 4);
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 4);
     assert_eq!(test.events()[0].1, "New size: 4; reason: Current number of replicas above Spec.MaxReplicas");
-    assert_eq!(test.meters.asked.lock().unwrap().len(), 1, "no figure is needed for that");
+    assert_eq!(test.meters.received.lock().unwrap().len(), 1, "no figure is needed for that");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn an_idle_deployment_shrinks_after_five_minutes() {
     let mut test = AutoscalerTest::new(4, &memory);
     for minutes in 0..5 {
         test.use_up(0, 25);
-        test.look();
+        test.reconcile();
         assert_eq!(
             (test.replicas(), test.condition("AbleToScale").1.as_str()),
             (4, "ScaleDownStabilized"),
@@ -211,14 +211,14 @@ fn an_idle_deployment_shrinks_after_five_minutes() {
         json!(test.status().current_metrics)[0]["resource"]["current"],
         json!({ "averageValue": "25Mi" })
     );
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.events()[0].1), (2, "New size: 2; reason: All metrics below target"));
 }
 
 #[test]
 fn pods_that_request_nothing_have_no_utilization() {
     let mut test = AutoscalerTest::new(1, &cpu(50));
-    test.look();
+    test.reconcile();
     let why = "failed to get cpu utilization: unable to get metrics for resource cpu: no metrics returned from resource metrics API";
     assert_eq!(
         test.events(),
@@ -236,7 +236,7 @@ fn pods_that_request_nothing_have_no_utilization() {
         .edit::<Pod>("default", "web-0", |pod| pod.spec.as_mut().unwrap().containers[0].resources = None);
     test.use_up(80, 1);
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     let message = "the HPA was unable to compute the replica count: failed to get cpu utilization: missing request for cpu in container main of Pod web-0";
     assert_eq!(
         test.condition("ScalingActive"),
@@ -254,14 +254,14 @@ fn a_container_resource_metric_counts_only_that_container() {
     };
     let mut test = AutoscalerTest::new(2, &metric("main"));
     test.use_up(100, 1);
-    test.look();
+    test.reconcile();
     assert_eq!(
         test.events()[0].1,
         "New size: 4; reason: cpu container resource utilization (percentage of request) above target"
     );
     let mut test = AutoscalerTest::new(2, &metric("other"));
     test.use_up(100, 1);
-    test.look();
+    test.reconcile();
     let why = "failed to get cpu utilization: unable to get metrics for resource cpu: failed to get container metrics: \
                container other not present in metrics for pod default/web-0";
     assert_eq!(test.events()[0], ("FailedGetContainerResourceMetric", why));
@@ -276,25 +276,25 @@ fn cpu_usage_of_starting_pods_is_ignored() {
         ready.last_transition_time = Some(Time(now - SignedDuration::from_secs(5)));
     });
     test.use_up(500, 1);
-    test.look();
+    test.reconcile();
     let why =
         "failed to get cpu utilization: did not receive metrics for targeted pods (pods might be unready)";
     assert_eq!(test.events()[0], ("FailedGetResourceMetric", why));
     // Five minutes after its start, a pod counts as starting only if it was never ready.
     test.cluster.advance(300);
     test.use_up(500, 1);
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 4);
 }
 
 #[test]
 fn a_target_scaled_to_zero_disables_the_autoscaler() {
     let mut test = AutoscalerTest::new(0, &cpu(50));
-    test.look();
+    test.reconcile();
     let message = "scaling is disabled since the replica count of the target is zero";
     assert_eq!(test.condition("ScalingActive"), ("False".into(), "ScalingDisabled".into(), message.into()));
     assert_eq!((test.replicas(), test.events()), (0, Vec::new()));
-    assert!(test.meters.asked.lock().unwrap().is_empty());
+    assert!(test.meters.received.lock().unwrap().is_empty());
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn an_unusable_scale_target_is_named_in_the_condition() {
             of.spec.scale_target_ref.kind = kind.into();
             of.spec.scale_target_ref.name = name.into();
         });
-        test.look();
+        test.reconcile();
         test.condition("AbleToScale")
     };
     let mut test = AutoscalerTest::new(1, &cpu(50));
@@ -325,14 +325,14 @@ fn an_unusable_scale_target_is_named_in_the_condition() {
 fn a_refused_scale_is_reported_and_retried_later() {
     let mut test = AutoscalerTest::new(1, &cpu(50));
     test.use_up(100, 1);
-    test.cluster.look(&test.controller, &key());
+    test.cluster.reconcile(&test.controller, &key());
     test.cluster.last_failure = Some("too many".into());
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 1);
     let message = "the HPA controller was unable to update the target scale: too many";
     assert_eq!(test.condition("AbleToScale"), ("False".into(), "FailedUpdateScale".into(), message.into()));
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 2);
 }
 
@@ -344,12 +344,12 @@ fn two_autoscalers_with_the_same_pods_are_both_disabled() {
     test.cluster.add(autoscaler("other", "other", &cpu(50)));
     test.cluster.add(deployment("again", "web", 1));
     test.cluster.add(autoscaler("again", "again", &cpu(50)));
-    let look_at = |test: &mut AutoscalerTest, name: &str| {
+    let reconcile_at = |test: &mut AutoscalerTest, name: &str| {
         test.cluster.settle(&test.controller, &key_of::<HorizontalPodAutoscaler>("default", name));
     };
-    look_at(&mut test, "other");
-    look_at(&mut test, "again");
-    test.look();
+    reconcile_at(&mut test, "other");
+    reconcile_at(&mut test, "again");
+    test.reconcile();
     let message =
         "pods by selector app=web are controlled by more than one HPA (e.g. [default/web default/again])";
     assert_eq!(test.condition("ScalingActive"), ("False".into(), "AmbiguousSelector".into(), message.into()));
@@ -357,8 +357,8 @@ fn two_autoscalers_with_the_same_pods_are_both_disabled() {
     // The other Deployment has lost its pods.
     test.cluster.delete(&key_of::<Deployment>("default", "again"), &Default::default());
     test.cluster.advance(15);
-    look_at(&mut test, "again");
-    test.look();
+    reconcile_at(&mut test, "again");
+    test.reconcile();
     assert_eq!(test.replicas(), 2);
 }
 
@@ -373,7 +373,7 @@ fn the_metric_with_most_replicas_wins_and_a_failed_one_prevents_scaling_down() {
     let mut test = AutoscalerTest::new(2, &both(50));
     test.use_up(75, 1);
     test.have_jobs(Some(35));
-    test.look();
+    test.reconcile();
     let selector = "&LabelSelector{MatchLabels:map[string]string{queue: a,},MatchExpressions:[]LabelSelectorRequirement{},}";
     assert_eq!(
         test.events()[0].1,
@@ -384,7 +384,7 @@ fn the_metric_with_most_replicas_wins_and_a_failed_one_prevents_scaling_down() {
 
     let mut test = AutoscalerTest::new(2, &both(50));
     test.use_up(75, 1);
-    test.look();
+    test.reconcile();
     assert_eq!(test.replicas(), 3);
     let why = format!(
         "unable to get external metric default/jobs/{selector}: unable to fetch metrics from external metrics API: the \
@@ -394,7 +394,7 @@ fn the_metric_with_most_replicas_wins_and_a_failed_one_prevents_scaling_down() {
 
     let mut test = AutoscalerTest::new(2, &both(50));
     test.use_up(10, 1);
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScalingActive").1.as_str()), (2, "FailedGetExternalMetric"));
 }
 
@@ -411,11 +411,11 @@ fn custom_and_external_metrics_are_read_from_their_api_servers() {
         queue(&value)[0],
     ]);
     let mut test = AutoscalerTest::new(1, &metrics);
-    test.look();
-    let mut asked = test.meters.asked.lock().unwrap().clone();
-    asked.sort();
+    test.reconcile();
+    let mut received = test.meters.received.lock().unwrap().clone();
+    received.sort();
     assert_eq!(
-        asked,
+        received,
         [
             "custom.metrics.k8s.io/namespaces/default/ingresses.networking.k8s.io/front/hits",
             "custom.metrics.k8s.io/namespaces/default/metrics/hits",
@@ -429,7 +429,7 @@ fn custom_and_external_metrics_are_read_from_their_api_servers() {
         json!({ "items": [{ "describedObject": { "kind": "Pod", "name": "web-0" }, "value": "25" }] });
     *test.meters.result.lock().unwrap() = Some(result);
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     assert_eq!(
         (test.replicas(), test.events()[0].1),
         (3, "New size: 3; reason: pods metric hits above target")
@@ -450,11 +450,11 @@ fn missing_pods_are_an_error_only_for_metrics_that_need_them() {
     let mut test = AutoscalerTest::new(0, &queue(&json!({ "type": "Value", "value": "10" })));
     test.cluster.edit::<Deployment>("default", "web", |of| of.spec.replicas = Some(2));
     test.have_jobs(Some(10));
-    test.look();
+    test.reconcile();
     assert_eq!(test.condition("ScalingActive").1, "ValidMetricFound");
     test.have_jobs(Some(20));
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScalingActive").1.as_str()), (2, "FailedGetExternalMetric"));
 }
 
@@ -463,18 +463,18 @@ fn an_autoscaler_scales_to_zero_without_work_and_back() {
     let mut test = AutoscalerTest::new(1, &queue(&json!({ "type": "AverageValue", "averageValue": "10" })));
     test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |of| of.spec.min_replicas = Some(0));
     test.have_jobs(Some(0));
-    test.look();
+    test.reconcile();
     test.cluster.advance(300);
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScaledToZero").0.as_str()), (0, "True"));
     test.have_jobs(Some(15));
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScaledToZero").0.as_str()), (2, "False"));
     // If somebody else scales to zero, the autoscaler does not interfere.
     test.cluster.edit::<Deployment>("default", "web", |of| of.spec.replicas = Some(0));
     test.cluster.advance(15);
-    test.look();
+    test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScalingActive").1.as_str()), (0, "ScalingDisabled"));
 }
 
@@ -482,7 +482,7 @@ fn an_autoscaler_scales_to_zero_without_work_and_back() {
 fn the_memory_of_a_deleted_autoscaler_is_freed() {
     let mut test = AutoscalerTest::new(1, &cpu(50));
     test.use_up(50, 1);
-    test.look();
+    test.reconcile();
     let entry = test.cluster.cache.entry(&key()).cloned().expect("it is there");
     let memories = &test.controller.0.memories;
     assert_ne!(memories.of(&entry.meta.uid).0, Default::default());

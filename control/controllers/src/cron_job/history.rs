@@ -11,12 +11,12 @@ use naru_model::Object;
 use super::template::moment_of;
 use crate::{
     common::{is_deleting, reference},
-    framework::Note,
-    job::end_of,
+    framework::Event,
+    job::finished_condition,
 };
 
 /// Updates the list of active jobs in the status, and returns the events to write.
-pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Note> {
+pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Event> {
     let mut news = Vec::new();
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
     let active = status.active.get_or_insert_default();
@@ -24,11 +24,11 @@ pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Note> {
         let moment = moment_of(job);
         let is_new = moment > last;
         let is_listed = active.iter().any(|other| other.uid.as_deref() == Some(job.uid()));
-        match end_of(job) {
+        match finished_condition(job) {
             Some(end) if is_listed || is_new => {
                 active.retain(|other| other.uid.as_deref() != Some(job.uid()));
                 let message = format!("Saw completed job: {}, condition: {}", job.name(), end.type_);
-                news.push(Note::normal("SawCompletedJob", message));
+                news.push(Event::normal("SawCompletedJob", message));
             }
             None if !is_listed && !is_deleting(&**job) => {
                 if moment.is_some() {
@@ -36,7 +36,7 @@ pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Note> {
                 } else {
                     let message =
                         format!("Saw a job that the controller did not create or forgot: {}", job.name());
-                    news.push(Note::warning("UnexpectedJob", message));
+                    news.push(Event::warning("UnexpectedJob", message));
                 }
             }
             _ => (),
@@ -46,7 +46,7 @@ pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Note> {
         let is_there = jobs.iter().any(|job| other.uid.as_deref() == Some(job.uid()));
         if !is_there {
             let name = other.name.as_deref().unwrap_or_default();
-            news.push(Note::normal("MissingJob", format!("Active job went missing: {name}")));
+            news.push(Event::normal("MissingJob", format!("Active job went missing: {name}")));
         }
         is_there
     });
@@ -63,7 +63,7 @@ pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Note> {
 /// Finished jobs beyond the history limits, the oldest first.
 pub fn outdated(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let beyond = |kind: &str, limit: Option<i32>| {
-        let is_meant = |job: &&Arc<Job>| end_of(job).is_some_and(|end| end.type_ == kind);
+        let is_meant = |job: &&Arc<Job>| finished_condition(job).is_some_and(|end| end.type_ == kind);
         let mut ended = jobs.iter().filter(is_meant).cloned().collect::<Vec<_>>();
         let started = |job: &Arc<Job>| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());

@@ -16,7 +16,7 @@ use super::{history, template, times::Times};
 use crate::{
     common::{is_deleting, reference, tell, until},
     framework::{
-        Action, Cache, Change, ClusterView, Note, Plan, Reconciler, Report, Write, controller_of, key_of,
+        Action, Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write, controller_of, key_of,
     },
 };
 
@@ -30,13 +30,13 @@ impl Reconciler for CronJobs {
         "cronjob-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<Job>() {
             return;
         }
         for job in change.states() {
             if let Some(owner) = controller_of(&job.meta).filter(|owner| owner.kind == CronJob::KIND) {
-                look(key_of::<CronJob>(&job.meta.namespace, &owner.name));
+                enqueue(key_of::<CronJob>(&job.meta.namespace, &owner.name));
             }
         }
     }
@@ -50,7 +50,7 @@ impl Reconciler for CronJobs {
         if cron_job.status.clone().unwrap_or_default() != status {
             plan.then([Write::update_status(CronJob { status: Some(status), ..cron_job.clone() })]);
         }
-        plan.then(news.into_iter().map(|note| tell(cron_job, note)));
+        plan.then(news.into_iter().map(|event| tell(cron_job, event)));
         // In the same stage, so that an old job that cannot be deleted does not hold up the next one.
         let outdated = history::outdated(cron_job, &jobs);
         plan.then(outdated.iter().map(|job| delete(cron_job, job)).chain(job));
@@ -71,7 +71,7 @@ fn start(
     status: &mut CronJobStatus,
     jobs: &[Arc<Job>],
     view: &ClusterView<'_>,
-    news: &mut Vec<Note>,
+    news: &mut Vec<Event>,
     plan: &mut Plan,
 ) -> Option<(Write, Timestamp)> {
     let spec = &cron_job.spec;
@@ -81,17 +81,17 @@ fn start(
     let times = match Times::new(spec) {
         Ok(times) => times,
         Err((reason, message)) => {
-            news.push(Note::warning(reason, message));
+            news.push(Event::warning(reason, message));
             return None;
         }
     };
     let last = status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref())?.0;
     let latest = times.latest(last, view.now);
     match times.after(latest.unwrap_or(last)) {
-        Some(next) => plan.look_again(until(next, view.now)),
+        Some(next) => plan.requeue_after(until(next, view.now)),
         None => {
             let message = format!("invalid schedule: {} : it names no moment", spec.schedule);
-            news.push(Note::warning("InvalidSchedule", message));
+            news.push(Event::warning("InvalidSchedule", message));
         }
     }
     let key = key_of::<CronJob>(cron_job.namespace(), cron_job.name());
@@ -105,14 +105,14 @@ fn start(
     if times.has_many(since, view.now) {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        news.push(Note::warning("TooManyMissedTimes", message));
+        news.push(Event::warning("TooManyMissedTimes", message));
     }
     let is_active = status.active.as_ref().is_some_and(|active| !active.is_empty());
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if is_active => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
-            news.push(Note::normal("JobAlreadyActive", message));
+            news.push(Event::normal("JobAlreadyActive", message));
             return None;
         }
         Some("Replace") => {
@@ -125,8 +125,8 @@ fn start(
     }
     let job = Write::create(template::job(cron_job, moment, &times.zone)).reported(Report {
         about: reference(cron_job),
-        success: Some(Note::normal("SuccessfulCreate", "Created job {name}")),
-        failure: Some(Note::warning("FailedCreate", "Error creating job: {error}")),
+        success: Some(Event::normal("SuccessfulCreate", "Created job {name}")),
+        failure: Some(Event::warning("FailedCreate", "Error creating job: {error}")),
     });
     Some((job, moment))
 }
@@ -148,7 +148,7 @@ fn delete(cron_job: &CronJob, job: &Job) -> Write {
     let action = Action::Delete { key: key_of::<Job>(job.namespace(), job.name()), options };
     Write::from(action).reported(Report {
         about: reference(cron_job),
-        success: Some(Note::normal("SuccessfulDelete", format!("Deleted job {}", job.name()))),
-        failure: Some(Note::warning("FailedDelete", "Deleted job: {error}")),
+        success: Some(Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name()))),
+        failure: Some(Event::warning("FailedDelete", "Deleted job: {error}")),
     })
 }

@@ -46,15 +46,15 @@ fn active(cluster: &SimulatedCluster) -> Vec<String> {
 fn pass(cluster: &mut SimulatedCluster, minutes: i64) {
     cluster.advance(60 * minutes);
     for _ in 0..3 {
-        cluster.look(&CRON_JOBS, &key());
+        cluster.reconcile(&CRON_JOBS, &key());
     }
 }
 
 /// Finishes the job and runs the controller.
-fn end(cluster: &mut SimulatedCluster, job: &str, kind: &str) {
+fn finish_job(cluster: &mut SimulatedCluster, job: &str, kind: &str) {
     finish(cluster, job, kind);
     for _ in 0..3 {
-        cluster.look(&CRON_JOBS, &key());
+        cluster.reconcile(&CRON_JOBS, &key());
     }
 }
 
@@ -77,7 +77,7 @@ fn has_event(cluster: &SimulatedCluster, reason: &str) -> bool {
 fn a_deleted_job_of_a_cron_job_does_not_start_again_for_the_same_time() {
     let mut cluster = cluster(|_| {});
     cluster.advance(300);
-    cluster.look(&CRON_JOBS, &key());
+    cluster.reconcile(&CRON_JOBS, &key());
     assert_eq!(jobs(&cluster), ["tidy-30000005"]);
     cluster.delete(&key_of::<Job>("default", "tidy-30000005"), &Default::default());
     pass(&mut cluster, 1);
@@ -87,7 +87,7 @@ fn a_deleted_job_of_a_cron_job_does_not_start_again_for_the_same_time() {
 #[test]
 fn a_cron_job_starts_one_job_per_scheduled_time() {
     let mut cluster = cluster(|spec| spec.time_zone = Some("Europe/Berlin".into()));
-    assert_eq!(cluster.look(&CRON_JOBS, &key()).again, Some(Duration::from_mins(5)));
+    assert_eq!(cluster.reconcile(&CRON_JOBS, &key()).again, Some(Duration::from_mins(5)));
     assert!(jobs(&cluster).is_empty());
     pass(&mut cluster, 5);
     assert_eq!(jobs(&cluster), ["tidy-30000005"]);
@@ -97,7 +97,7 @@ fn a_cron_job_starts_one_job_per_scheduled_time() {
     assert_eq!(active(&cluster), ["tidy-30000005"]);
     assert_eq!(status(&cluster).last_schedule_time, Some(Time(cluster.now)));
 
-    end(&mut cluster, "tidy-30000005", "Complete");
+    finish_job(&mut cluster, "tidy-30000005", "Complete");
     assert!(active(&cluster).is_empty());
     assert_eq!(status(&cluster).last_successful_time, Some(Time(cluster.now)));
     assert!(has_event(&cluster, "SuccessfulCreate") && has_event(&cluster, "SawCompletedJob"));
@@ -122,7 +122,7 @@ fn the_concurrency_policy_allows_forbids_or_replaces_a_running_job() {
         if policy == "Forbid" {
             assert!(has_event(&cluster, "JobAlreadyActive"));
             pass(&mut cluster, 1);
-            end(&mut cluster, "tidy-30000005", "Complete");
+            finish_job(&mut cluster, "tidy-30000005", "Complete");
             assert_eq!(active(&cluster), ["tidy-30000010"], "its moment is not forgotten");
         }
     }
@@ -163,7 +163,7 @@ fn finished_jobs_are_deleted_by_the_history_limits() {
     for minute in ["05", "10", "15", "20"] {
         pass(&mut cluster, 5);
         let kind = if minute == "10" { "Failed" } else { "Complete" };
-        end(&mut cluster, &format!("tidy-300000{minute}"), kind);
+        finish_job(&mut cluster, &format!("tidy-300000{minute}"), kind);
     }
     assert_eq!(jobs(&cluster), ["tidy-30000015", "tidy-30000020"]);
     assert!(has_event(&cluster, "SuccessfulDelete"));

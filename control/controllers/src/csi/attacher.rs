@@ -50,10 +50,10 @@ impl Reconciler for Attacher {
         CONCURRENCY
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if concerns_services(change) {
             let attachments = cache.list::<VolumeAttachment>(None);
-            attachments.for_each(|of| look(key_of::<VolumeAttachment>("", of.name())));
+            attachments.for_each(|of| enqueue(key_of::<VolumeAttachment>("", of.name())));
         }
     }
 
@@ -142,9 +142,9 @@ impl Attacher {
             secrets: read(view.cache, csi.controller_publish_secret_ref.as_ref(), service)?,
             volume_context: csi.volume_attributes.clone().unwrap_or_default(),
         };
-        match self.calls.ask(attachment.uid(), service, &request, view.now, plan) {
+        match self.calls.call(attachment.uid(), service, &request, view.now, plan) {
             Progress::Waiting => Ok(None),
-            Progress::Done(answer) => Ok(Some(answer.publish_context)),
+            Progress::Done(response) => Ok(Some(response.publish_context)),
             Progress::Failed(error) => Err(error),
         }
     }
@@ -165,7 +165,7 @@ impl Attacher {
             node_id: text(NODE_ID),
             secrets: read(view.cache, secret.as_ref(), service)?,
         };
-        match self.calls.ask(attachment.uid(), service, &request, view.now, plan) {
+        match self.calls.call(attachment.uid(), service, &request, view.now, plan) {
             Progress::Waiting => Ok(false),
             Progress::Done(_) | Progress::Failed(CallError { code: Code::NotFound, .. }) => Ok(true),
             Progress::Failed(error) => Err(error),

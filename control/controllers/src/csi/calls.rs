@@ -17,15 +17,15 @@ use prost::Message as _;
 use super::{nonsense, service::Service};
 use crate::{
     common::until,
-    framework::{Errand, Plan, Write},
+    framework::{Effect, Plan, Write},
 };
 
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_mins(5);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_mins(5);
 /// The maximum number of concurrent calls per method and driver, so that a driver that hangs cannot occupy all workers
 /// of a controller.
 const CALLS_PER_DRIVER: usize = 16;
-const LOOK_FOR_SLOT: Duration = Duration::from_secs(1);
+const SLOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which a response is dropped if it was never collected, because its object was deleted.
 const FORGET_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
@@ -43,31 +43,31 @@ pub struct Calls {
     drivers: Arc<dyn StorageDrivers>,
     clock: fn() -> Timestamp,
     /// The lock is held for a few lines.
-    answers: Mutex<HashMap<String, LastAnswer>>,
+    responses: Mutex<HashMap<String, LastResponse>>,
     /// Concurrency slots by method and driver, with a reference for each call that is planned or in flight. Locked
     /// briefly.
     slots: Mutex<HashMap<String, Arc<()>>>,
 }
 
-struct LastAnswer {
+struct LastResponse {
     request: Vec<u8>,
     at: Timestamp,
-    answer: Result<Bytes, CallError>,
+    response: Result<Bytes, CallError>,
     /// The number of failures in a row.
     failures: u32,
     is_told: bool,
 }
 
-impl LastAnswer {
+impl LastResponse {
     fn retry_at(&self) -> Timestamp {
-        let pause = FIRST_PAUSE * 2_u32.saturating_pow(self.failures.saturating_sub(1).min(16));
-        self.at + pause.min(LONGEST_PAUSE)
+        let backoff = INITIAL_BACKOFF * 2_u32.saturating_pow(self.failures.saturating_sub(1).min(16));
+        self.at + backoff.min(MAX_BACKOFF)
     }
 }
 
 impl Calls {
     pub fn new(drivers: Arc<dyn StorageDrivers>, clock: fn() -> Timestamp) -> Arc<Self> {
-        Arc::new(Self { drivers, clock, answers: Mutex::default(), slots: Mutex::default() })
+        Arc::new(Self { drivers, clock, responses: Mutex::default(), slots: Mutex::default() })
     }
 
     /// A permit to call the driver. `None` if too many calls are in flight.
@@ -81,32 +81,33 @@ impl Calls {
         (Arc::strong_count(slot) <= CALLS_PER_DRIVER).then(|| slot.clone())
     }
 
-    fn answers(&self) -> MutexGuard<'_, HashMap<String, LastAnswer>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn responses(&self) -> MutexGuard<'_, HashMap<String, LastResponse>> {
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the response to this request, or adds the call to the plan if there is none. A response is returned only
     /// once: a caller that could not use it calls the driver again.
-    pub fn ask<C: Call>(
+    pub fn call<C: Call>(
         self: &Arc<Self>,
         uid: &str,
         service: &Service,
         request: &C,
         now: Timestamp,
         plan: &mut Plan,
-    ) -> Progress<C::Answer> {
+    ) -> Progress<C::Response> {
         let id = format!("{} {uid}", C::PATH);
         let request = request.encode_to_vec();
-        let mut answers = self.answers();
-        if let Some(known) = answers.get_mut(&id).filter(|known| known.request == request) {
-            match &known.answer {
-                Ok(answer) => {
-                    let answer = C::Answer::decode(answer.clone()).expect("its errand has decoded it, too");
-                    answers.remove(&id);
-                    return Progress::Done(answer);
+        let mut responses = self.responses();
+        if let Some(known) = responses.get_mut(&id).filter(|known| known.request == request) {
+            match &known.response {
+                Ok(response) => {
+                    let response =
+                        C::Response::decode(response.clone()).expect("its effect has decoded it, too");
+                    responses.remove(&id);
+                    return Progress::Done(response);
                 }
                 Err(error) if known.retry_at() > now => {
-                    plan.look_again(until(known.retry_at(), now));
+                    plan.requeue_after(until(known.retry_at(), now));
                     if std::mem::replace(&mut known.is_told, true) {
                         return Progress::Waiting;
                     }
@@ -115,35 +116,35 @@ impl Calls {
                 Err(_) => (),
             }
         }
-        drop(answers);
+        drop(responses);
         let Some(slot) = self.slot(C::PATH, &service.driver) else {
-            plan.look_again(LOOK_FOR_SLOT);
+            plan.requeue_after(SLOT_POLL_INTERVAL);
             return Progress::Waiting;
         };
         let method = C::PATH.rsplit('/').next().expect("a path has parts");
         let (calls, service, check) = (self.clone(), service.clone(), check::<C>);
-        let errand = CallDriver { calls, id, service, method, request, check, _slot: slot };
-        plan.then([Write::errand(errand)]);
-        plan.look_again(Duration::ZERO);
+        let effect = CallDriver { calls, id, service, method, request, check, _slot: slot };
+        plan.then([Write::effect(effect)]);
+        plan.requeue_after(Duration::ZERO);
         Progress::Waiting
     }
 
-    fn keep(&self, id: &str, request: Vec<u8>, answer: Result<Bytes, CallError>) {
+    fn keep(&self, id: &str, request: Vec<u8>, response: Result<Bytes, CallError>) {
         let at = (self.clock)();
-        let mut answers = self.answers();
-        answers.retain(|_, known| at.duration_since(known.at) < FORGET_AFTER);
+        let mut responses = self.responses();
+        responses.retain(|_, known| at.duration_since(known.at) < FORGET_AFTER);
         let before =
-            answers.get(id).filter(|known| known.request == request).map_or(0, |known| known.failures);
-        let failures = if answer.is_ok() { 0 } else { before + 1 };
-        answers.insert(id.into(), LastAnswer { request, at, answer, failures, is_told: false });
+            responses.get(id).filter(|known| known.request == request).map_or(0, |known| known.failures);
+        let failures = if response.is_ok() { 0 } else { before + 1 };
+        responses.insert(id.into(), LastResponse { request, at, response, failures, is_told: false });
     }
 }
 
 /// Turns a response that cannot be decoded into a failure, which gets the same back-off as any other.
-fn check<C: Call>(answer: Bytes) -> Result<Bytes, CallError> {
-    match C::Answer::decode(answer.clone()) {
-        Ok(_) => Ok(answer),
-        Err(error) => Err(nonsense(&format!("the driver's answer cannot be read: {error}"))),
+fn check<C: Call>(response: Bytes) -> Result<Bytes, CallError> {
+    match C::Response::decode(response.clone()) {
+        Ok(_) => Ok(response),
+        Err(error) => Err(nonsense(&format!("the driver's response cannot be read: {error}"))),
     }
 }
 
@@ -165,15 +166,16 @@ impl fmt::Debug for CallDriver {
     }
 }
 
-impl Errand for CallDriver {
+impl Effect for CallDriver {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Service { node, driver, timeout, .. } = &self.service;
             let (method, request) = (self.method, self.request.clone());
             let call = DriverCall { node, driver, method, request, limit: *timeout };
-            let answer = self.calls.drivers.call(call).await;
-            let answer = answer.map_err(|failure| CallError::new(Code::from(failure.code), &failure.message));
-            self.calls.keep(&self.id, self.request.clone(), answer.and_then(self.check));
+            let response = self.calls.drivers.call(call).await;
+            let response =
+                response.map_err(|failure| CallError::new(Code::from(failure.code), &failure.message));
+            self.calls.keep(&self.id, self.request.clone(), response.and_then(self.check));
         })
     }
 }

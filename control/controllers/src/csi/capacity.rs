@@ -39,9 +39,11 @@ impl Reconciler for Capacities {
         "csi-capacity"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if concerns_services(change) {
-            cache.list::<StorageClass>(None).for_each(|class| look(key_of::<StorageClass>("", class.name())));
+            cache
+                .list::<StorageClass>(None)
+                .for_each(|class| enqueue(key_of::<StorageClass>("", class.name())));
         }
     }
 
@@ -57,45 +59,45 @@ impl Reconciler for Capacities {
         if !service.can(ControllerRpc::GetCapacity) {
             return plan;
         }
-        let places = places(view.cache, class);
+        let topologies = topologies(view.cache, class);
         let mut is_complete = true;
         let mut writes = Vec::new();
-        for place in &places {
+        for place in &topologies {
             let request = GetCapacityRequest {
                 volume_capabilities: Vec::new(),
                 parameters: requests::parameters(&class.parameters.clone().unwrap_or_default()),
                 accessible_topology: (!place.is_empty()).then(|| Topology { segments: place.clone() }),
             };
             let name = name(class, place);
-            match self.calls.ask(&name, &service, &request, view.now, &mut plan) {
-                Progress::Done(answer) => writes.extend(write(view.cache, class, place, &name, &answer)),
+            match self.calls.call(&name, &service, &request, view.now, &mut plan) {
+                Progress::Done(response) => writes.extend(write(view.cache, class, place, &name, &response)),
                 Progress::Failed(error) => {
                     tracing::warn!(driver = class.provisioner, %error, "the free space is not known");
                 }
                 Progress::Waiting => is_complete = false,
             }
         }
-        let wanted: Vec<_> = places.iter().map(|place| name(class, place)).collect();
+        let wanted: Vec<_> = topologies.iter().map(|place| name(class, place)).collect();
         let old = view.cache.list::<CSIStorageCapacity>(Some(NAMESPACE));
         let old = old.filter(|old| is_owned(old, class) && !wanted.iter().any(|name| name == old.name()));
         writes.extend(old.map(|old| Write::delete(&*old)));
         plan.then(writes);
         if is_complete {
-            plan.look_again(EVERY);
+            plan.requeue_after(EVERY);
         }
         plan
     }
 }
 
 /// The topologies in which volumes of the class may be. A driver without topology has a single, empty one.
-fn places(cache: &Cache, class: &StorageClass) -> Vec<BTreeMap<String, String>> {
+fn topologies(cache: &Cache, class: &StorageClass) -> Vec<BTreeMap<String, String>> {
     let nodes = cache.list::<CSINode>(None);
     let nodes = nodes.filter(|node| node.spec.drivers.iter().any(|of| of.name == class.provisioner));
-    let places = nodes.map(|node| requests::place(cache, &node, &class.provisioner).unwrap_or_default());
-    let mut places: Vec<_> = places.filter(|place| is_allowed_in(class, Some(place))).collect();
-    places.sort_unstable();
-    places.dedup();
-    places
+    let topologies = nodes.map(|node| requests::place(cache, &node, &class.provisioner).unwrap_or_default());
+    let mut topologies: Vec<_> = topologies.filter(|place| is_allowed_in(class, Some(place))).collect();
+    topologies.sort_unstable();
+    topologies.dedup();
+    topologies
 }
 
 fn name(class: &StorageClass, place: &BTreeMap<String, String>) -> String {
@@ -113,11 +115,11 @@ fn write(
     class: &StorageClass,
     place: &BTreeMap<String, String>,
     name: &str,
-    answer: &GetCapacityResponse,
+    response: &GetCapacityResponse,
 ) -> Option<Write> {
     let quantity = |bytes: i64| ApiQuantity::from(Quantity::from_bytes(bytes.max(0)));
-    let capacity = quantity(answer.available_capacity);
-    let largest = answer.maximum_volume_size.map(|size| quantity(size.value));
+    let capacity = quantity(response.available_capacity);
+    let largest = response.maximum_volume_size.map(|size| quantity(size.value));
     let known = cache.get::<CSIStorageCapacity>(NAMESPACE, name);
     let sizes = json!({ "capacity": capacity, "maximumVolumeSize": largest });
     if let Some(known) = known {

@@ -51,7 +51,7 @@ use super::{
 const CONCURRENCY: usize = 64;
 
 /// The delay before retrying a call that could not even be made, for example because a Secret is missing.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether this change may affect whose sidecars serve a driver, or on which node.
 fn concerns_services(change: &Change<'_>) -> bool {
@@ -82,7 +82,7 @@ fn set_finalizer<T: Object>(object: &T, finalizer: &str, is_wanted: bool) -> Wri
 /// Makes sure that the object is requeued after a failure.
 fn try_again(plan: &mut Plan) {
     if plan.again.is_none() {
-        plan.look_again(LOOK_AGAIN);
+        plan.requeue_after(RECHECK_INTERVAL);
     }
 }
 

@@ -42,7 +42,7 @@ use super::{
 };
 use crate::{
     common::is_deleting,
-    framework::{Cache, Change, ClusterView, Note, Plan, Reconciler, Write, key_of},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write, key_of},
 };
 use naru_store::Key;
 
@@ -73,19 +73,19 @@ impl Reconciler for Provisioner {
         CONCURRENCY
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if concerns_services(change) || change.is::<StorageClass>() {
             let waiting =
                 cache.list::<PersistentVolumeClaim>(None).filter(|claim| driver_of(claim).is_some());
             waiting
                 .filter(|claim| volume_name(claim).is_none())
-                .for_each(|claim| look(key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name())));
+                .for_each(|claim| enqueue(key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name())));
         }
         if change.is::<PersistentVolume>() {
             let volumes = change.states().filter_map(|entry| entry.typed::<PersistentVolume>().ok());
             for reference in volumes.filter_map(|volume| volume.spec.as_ref()?.claim_ref.clone()) {
                 let text = |of: Option<String>| of.unwrap_or_default();
-                look(key_of::<PersistentVolumeClaim>(&text(reference.namespace), &text(reference.name)));
+                enqueue(key_of::<PersistentVolumeClaim>(&text(reference.namespace), &text(reference.name)));
             }
         }
     }
@@ -118,7 +118,7 @@ impl Reconciler for Provisioner {
         let service = match &served {
             Sidecar::Naru(service) => service,
             Sidecar::Unavailable(message) => {
-                plan.then([tell(claim, Note::warning(FAILED, message))]);
+                plan.then([tell(claim, Event::warning(FAILED, message))]);
                 return plan;
             }
             Sidecar::External => return plan,
@@ -130,8 +130,8 @@ impl Reconciler for Provisioner {
                 let about = crate::common::reference(claim);
                 let report = crate::framework::Report {
                     about,
-                    success: Some(Note::normal("ProvisioningSucceeded", message)),
-                    failure: Some(Note::warning(FAILED, "the PersistentVolume cannot be saved: {error}")),
+                    success: Some(Event::normal("ProvisioningSucceeded", message)),
+                    failure: Some(Event::warning(FAILED, "the PersistentVolume cannot be saved: {error}")),
                 };
                 plan.then([Write::create(volume).reported(report)]);
             }
@@ -141,16 +141,16 @@ impl Reconciler for Provisioner {
                     claim.namespace(),
                     claim.name()
                 );
-                let note = tell(claim, Note::normal("Provisioning", message));
+                let event = tell(claim, Event::normal("Provisioning", message));
                 // The driver is called in the next reconcile, once the finalizer is stored.
                 plan = Plan::nothing();
-                plan.then([set_finalizer(claim, FINALIZER, true), note]);
+                plan.then([set_finalizer(claim, FINALIZER, true), event]);
             }
             Ok(None) => (),
             Err(error) => {
                 let message =
                     format!("failed to provision volume with StorageClass {:?}: {error}", class.name());
-                plan.then([tell(claim, Note::warning(FAILED, message))]);
+                plan.then([tell(claim, Event::warning(FAILED, message))]);
                 try_again(&mut plan);
                 if error.may_go_on() && error.code != Code::ResourceExhausted {
                     return plan;
@@ -184,11 +184,11 @@ impl Order<'_> {
         let invalid = |reason: String| CallError::new(Code::InvalidArgument, &reason);
         let request = self.request(view.cache).map_err(invalid)?;
         let uid = self.claim.uid();
-        match provisioner.calls.ask(uid, self.service, &request, view.now, plan) {
+        match provisioner.calls.call(uid, self.service, &request, view.now, plan) {
             Progress::Waiting => Ok(None),
             Progress::Failed(error) => Err(error),
-            Progress::Done(answer) => {
-                let volume = answer.volume.filter(|volume| !volume.volume_id.is_empty());
+            Progress::Done(response) => {
+                let volume = response.volume.filter(|volume| !volume.volume_id.is_empty());
                 let volume = volume.ok_or_else(|| nonsense("the driver created a volume without an id"))?;
                 let wanted = requested(self.claim).value();
                 if volume.capacity_bytes != 0 && volume.capacity_bytes < wanted {

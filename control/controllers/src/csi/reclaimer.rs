@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     common::is_deleting,
-    framework::{Cache, Change, ClusterView, Note, Plan, Reconciler, Write, key_of},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write, key_of},
 };
 
 pub const DELETION_SECRET_NAME: &str = "volume.kubernetes.io/provisioner-deletion-secret-name";
@@ -47,23 +47,23 @@ impl Reconciler for Reclaimer {
         CONCURRENCY
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let volume = |name: &str| key_of::<PersistentVolume>("", name);
         if concerns_services(change) {
             let volumes = cache.list::<PersistentVolume>(None).filter(|volume| is_released(cache, volume));
-            volumes.for_each(|of| look(volume(of.name())));
+            volumes.for_each(|of| enqueue(volume(of.name())));
         }
         if change.is::<VolumeAttachment>() {
             let attachments = change.states().filter_map(|entry| entry.typed::<VolumeAttachment>().ok());
             attachments
                 .filter_map(|of| of.spec.source.persistent_volume_name.clone())
-                .for_each(|name| look(volume(&name)));
+                .for_each(|name| enqueue(volume(&name)));
         }
         if change.is::<PersistentVolumeClaim>() {
             let claims = change.states().filter_map(|entry| entry.typed::<PersistentVolumeClaim>().ok());
             claims
                 .filter_map(|claim| claim.spec.as_ref()?.volume_name.clone())
-                .for_each(|name| look(volume(&name)));
+                .for_each(|name| enqueue(volume(&name)));
         }
     }
 
@@ -86,7 +86,7 @@ impl Reconciler for Reclaimer {
             return plan;
         }
         let fail = |plan: &mut Plan, reason: String| {
-            plan.then([tell(volume, Note::warning("VolumeFailedDelete", reason))]);
+            plan.then([tell(volume, Event::warning("VolumeFailedDelete", reason))]);
             try_again(plan);
         };
         let mut attachments = view.cache.list::<VolumeAttachment>(None);
@@ -112,7 +112,7 @@ impl Reconciler for Reclaimer {
             }
         };
         let request = DeleteVolumeRequest { volume_id: csi.volume_handle.clone(), secrets };
-        match self.calls.ask(volume.uid(), &service, &request, view.now, &mut plan) {
+        match self.calls.call(volume.uid(), &service, &request, view.now, &mut plan) {
             Progress::Waiting => (),
             Progress::Done(_) => plan_removal(volume, &mut plan),
             Progress::Failed(CallError { code: Code::NotFound, .. }) => plan_removal(volume, &mut plan),

@@ -118,13 +118,13 @@ pub fn topology(
     claim: &str,
     selected_node: Option<&str>,
 ) -> Option<TopologyRequirement> {
-    let places = cache
+    let topologies = cache
         .list::<CSINode>(None)
         .filter_map(|node| Some((node.name().to_owned(), place(cache, &node, driver)?)));
-    let places: Vec<_> = places.filter(|(_, place)| is_allowed_in(class, Some(place))).collect();
-    let selected = places.iter().find(|(node, _)| Some(node.as_str()) == selected_node);
+    let topologies: Vec<_> = topologies.filter(|(_, place)| is_allowed_in(class, Some(place))).collect();
+    let selected = topologies.iter().find(|(node, _)| Some(node.as_str()) == selected_node);
     let selected = selected.map(|(_, place)| place.clone());
-    let mut distinct: Vec<_> = places.into_iter().map(|(_, place)| place).collect();
+    let mut distinct: Vec<_> = topologies.into_iter().map(|(_, place)| place).collect();
     distinct.sort_unstable();
     distinct.dedup();
     if distinct.is_empty() {
@@ -137,8 +137,8 @@ pub fn topology(
         None => claim.bytes().map(usize::from).sum::<usize>() % distinct.len(),
     };
     distinct.rotate_left(first);
-    let to_topologies = |places: Vec<BTreeMap<String, String>>| {
-        places.into_iter().map(|segments| Topology { segments }).collect()
+    let to_topologies = |topologies: Vec<BTreeMap<String, String>>| {
+        topologies.into_iter().map(|segments| Topology { segments }).collect()
     };
     Some(TopologyRequirement { requisite: to_topologies(requisite), preferred: to_topologies(distinct) })
 }
@@ -152,7 +152,7 @@ pub fn place(cache: &Cache, node: &CSINode, driver: &str) -> Option<BTreeMap<Str
 }
 
 /// A selector for the nodes in any of these topologies.
-pub fn affinity(places: &[Topology]) -> Option<NodeSelector> {
+pub fn affinity(topologies: &[Topology]) -> Option<NodeSelector> {
     let requirement = |(key, value): (&String, &String)| NodeSelectorRequirement {
         key: key.clone(),
         operator: "In".into(),
@@ -162,7 +162,7 @@ pub fn affinity(places: &[Topology]) -> Option<NodeSelector> {
         match_expressions: Some(place.segments.iter().map(requirement).collect()),
         match_fields: None,
     };
-    let terms: Vec<_> = places.iter().filter(|place| !place.segments.is_empty()).map(term).collect();
+    let terms: Vec<_> = topologies.iter().filter(|place| !place.segments.is_empty()).map(term).collect();
     (!terms.is_empty()).then_some(NodeSelector { node_selector_terms: terms })
 }
 

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     common::is_deleting,
-    framework::{Cache, Change, ClusterView, Note, Plan, Reconciler, Write, key_of},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write, key_of},
 };
 
 const PENDING: &str = "FileSystemResizePending";
@@ -49,10 +49,11 @@ impl Reconciler for Resizer {
         CONCURRENCY
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if concerns_services(change) {
             let growing = cache.list::<PersistentVolumeClaim>(None).filter(|claim| is_growing(claim));
-            growing.for_each(|claim| look(key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name())));
+            growing
+                .for_each(|claim| enqueue(key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name())));
         }
     }
 
@@ -74,17 +75,17 @@ impl Reconciler for Resizer {
                     plan.then([Write::merge_patch(key_of::<PersistentVolume>("", volume.name()), "", patch)]);
                 }
                 plan.then([status(claim, &size, needs_node, view)]);
-                let note = if needs_node {
-                    Note::normal("FileSystemResizeRequired", "Require file system resize of volume on node")
+                let event = if needs_node {
+                    Event::normal("FileSystemResizeRequired", "Require file system resize of volume on node")
                 } else {
-                    Note::normal("VolumeResizeSuccessful", "Resize volume succeeded")
+                    Event::normal("VolumeResizeSuccessful", "Resize volume succeeded")
                 };
-                plan.then([tell(claim, note)]);
+                plan.then([tell(claim, event)]);
             }
             Ok(None) => (),
             Err(error) => {
                 let message = format!("resize volume {:?} failed: {error}", volume.name());
-                plan.then([tell(claim, Note::warning("VolumeResizeFailed", message))]);
+                plan.then([tell(claim, Event::warning("VolumeResizeFailed", message))]);
                 try_again(&mut plan);
             }
         }
@@ -122,16 +123,16 @@ impl Resizer {
             secrets: secrets.map_err(|reason| CallError::new(Code::NotFound, &reason))?,
             volume_capability: capabilities.into_iter().next(),
         };
-        match self.calls.ask(claim.uid(), service, &request, view.now, plan) {
+        match self.calls.call(claim.uid(), service, &request, view.now, plan) {
             Progress::Waiting => Ok(None),
             Progress::Failed(error) => Err(error),
-            Progress::Done(answer) if answer.capacity_bytes < wanted.value() => Err(nonsense(&format!(
+            Progress::Done(response) if response.capacity_bytes < wanted.value() => Err(nonsense(&format!(
                 "the driver made it {} bytes large, not {}",
-                answer.capacity_bytes,
+                response.capacity_bytes,
                 wanted.value()
             ))),
-            Progress::Done(answer) => {
-                Ok(Some((Quantity::from_bytes(answer.capacity_bytes), answer.node_expansion_required)))
+            Progress::Done(response) => {
+                Ok(Some((Quantity::from_bytes(response.capacity_bytes), response.node_expansion_required)))
             }
         }
     }

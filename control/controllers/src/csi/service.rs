@@ -78,7 +78,7 @@ pub fn sidecar(cache: &Cache, driver: &str, duty: Duty) -> Sidecar {
             let which =
                 if trusted.is_some() { format!(" of those in {TRUSTED_NODES}") } else { String::new() };
             Sidecar::Unavailable(format!(
-                "the controller service of driver {driver} answers on no ready node{which}"
+                "the controller service of driver {driver} responds on no ready node{which}"
             ))
         },
         Sidecar::Naru,

@@ -30,7 +30,7 @@ use super::{
     sources::{CONTENTS, SNAPSHOTS, custom},
     try_again,
 };
-use crate::framework::{Action, Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, key_of};
+use crate::framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, key_of};
 
 const CLASSES: &str = "volumesnapshotclasses.snapshot.storage.k8s.io";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -40,7 +40,7 @@ const IS_DEFAULT: &str = "/metadata/annotations/snapshot.storage.kubernetes.io~1
 /// The finalizer that `external-snapshotter` uses.
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 /// The interval for polling a driver until a snapshot is ready.
-const LOOK_WHILE_UNREADY: Duration = Duration::from_secs(2);
+const UNREADY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Snapshotter {
     pub calls: Arc<Calls>,
@@ -55,28 +55,28 @@ impl Controller for Snapshotter {
         CONCURRENCY
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         if concerns_services(change) {
-            cache.entries(CONTENTS, None).for_each(|entry| look(entry.key.clone()));
-            cache.entries(SNAPSHOTS, None).for_each(|entry| look(entry.key.clone()));
-            cache.list::<CSINode>(None).for_each(|node| look(key_of::<CSINode>("", node.name())));
+            cache.entries(CONTENTS, None).for_each(|entry| enqueue(entry.key.clone()));
+            cache.entries(SNAPSHOTS, None).for_each(|entry| enqueue(entry.key.clone()));
+            cache.list::<CSINode>(None).for_each(|node| enqueue(key_of::<CSINode>("", node.name())));
         } else if key.resource() == SNAPSHOTS {
-            look(key.clone());
-            look(Key::new(CONTENTS, "", &content_name(&change.entry.meta.uid)));
+            enqueue(key.clone());
+            enqueue(Key::new(CONTENTS, "", &content_name(&change.entry.meta.uid)));
             let snapshot: Value = serde_json::from_slice(&change.entry.json).unwrap_or_default();
             if let Some(given) = text(&snapshot, GIVEN_CONTENT) {
-                look(Key::new(CONTENTS, "", &given));
+                enqueue(Key::new(CONTENTS, "", &given));
             }
         } else if key.resource() == CONTENTS {
-            look(key.clone());
+            enqueue(key.clone());
             if let Some(content) = custom(cache, CONTENTS, "", key.name()) {
                 let part =
                     |name| text(&content, &format!("/spec/volumeSnapshotRef/{name}")).unwrap_or_default();
-                look(Key::new(SNAPSHOTS, &part("namespace"), &part("name")));
+                enqueue(Key::new(SNAPSHOTS, &part("namespace"), &part("name")));
             }
         } else if change.is::<PersistentVolumeClaim>() {
-            cache.entries(SNAPSHOTS, Some(key.namespace())).for_each(|entry| look(entry.key.clone()));
+            cache.entries(SNAPSHOTS, Some(key.namespace())).for_each(|entry| enqueue(entry.key.clone()));
         }
     }
 
@@ -265,15 +265,15 @@ impl Snapshotter {
                 parameters,
             };
             let uid = text(content, "/metadata/uid").unwrap_or_default();
-            match self.calls.ask(&uid, service, &request, view.now, plan) {
+            match self.calls.call(&uid, service, &request, view.now, plan) {
                 Progress::Waiting => return Ok(()),
                 Progress::Failed(error) => return Err(error),
-                Progress::Done(answer) => {
-                    let snapshot = answer.snapshot.filter(|snapshot| !snapshot.snapshot_id.is_empty());
+                Progress::Done(response) => {
+                    let snapshot = response.snapshot.filter(|snapshot| !snapshot.snapshot_id.is_empty());
                     let snapshot =
                         snapshot.ok_or_else(|| nonsense("the driver made a snapshot without an id"))?;
                     if !snapshot.ready_to_use {
-                        plan.look_again(LOOK_WHILE_UNREADY);
+                        plan.requeue_after(UNREADY_POLL_INTERVAL);
                     }
                     status_of(&snapshot)
                 }
@@ -309,7 +309,7 @@ impl Snapshotter {
         let (_, secrets) = parameters(content, service, view.cache).map_err(invalid)?;
         let request = DeleteSnapshotRequest { snapshot_id, secrets };
         let uid = text(content, "/metadata/uid").unwrap_or_default();
-        match self.calls.ask(&uid, service, &request, view.now, plan) {
+        match self.calls.call(&uid, service, &request, view.now, plan) {
             Progress::Waiting => Ok(false),
             Progress::Done(_) | Progress::Failed(CallError { code: Code::NotFound, .. }) => Ok(true),
             Progress::Failed(error) => Err(error),
@@ -382,8 +382,9 @@ fn report(key: &Key, object: &Value, reason: &str, view: &ClusterView<'_>, plan:
         uid: text(object, "/metadata/uid"),
         ..ObjectReference::default()
     };
-    let note = Note::warning("SnapshotCreationFailed", format!("the snapshot cannot be made yet: {reason}"));
-    let event = Write::from(Action::Tell).reported(Report { about, success: Some(note), failure: None });
+    let warning =
+        Event::warning("SnapshotCreationFailed", format!("the snapshot cannot be made yet: {reason}"));
+    let event = Write::from(Action::Tell).reported(Report { about, success: Some(warning), failure: None });
     plan.then([Write::merge_patch(key.clone(), "status", status), event]);
 }
 

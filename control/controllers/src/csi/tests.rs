@@ -49,7 +49,7 @@ impl FakeDriver {
         *self.fails.lock().unwrap() = code;
     }
 
-    fn answer(&self, method: &str, request: &[u8]) -> Vec<u8> {
+    fn handle(&self, method: &str, request: &[u8]) -> Vec<u8> {
         match method {
             "CreateVolume" => {
                 let request = v1::CreateVolumeRequest::decode(request).expect("a request");
@@ -89,9 +89,10 @@ impl StorageDrivers for FakeDriver {
         self.calls.lock().unwrap().push(method.into());
         let failure =
             self.fails.lock().unwrap().map(|code| DriverFailure { code: code as i32, message: "no".into() });
-        let answer = if self.is_garbling.load(Relaxed) { vec![0xff] } else { self.answer(method, &request) };
-        let answer = failure.map_or_else(|| Ok(answer.into()), Err);
-        Box::pin(std::future::ready(answer))
+        let response =
+            if self.is_garbling.load(Relaxed) { vec![0xff] } else { self.handle(method, &request) };
+        let response = failure.map_or_else(|| Ok(response.into()), Err);
+        Box::pin(std::future::ready(response))
     }
 }
 
@@ -103,13 +104,13 @@ fn start_of_time() -> Timestamp {
     SimulatedCluster::default().now
 }
 
-struct Scene {
+struct Fixture {
     cluster: SimulatedCluster,
     driver: Arc<FakeDriver>,
     calls: Arc<Calls>,
 }
 
-impl Scene {
+impl Fixture {
     /// A node with the driver, whose sidecars are ours.
     fn new() -> Self {
         let mut cluster = SimulatedCluster::default();
@@ -168,7 +169,7 @@ impl Scene {
     /// Reconciles the key as long as it is requeued without delay. Fails if it never settles.
     fn settle(&mut self, controller: &dyn Controller, key: &Key) {
         for _ in 0..20 {
-            let plan = self.cluster.look(controller, key);
+            let plan = self.cluster.reconcile(controller, key);
             if plan.again != Some(Duration::ZERO) && plan.is_nothing() {
                 return;
             }
@@ -183,17 +184,17 @@ impl Scene {
 
 #[test]
 fn a_claim_gets_the_volume_that_its_class_describes() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.settle(&scene.provisioner(), &claim);
-    assert_eq!(scene.driver.calls(), ["CreateVolume"]);
-    assert_eq!(scene.reasons(), ["Provisioning", "ProvisioningSucceeded"]);
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert_eq!(fixture.driver.calls(), ["CreateVolume"]);
+    assert_eq!(fixture.reasons(), ["Provisioning", "ProvisioningSucceeded"]);
 
-    let request = scene.driver.created.lock().unwrap().clone().expect("it was asked");
+    let request = fixture.driver.created.lock().unwrap().clone().expect("it was called");
     assert_eq!(request.parameters, BTreeMap::from([("kind".to_owned(), "fast".to_owned())]));
     assert_eq!(request.secrets, BTreeMap::from([("password".to_owned(), "secret".to_owned())]));
     assert_eq!(request.capacity_range.expect("a size").required_bytes, 1 << 30);
-    let volumes = scene.cluster.list::<PersistentVolume>();
+    let volumes = fixture.cluster.list::<PersistentVolume>();
     let [volume] = &volumes[..] else { panic!("one volume") };
     let spec = serde_json::to_value(&volume.spec).expect("JSON");
     assert_eq!(spec["capacity"]["storage"], "2Gi");
@@ -202,81 +203,81 @@ fn a_claim_gets_the_volume_that_its_class_describes() {
     let term =
         json!({ "matchExpressions": [{ "key": "disks.example/zone", "operator": "In", "values": ["z1"] }] });
     assert_eq!(spec["nodeAffinity"]["required"]["nodeSelectorTerms"], json!([term]));
-    let claim = scene.cluster.get::<PersistentVolumeClaim>("shop", "data");
+    let claim = fixture.cluster.get::<PersistentVolumeClaim>("shop", "data");
     assert_eq!(claim.metadata.finalizers.clone().unwrap_or_default(), [""; 0]);
 }
 
 #[test]
 fn a_driver_with_its_own_sidecars_is_left_alone() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.cluster.edit::<CSIDriver>("", DRIVER, |driver| driver.metadata.annotations = None);
-    scene.settle(&scene.provisioner(), &claim);
-    assert!(scene.driver.calls().is_empty() && scene.cluster.list::<PersistentVolume>().is_empty());
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.cluster.edit::<CSIDriver>("", DRIVER, |driver| driver.metadata.annotations = None);
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert!(fixture.driver.calls().is_empty() && fixture.cluster.list::<PersistentVolume>().is_empty());
 }
 
 #[test]
-fn a_driver_that_fails_is_asked_again_with_growing_pauses() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.driver.fail(Some(naru_csi::Code::Unavailable));
-    scene.settle(&scene.provisioner(), &claim);
-    assert_eq!(scene.driver.calls(), ["CreateVolume"], "no hot loop");
-    assert_eq!(scene.reasons(), ["Provisioning", "ProvisioningFailed"]);
-    let plan = scene.cluster.look(&scene.provisioner(), &claim);
+fn a_driver_that_fails_is_retried_with_growing_backoff() {
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.driver.fail(Some(naru_csi::Code::Unavailable));
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert_eq!(fixture.driver.calls(), ["CreateVolume"], "no hot loop");
+    assert_eq!(fixture.reasons(), ["Provisioning", "ProvisioningFailed"]);
+    let plan = fixture.cluster.reconcile(&fixture.provisioner(), &claim);
     assert_eq!(plan.again, Some(Duration::from_secs(1)));
 
     // Meanwhile the claim is deleted. Nobody knows whether the driver has made the volume, so the claim stays.
-    scene.cluster.delete(&claim, &Delete::default());
-    scene.cluster.advance(1);
-    scene.settle(&scene.provisioner(), &claim);
-    assert_eq!(scene.driver.calls(), ["CreateVolume"]);
-    assert!(scene.cluster.find::<PersistentVolumeClaim>("shop", "data").is_some());
+    fixture.cluster.delete(&claim, &Delete::default());
+    fixture.cluster.advance(1);
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert_eq!(fixture.driver.calls(), ["CreateVolume"]);
+    assert!(fixture.cluster.find::<PersistentVolumeClaim>("shop", "data").is_some());
 
     // When the driver responds, the volume is recorded, to be reclaimed.
-    scene.driver.fail(None);
-    scene.cluster.advance(10);
-    scene.settle(&scene.provisioner(), &claim);
-    assert!(scene.cluster.find::<PersistentVolumeClaim>("shop", "data").is_none());
-    assert_eq!(scene.cluster.list::<PersistentVolume>().len(), 1);
+    fixture.driver.fail(None);
+    fixture.cluster.advance(10);
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert!(fixture.cluster.find::<PersistentVolumeClaim>("shop", "data").is_none());
+    assert_eq!(fixture.cluster.list::<PersistentVolume>().len(), 1);
 }
 
 #[test]
-fn a_driver_whose_answers_cannot_be_read_is_asked_again_with_pauses() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.driver.is_garbling.store(true, Relaxed);
-    scene.settle(&scene.provisioner(), &claim);
-    assert_eq!(scene.driver.calls(), ["CreateVolume"]);
-    assert_eq!(scene.reasons(), ["Provisioning", "ProvisioningFailed"]);
+fn a_driver_whose_responses_cannot_be_read_is_retried_with_backoff() {
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.driver.is_garbling.store(true, Relaxed);
+    fixture.settle(&fixture.provisioner(), &claim);
+    assert_eq!(fixture.driver.calls(), ["CreateVolume"]);
+    assert_eq!(fixture.reasons(), ["Provisioning", "ProvisioningFailed"]);
 }
 
 #[test]
 fn a_volume_is_deleted_after_its_claim_and_its_attachments() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.settle(&scene.provisioner(), &claim);
-    let name = scene.cluster.list::<PersistentVolume>()[0].name().to_owned();
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.settle(&fixture.provisioner(), &claim);
+    let name = fixture.cluster.list::<PersistentVolume>()[0].name().to_owned();
     let volume = key_of::<PersistentVolume>("", &name);
-    let reclaimer = Typed(Reclaimer { calls: scene.calls.clone() });
-    scene.cluster.add(object::<VolumeAttachment>(json!({
+    let reclaimer = Typed(Reclaimer { calls: fixture.calls.clone() });
+    fixture.cluster.add(object::<VolumeAttachment>(json!({
         "metadata": { "name": "va" },
         "spec": { "attacher": DRIVER, "nodeName": "amber", "source": { "persistentVolumeName": name } },
     })));
-    scene.driver.calls();
+    fixture.driver.calls();
     let released = |volume: &mut PersistentVolume| {
         volume.status = Some(object_status("Released"));
     };
-    scene.cluster.report::<PersistentVolume>("", &name, released);
-    scene.settle(&reclaimer, &volume);
-    assert!(scene.driver.calls().is_empty(), "the claim is there");
-    scene.cluster.delete(&claim, &Delete::default());
-    scene.settle(&reclaimer, &volume);
-    assert!(scene.driver.calls().is_empty(), "it is attached");
-    scene.cluster.delete(&key_of::<VolumeAttachment>("", "va"), &Delete::default());
-    scene.settle(&reclaimer, &volume);
-    assert_eq!(scene.driver.calls(), ["DeleteVolume"]);
-    assert!(scene.cluster.find::<PersistentVolume>("", &name).is_none());
+    fixture.cluster.report::<PersistentVolume>("", &name, released);
+    fixture.settle(&reclaimer, &volume);
+    assert!(fixture.driver.calls().is_empty(), "the claim is there");
+    fixture.cluster.delete(&claim, &Delete::default());
+    fixture.settle(&reclaimer, &volume);
+    assert!(fixture.driver.calls().is_empty(), "it is attached");
+    fixture.cluster.delete(&key_of::<VolumeAttachment>("", "va"), &Delete::default());
+    fixture.settle(&reclaimer, &volume);
+    assert_eq!(fixture.driver.calls(), ["DeleteVolume"]);
+    assert!(fixture.cluster.find::<PersistentVolume>("", &name).is_none());
 }
 
 fn object_status(phase: &str) -> k8s_openapi::api::core::v1::PersistentVolumeStatus {
@@ -285,106 +286,106 @@ fn object_status(phase: &str) -> k8s_openapi::api::core::v1::PersistentVolumeSta
 
 #[test]
 fn a_volume_is_attached_and_detached() {
-    let mut scene = Scene::new();
-    scene.cluster.add(object::<PersistentVolume>(json!({
+    let mut fixture = Fixture::new();
+    fixture.cluster.add(object::<PersistentVolume>(json!({
         "metadata": { "name": "disk" },
         "spec": { "accessModes": ["ReadWriteOnce"], "csi": { "driver": DRIVER, "volumeHandle": "1" } },
     })));
-    scene.cluster.add(object::<VolumeAttachment>(json!({
+    fixture.cluster.add(object::<VolumeAttachment>(json!({
         "metadata": { "name": "va" },
         "spec": { "attacher": DRIVER, "nodeName": "amber", "source": { "persistentVolumeName": "disk" } },
     })));
     let (attacher, key) =
-        (Typed(Attacher { calls: scene.calls.clone() }), key_of::<VolumeAttachment>("", "va"));
-    scene.driver.fail(Some(naru_csi::Code::Internal));
-    scene.settle(&attacher, &key);
-    let status = scene.cluster.get::<VolumeAttachment>("", "va").status.clone().expect("a status");
+        (Typed(Attacher { calls: fixture.calls.clone() }), key_of::<VolumeAttachment>("", "va"));
+    fixture.driver.fail(Some(naru_csi::Code::Internal));
+    fixture.settle(&attacher, &key);
+    let status = fixture.cluster.get::<VolumeAttachment>("", "va").status.clone().expect("a status");
     let error = status.attach_error.and_then(|error| error.message);
     assert_eq!((status.attached, error.as_deref()), (false, Some("rpc error: code = Internal desc = no")));
 
-    scene.driver.fail(None);
-    scene.cluster.advance(5);
-    scene.settle(&attacher, &key);
-    let status = scene.cluster.get::<VolumeAttachment>("", "va").status.clone().expect("a status");
+    fixture.driver.fail(None);
+    fixture.cluster.advance(5);
+    fixture.settle(&attacher, &key);
+    let status = fixture.cluster.get::<VolumeAttachment>("", "va").status.clone().expect("a status");
     assert!(status.attached && status.attach_error.is_none());
     assert_eq!(status.attachment_metadata.expect("a context")["disk"], "sdb");
 
-    scene.cluster.delete(&key, &Delete::default());
-    scene.settle(&attacher, &key);
-    assert!(scene.cluster.find::<VolumeAttachment>("", "va").is_none());
+    fixture.cluster.delete(&key, &Delete::default());
+    fixture.settle(&attacher, &key);
+    assert!(fixture.cluster.find::<VolumeAttachment>("", "va").is_none());
     let calls = ["ControllerPublishVolume", "ControllerPublishVolume", "ControllerUnpublishVolume"];
-    assert_eq!(scene.driver.calls(), calls);
+    assert_eq!(fixture.driver.calls(), calls);
 }
 
 #[test]
 fn a_volume_grows_and_the_node_does_the_rest() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
-    scene.settle(&scene.provisioner(), &claim);
-    let name = scene.cluster.list::<PersistentVolume>()[0].name().to_owned();
-    scene.cluster.edit::<PersistentVolumeClaim>("shop", "data", |claim| {
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.settle(&fixture.provisioner(), &claim);
+    let name = fixture.cluster.list::<PersistentVolume>()[0].name().to_owned();
+    fixture.cluster.edit::<PersistentVolumeClaim>("shop", "data", |claim| {
         let spec = claim.spec.get_or_insert_default();
         spec.volume_name = Some(name.clone());
         let requests = spec.resources.get_or_insert_default().requests.get_or_insert_default();
         requests
             .insert("storage".into(), k8s_openapi::apimachinery::pkg::api::resource::Quantity("5Gi".into()));
     });
-    scene.cluster.report::<PersistentVolumeClaim>("shop", "data", |claim| {
+    fixture.cluster.report::<PersistentVolumeClaim>("shop", "data", |claim| {
         claim.status = serde_json::from_value(json!({ "phase": "Bound", "capacity": { "storage": "2Gi" } }))
             .expect("a status");
     });
-    scene.driver.calls();
-    let resizer = Typed(Resizer { calls: scene.calls.clone() });
-    scene.settle(&resizer, &claim);
-    assert_eq!(scene.driver.calls(), ["ControllerExpandVolume"]);
-    let volume = scene.cluster.get::<PersistentVolume>("", &name);
+    fixture.driver.calls();
+    let resizer = Typed(Resizer { calls: fixture.calls.clone() });
+    fixture.settle(&resizer, &claim);
+    assert_eq!(fixture.driver.calls(), ["ControllerExpandVolume"]);
+    let volume = fixture.cluster.get::<PersistentVolume>("", &name);
     assert_eq!(serde_json::to_value(&volume.spec).expect("JSON")["capacity"]["storage"], "5Gi");
-    let claim = scene.cluster.get::<PersistentVolumeClaim>("shop", "data");
+    let claim = fixture.cluster.get::<PersistentVolumeClaim>("shop", "data");
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     assert_eq!(conditions[0].type_, "FileSystemResizePending");
 }
 
 #[test]
 fn secrets_go_only_to_nodes_that_the_administrator_has_named() {
-    let mut scene = Scene::new();
-    let claim = scene.claim();
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
     let mut check = |nodes: Option<&str>, expected: &str| {
-        scene.cluster.edit::<CSIDriver>("", DRIVER, |driver| {
+        fixture.cluster.edit::<CSIDriver>("", DRIVER, |driver| {
             let annotations = driver.metadata.annotations.as_mut().expect("it has some");
             annotations.remove(naru_model::csi::TRUSTED_NODES);
             annotations.extend(nodes.map(|nodes| (naru_model::csi::TRUSTED_NODES.into(), nodes.into())));
         });
         for _ in 0..5 {
-            scene.cluster.look(&scene.provisioner(), &claim);
+            fixture.cluster.reconcile(&fixture.provisioner(), &claim);
         }
-        let (_, message) = scene.cluster.events.last().expect("an event");
+        let (_, message) = fixture.cluster.events.last().expect("an event");
         assert!(message.contains(expected), "{nodes:?}: {message}");
-        scene.driver.calls()
+        fixture.driver.calls()
     };
     assert_eq!(check(None, "needs a secret, which node amber may not have"), [""; 0]);
-    assert_eq!(check(Some("birch"), "answers on no ready node"), [""; 0]);
+    assert_eq!(check(Some("birch"), "responds on no ready node"), [""; 0]);
     assert_eq!(check(Some("birch, amber"), "Successfully provisioned"), ["CreateVolume"]);
 }
 
 #[test]
 fn a_driver_that_hangs_leaves_workers_to_other_drivers() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let service::Sidecar::Naru(service) =
-        service::sidecar(&scene.cluster.cache, DRIVER, naru_model::csi::Duty::Provisioner)
+        service::sidecar(&fixture.cluster.cache, DRIVER, naru_model::csi::Duty::Provisioner)
     else {
         panic!("it is served");
     };
-    let ask = |driver: &str, uid: usize| {
+    let call = |driver: &str, uid: usize| {
         let (mut service, mut plan) = (service.clone(), Plan::nothing());
         service.driver = driver.into();
         let request = v1::DeleteVolumeRequest::default();
-        scene.calls.ask(&uid.to_string(), &service, &request, scene.cluster.now, &mut plan);
+        fixture.calls.call(&uid.to_string(), &service, &request, fixture.cluster.now, &mut plan);
         plan
     };
-    let under_way: Vec<_> = (0..CONCURRENCY).map(|uid| ask(DRIVER, uid)).collect();
-    assert!(under_way.iter().filter(|plan| !plan.is_nothing()).count() <= CONCURRENCY / 2);
-    assert!(!ask("other.example", 0).is_nothing());
-    assert!(ask(DRIVER, CONCURRENCY).is_nothing());
-    drop(under_way);
-    assert!(!ask(DRIVER, CONCURRENCY).is_nothing());
+    let in_flight: Vec<_> = (0..CONCURRENCY).map(|uid| call(DRIVER, uid)).collect();
+    assert!(in_flight.iter().filter(|plan| !plan.is_nothing()).count() <= CONCURRENCY / 2);
+    assert!(!call("other.example", 0).is_nothing());
+    assert!(call(DRIVER, CONCURRENCY).is_nothing());
+    drop(in_flight);
+    assert!(!call(DRIVER, CONCURRENCY).is_nothing());
 }

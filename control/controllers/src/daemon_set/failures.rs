@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::{api::apps::v1::DaemonSet, jiff::Timestamp};
 use naru_model::Object;
 
-use crate::framework::{Errand, Write};
+use crate::framework::{Effect, Write};
 
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_mins(15);
@@ -25,11 +25,11 @@ type FailureKey = (String, i64, String);
 #[derive(Clone, Default)]
 pub struct Failures(
     /// The lock is held for a few statements at a time.
-    Arc<Mutex<HashMap<FailureKey, Failure>>>,
+    Arc<Mutex<HashMap<FailureKey, FailureRecord>>>,
 );
 
 #[derive(Clone, Copy)]
-struct Failure {
+struct FailureRecord {
     at: Timestamp,
     delay: Duration,
 }
@@ -38,50 +38,50 @@ impl Failures {
     /// The time that a failed pod of the set must stay on the node before it is replaced.
     pub fn wait(&self, set: &DaemonSet, node: &str, now: Timestamp) -> Duration {
         self.with(|known| {
-            let failure = known.get(&place(set, node)).filter(|failure| failure.age(now) < REMEMBERED);
+            let failure = known.get(&failure_key(set, node)).filter(|failure| failure.age(now) < REMEMBERED);
             failure.map_or(Duration::ZERO, |failure| failure.delay.saturating_sub(failure.age(now)))
         })
     }
 
     /// Records that a failed pod was deleted, when the plan is carried out.
-    pub fn note(&self, set: &DaemonSet, node: &str, now: Timestamp) -> Write {
-        Write::errand(Note { place: place(set, node), now, failures: self.clone() })
+    pub fn record(&self, set: &DaemonSet, node: &str, now: Timestamp) -> Write {
+        Write::effect(RecordFailure { failure_key: failure_key(set, node), now, failures: self.clone() })
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut HashMap<FailureKey, Failure>) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut HashMap<FailureKey, FailureRecord>) -> T) -> T {
         act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Failure {
+impl FailureRecord {
     fn age(&self, now: Timestamp) -> Duration {
         Duration::try_from(now.duration_since(self.at)).unwrap_or_default()
     }
 }
 
-fn place(set: &DaemonSet, node: &str) -> FailureKey {
+fn failure_key(set: &DaemonSet, node: &str) -> FailureKey {
     (set.uid().into(), set.metadata.generation.unwrap_or(0), node.into())
 }
 
-struct Note {
-    place: FailureKey,
+struct RecordFailure {
+    failure_key: FailureKey,
     now: Timestamp,
     failures: Failures,
 }
 
-impl fmt::Debug for Note {
+impl fmt::Debug for RecordFailure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Note").field(&self.place).finish()
+        formatter.debug_tuple("RecordFailure").field(&self.failure_key).finish()
     }
 }
 
-impl Errand for Note {
+impl Effect for RecordFailure {
     fn run(&self) -> BoxFuture<'_, ()> {
         self.failures.with(|known| {
             known.retain(|_, failure| failure.age(self.now) < REMEMBERED);
-            let delay = known.get(&self.place).map_or(FIRST_DELAY, |failure| failure.delay * 2);
-            let failure = Failure { at: self.now, delay: delay.min(LONGEST_DELAY) };
-            known.insert(self.place.clone(), failure);
+            let delay = known.get(&self.failure_key).map_or(FIRST_DELAY, |failure| failure.delay * 2);
+            let failure = FailureRecord { at: self.now, delay: delay.min(LONGEST_DELAY) };
+            known.insert(self.failure_key.clone(), failure);
         });
         Box::pin(std::future::ready(()))
     }

@@ -24,7 +24,9 @@ use super::{
 };
 use crate::{
     common::{is_deleting, reference},
-    framework::{Cache, Change, ClusterView, Member, Note, Plan, Reconciler, Report, Write, decoded, key_of},
+    framework::{
+        Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write, decoded, key_of,
+    },
     members::{claim, concerned},
     revisions::{History, Revised},
 };
@@ -41,7 +43,7 @@ pub struct DaemonSets {
 }
 
 /// The data for one decision about a set.
-pub(super) struct Look<'a> {
+pub(super) struct Reconciliation<'a> {
     pub set: &'a DaemonSet,
     pub view: &'a ClusterView<'a>,
     pub failures: &'a Failures,
@@ -66,7 +68,7 @@ pub(super) struct Steps {
     pub create: Vec<String>,
     pub delete: Vec<Member>,
     /// Events and records to write.
-    pub notes: Vec<Write>,
+    pub records: Vec<Write>,
     pub again: Option<Duration>,
 }
 
@@ -97,11 +99,11 @@ impl Reconciler for DaemonSets {
         "daemonset-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() || change.is::<ControllerRevision>() {
-            concerned(change, cache, is_selected, look);
+            concerned(change, cache, is_selected, enqueue);
         } else if change.is::<Node>() {
-            node_changed(change, cache, look);
+            node_changed(change, cache, enqueue);
         }
     }
 
@@ -122,16 +124,16 @@ impl Reconciler for DaemonSets {
         let forgotten: Vec<_> = history.forget(set.spec.revision_history_limit, is_live).collect();
         let hash = hash_of(&history.latest).to_owned();
         let (sites, lost) = sites(set, pods, view.cache);
-        let look = Look { set, view, failures: &self.failures, hash, sites, lost };
-        let mut steps = look.repair();
-        if steps.create.is_empty() && steps.delete.is_empty() && look.is_rolling() {
+        let reconciliation = Reconciliation { set, view, failures: &self.failures, hash, sites, lost };
+        let mut steps = reconciliation.repair();
+        if steps.create.is_empty() && steps.delete.is_empty() && reconciliation.is_rolling() {
             let again = steps.again;
-            steps = look.roll();
+            steps = reconciliation.roll();
             steps.again = again;
         }
-        look.write(steps, &mut plan);
+        reconciliation.write(steps, &mut plan);
         plan.then(forgotten);
-        status::report(&look, history.collisions, &mut plan);
+        status::report(&reconciliation, history.collisions, &mut plan);
         plan
     }
 
@@ -151,7 +153,7 @@ fn hash_of(revision: &ControllerRevision) -> &str {
 }
 
 /// Enqueues all sets that a node's change affects.
-fn node_changed(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+fn node_changed(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
     let before = if change.is_deleted { Some(change.entry) } else { change.previous };
     let (before, after) = (
         before.and_then(decoded::<Node>),
@@ -169,7 +171,7 @@ fn node_changed(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
         let eligibility =
             |node: Option<&Node>| node.map_or(NodeEligibility::MustNotRun, |node| eligibility(spec, node));
         if eligibility(before.as_deref()) != eligibility(after.as_deref()) {
-            look(key_of::<DaemonSet>(set.namespace(), set.name()));
+            enqueue(key_of::<DaemonSet>(set.namespace(), set.name()));
         }
     }
 }
@@ -207,7 +209,7 @@ fn rank(pod: &Member) -> (bool, Option<Timestamp>, &str) {
     (pod.brief.node_name.is_none(), pod.entry.meta.creation_timestamp, pod.name())
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     pub fn is_current(&self, pod: &Member) -> bool {
         pod.labels().get(HASH_LABEL).is_some_and(|hash| *hash == self.hash)
     }
@@ -257,21 +259,21 @@ impl Look<'_> {
         };
         let delete = |pod: Arc<Pod>| {
             Write::delete(&*pod).reported(report(
-                Note::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.name())),
-                Note::warning("FailedDelete", "Error deleting: {error}"),
+                Event::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.name())),
+                Event::warning("FailedDelete", "Error deleting: {error}"),
             ))
         };
         let create = |node: &String| {
             Write::create(new_pod(self.set, &self.hash, node)).reported(report(
-                Note::normal("SuccessfulCreate", "Created pod: {name}"),
-                Note::warning("FailedCreate", "Error creating: {error}"),
+                Event::normal("SuccessfulCreate", "Created pod: {name}"),
+                Event::warning("FailedCreate", "Error creating: {error}"),
             ))
         };
         let deleted = steps.delete.iter().take(BURST).filter_map(Member::pod);
-        plan.then(steps.notes.into_iter().chain(deleted.map(delete)));
+        plan.then(steps.records.into_iter().chain(deleted.map(delete)));
         plan.then_slowly(steps.create.iter().take(BURST).map(create));
         if let Some(again) = steps.again {
-            plan.look_again(again);
+            plan.requeue_after(again);
         }
     }
 }

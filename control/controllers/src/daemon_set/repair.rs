@@ -2,14 +2,14 @@
 
 use super::{
     placement::NodeEligibility,
-    reconcile::{Look, Site, Steps},
+    reconcile::{Reconciliation, Site, Steps},
 };
 use crate::{
     common::tell,
-    framework::{Member, Note},
+    framework::{Event, Member},
 };
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// The changes that are necessary regardless of a rollout.
     pub fn repair(&self) -> Steps {
         let mut steps = Steps { delete: self.lost.clone(), ..Steps::default() };
@@ -27,9 +27,9 @@ impl Look<'_> {
     }
 
     fn remove_surplus(&self, site: &Site, may_be_two: bool, steps: &mut Steps) {
-        let (ended, running): (Vec<_>, Vec<_>) = staying(site).partition(|pod| pod.brief.is_terminal);
+        let (terminated, running): (Vec<_>, Vec<_>) = staying(site).partition(|pod| pod.brief.is_terminal);
         let mut is_waiting = false;
-        for pod in ended {
+        for pod in terminated {
             is_waiting |= !self.delete_finished_pod(site, pod, steps);
         }
         if !may_be_two {
@@ -62,20 +62,20 @@ impl Look<'_> {
     fn delete_finished_pod(&self, site: &Site, pod: &Member, steps: &mut Steps) -> bool {
         let (node, now) = (&site.node, self.view.now);
         let path = format!("{}/{}", pod.entry.meta.namespace, pod.name());
-        let note = if pod.brief.has_succeeded {
+        let event = if pod.brief.has_succeeded {
             let message = format!("Found succeeded daemon pod {path} on node {node}, will try to delete it");
-            Note::normal("SucceededDaemonPod", message)
+            Event::normal("SucceededDaemonPod", message)
         } else {
             let wait = self.failures.wait(self.set, node, now);
             if !wait.is_zero() {
                 steps.again = Some(steps.again.map_or(wait, |again| again.min(wait)));
                 return false;
             }
-            steps.notes.push(self.failures.note(self.set, node, now));
+            steps.records.push(self.failures.record(self.set, node, now));
             let message = format!("Found failed daemon pod {path} on node {node}, will try to kill it");
-            Note::warning("FailedDaemonPod", message)
+            Event::warning("FailedDaemonPod", message)
         };
-        steps.notes.push(tell(self.set, note));
+        steps.records.push(tell(self.set, event));
         steps.delete.push(pod.clone());
         true
     }

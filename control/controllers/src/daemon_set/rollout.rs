@@ -2,7 +2,7 @@
 
 use super::{
     placement::NodeEligibility,
-    reconcile::{Look, Site, Steps},
+    reconcile::{Reconciliation, Site, Steps},
 };
 use crate::framework::Member;
 
@@ -13,7 +13,7 @@ struct Pair<'a> {
     old: Option<&'a Member>,
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     pub fn roll(&self) -> Steps {
         let sites = self
             .sites

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A DaemonSet with its controller, in a cluster with simulated scheduler and kubelets.
-struct Scene {
+struct Fixture {
     cluster: SimulatedCluster,
     controller: Typed<DaemonSets>,
 }
@@ -46,10 +46,10 @@ fn key() -> Key {
     key_of::<DaemonSet>("default", "logs")
 }
 
-impl Scene {
+impl Fixture {
     /// A new set, and nodes without taints.
     fn new(nodes: &[&str]) -> Self {
-        let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+        let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
         for node in nodes {
             cluster.add(Node { metadata: cluster_scoped(node), ..Default::default() });
         }
@@ -59,9 +59,9 @@ impl Scene {
 
     /// A set with a ready pod on every node.
     fn running(nodes: &[&str]) -> Self {
-        let mut scene = Self::new(nodes);
-        scene.complete();
-        scene
+        let mut fixture = Self::new(nodes);
+        fixture.complete();
+        fixture
     }
 
     fn settle(&mut self) {
@@ -84,7 +84,7 @@ impl Scene {
     /// Runs the controller, binds pods, removes deleted ones, and makes the others ready. Returns whether
     /// anything changed.
     fn turn(&mut self) -> bool {
-        let has_decided = !self.cluster.look(&self.controller, &key()).is_nothing();
+        let has_decided = !self.cluster.reconcile(&self.controller, &key()).is_nothing();
         let is_moving = |pod: &Arc<Pod>| !is_ready(pod) || pod.metadata.deletion_timestamp.is_some();
         let is_busy = has_decided || self.cluster.list::<Pod>().iter().any(is_moving);
         self.bind();
@@ -155,25 +155,25 @@ fn image(pod: &Pod) -> String {
 
 #[test]
 fn a_daemon_set_creates_one_pod_per_node_with_affinity_to_it() {
-    let mut scene = Scene::new(&["amber", "birch"]);
-    let set = scene.cluster.get::<DaemonSet>("default", "logs");
-    scene.settle();
-    assert_eq!(scene.nodes(), ["amber", "birch"]);
-    let pod = scene.pod_on("amber");
+    let mut fixture = Fixture::new(&["amber", "birch"]);
+    let set = fixture.cluster.get::<DaemonSet>("default", "logs");
+    fixture.settle();
+    assert_eq!(fixture.nodes(), ["amber", "birch"]);
+    let pod = fixture.pod_on("amber");
     assert!(pod.name().starts_with("logs-"));
     assert_eq!(controller_of(&pod.metadata).unwrap().uid, set.uid());
     assert!(node_name(&pod).is_none(), "the scheduler binds it");
     let tolerations = pod.spec.as_ref().unwrap().tolerations.as_ref().unwrap();
     assert_eq!(tolerations.len(), 6);
     assert!(tolerations.iter().all(|toleration| toleration.toleration_seconds.is_none()));
-    assert_eq!(scene.cluster.events.len(), 2);
-    assert!(scene.cluster.events[0].1.starts_with("Created pod: logs-"));
-    let status = scene.status();
+    assert_eq!(fixture.cluster.events.len(), 2);
+    assert!(fixture.cluster.events[0].1.starts_with("Created pod: logs-"));
+    let status = fixture.status();
     assert_eq!((status.desired_number_scheduled, status.current_number_scheduled), (2, 2));
     assert_eq!((status.number_ready, status.number_unavailable), (0, Some(2)));
 
-    scene.complete();
-    let status = scene.status();
+    fixture.complete();
+    let status = fixture.status();
     assert_eq!(
         (status.number_ready, status.number_available, status.updated_number_scheduled),
         (2, Some(2), Some(2))
@@ -183,60 +183,60 @@ fn a_daemon_set_creates_one_pod_per_node_with_affinity_to_it() {
 
 #[test]
 fn daemon_pods_follow_the_node_selector_and_changed_labels() {
-    let mut scene = Scene::running(&["amber", "birch"]);
-    scene.edit_set(|spec| {
+    let mut fixture = Fixture::running(&["amber", "birch"]);
+    fixture.edit_set(|spec| {
         let template = spec.template.spec.get_or_insert_default();
         template.node_selector = Some(labels("disk", "fast"));
     });
-    scene.complete();
-    assert_eq!(scene.nodes(), [] as [&str; 0]);
-    scene.cluster.edit::<Node>("", "birch", |node| node.metadata.labels = Some(labels("disk", "fast")));
-    scene.complete();
-    assert_eq!(scene.nodes(), ["birch"]);
-    assert_eq!(scene.status().desired_number_scheduled, 1);
+    fixture.complete();
+    assert_eq!(fixture.nodes(), [] as [&str; 0]);
+    fixture.cluster.edit::<Node>("", "birch", |node| node.metadata.labels = Some(labels("disk", "fast")));
+    fixture.complete();
+    assert_eq!(fixture.nodes(), ["birch"]);
+    assert_eq!(fixture.status().desired_number_scheduled, 1);
 }
 
 #[test]
 fn no_schedule_taints_prevent_daemon_pods_and_no_execute_evicts_them() {
-    let mut scene = Scene::running(&["amber", "birch", "cedar"]);
-    scene.taint("amber", "team", "NoSchedule");
-    scene.taint("birch", "team", "NoExecute");
-    scene.taint("cedar", "node.kubernetes.io/unreachable", "NoExecute");
-    scene.complete();
-    assert_eq!(scene.nodes(), ["amber", "cedar"], "the pod that is there stays");
-    let status = scene.status();
+    let mut fixture = Fixture::running(&["amber", "birch", "cedar"]);
+    fixture.taint("amber", "team", "NoSchedule");
+    fixture.taint("birch", "team", "NoExecute");
+    fixture.taint("cedar", "node.kubernetes.io/unreachable", "NoExecute");
+    fixture.complete();
+    assert_eq!(fixture.nodes(), ["amber", "cedar"], "the pod that is there stays");
+    let status = fixture.status();
     assert_eq!((status.desired_number_scheduled, status.number_misscheduled), (1, 1));
 
-    let name = scene.pod_on("amber").name().to_owned();
-    scene.cluster.delete(&key_of::<Pod>("default", &name), &Default::default());
-    scene.complete();
-    assert_eq!(scene.nodes(), ["cedar"], "but none takes its place");
+    let name = fixture.pod_on("amber").name().to_owned();
+    fixture.cluster.delete(&key_of::<Pod>("default", &name), &Default::default());
+    fixture.complete();
+    assert_eq!(fixture.nodes(), ["cedar"], "but none takes its place");
 }
 
 #[test]
 fn failed_daemon_pods_are_replaced_with_a_growing_delay() {
-    let mut scene = Scene::running(&["amber", "birch"]);
-    scene.cluster.events.clear();
+    let mut fixture = Fixture::running(&["amber", "birch"]);
+    fixture.cluster.events.clear();
     let mut waits = Vec::new();
     for _ in 0..4 {
-        scene.fail("amber");
-        let failed = scene.pod_on("amber").name().to_owned();
+        fixture.fail("amber");
+        let failed = fixture.pod_on("amber").name().to_owned();
         let mut waited = 0;
-        while scene.cluster.find::<Pod>("default", &failed).is_some() {
-            let plan = scene.cluster.look(&scene.controller, &key());
-            scene.cluster.finish_pods();
+        while fixture.cluster.find::<Pod>("default", &failed).is_some() {
+            let plan = fixture.cluster.reconcile(&fixture.controller, &key());
+            fixture.cluster.finish_pods();
             if let Some(again) = plan.again {
-                scene.cluster.advance(again.as_secs().try_into().unwrap());
+                fixture.cluster.advance(again.as_secs().try_into().unwrap());
                 waited += again.as_secs();
             }
         }
         waits.push(waited);
-        scene.settle();
-        scene.bind();
-        assert_eq!(scene.nodes(), ["amber", "birch"]);
+        fixture.settle();
+        fixture.bind();
+        assert_eq!(fixture.nodes(), ["amber", "birch"]);
     }
     assert_eq!(waits, [0, 1, 2, 4]);
-    let (reason, message) = &scene.cluster.events[0];
+    let (reason, message) = &fixture.cluster.events[0];
     assert_eq!(reason, "FailedDaemonPod");
     assert!(message.starts_with("Found failed daemon pod default/logs-"), "{message}");
     assert!(message.ends_with(" on node amber, will try to kill it"), "{message}");
@@ -244,66 +244,66 @@ fn failed_daemon_pods_are_replaced_with_a_growing_delay() {
 
 #[test]
 fn daemon_pods_are_adopted_and_released_and_duplicates_deleted() {
-    let mut scene = Scene::running(&["amber"]);
-    let first = scene.pod_on("amber").name().to_owned();
+    let mut fixture = Fixture::running(&["amber"]);
+    let first = fixture.pod_on("amber").name().to_owned();
     let mut orphan = pod("orphan", "logs");
     orphan.spec.get_or_insert_default().node_name = Some("amber".into());
-    scene.cluster.add(orphan);
-    scene.complete();
-    assert!(scene.cluster.find::<Pod>("default", "orphan").is_none(), "the older one stays");
+    fixture.cluster.add(orphan);
+    fixture.complete();
+    assert!(fixture.cluster.find::<Pod>("default", "orphan").is_none(), "the older one stays");
 
-    scene.cluster.edit::<Pod>("default", &first, |pod| pod.metadata.labels = Some(labels("app", "other")));
-    scene.settle();
-    let released = scene.cluster.get::<Pod>("default", &first);
+    fixture.cluster.edit::<Pod>("default", &first, |pod| pod.metadata.labels = Some(labels("app", "other")));
+    fixture.settle();
+    let released = fixture.cluster.get::<Pod>("default", &first);
     assert!(controller_of(&released.metadata).is_none());
-    assert_eq!(scene.nodes(), ["amber", "amber"]);
+    assert_eq!(fixture.nodes(), ["amber", "amber"]);
 }
 
 #[test]
 fn a_failed_pod_older_than_its_daemon_set_is_replaced() {
-    let mut scene = Scene::new(&["amber"]);
+    let mut fixture = Fixture::new(&["amber"]);
     let mut left_over = pod("left-over", "logs");
     left_over.spec.get_or_insert_default().node_name = Some("amber".into());
     left_over.status.get_or_insert_default().phase = Some("Failed".into());
-    scene.cluster.add(left_over);
-    scene.settle();
-    scene.cluster.finish_pods();
-    assert!(scene.cluster.find::<Pod>("default", "left-over").is_none());
-    assert_eq!(scene.nodes(), ["amber"]);
+    fixture.cluster.add(left_over);
+    fixture.settle();
+    fixture.cluster.finish_pods();
+    assert!(fixture.cluster.find::<Pod>("default", "left-over").is_none());
+    assert_eq!(fixture.nodes(), ["amber"]);
 }
 
 #[test]
 fn pods_for_a_node_that_is_gone_before_they_are_bound_are_deleted() {
-    let mut scene = Scene::new(&["amber", "birch"]);
-    scene.settle();
-    scene.cluster.cache.remove(&key_of::<Node>("", "birch"), scene.cluster.now);
-    scene.settle();
-    assert_eq!(scene.nodes(), ["amber"]);
+    let mut fixture = Fixture::new(&["amber", "birch"]);
+    fixture.settle();
+    fixture.cluster.cache.remove(&key_of::<Node>("", "birch"), fixture.cluster.now);
+    fixture.settle();
+    assert_eq!(fixture.nodes(), ["amber"]);
 }
 
 #[test]
 fn a_deleted_daemon_set_creates_and_deletes_nothing() {
-    let mut scene = Scene::new(&["amber"]);
-    scene.cluster.edit::<DaemonSet>("default", "logs", |set| {
+    let mut fixture = Fixture::new(&["amber"]);
+    fixture.cluster.edit::<DaemonSet>("default", "logs", |set| {
         set.metadata.finalizers = Some(vec!["foregroundDeletion".into()]);
     });
-    scene.cluster.delete(&key(), &Default::default());
-    assert!(scene.cluster.look(&scene.controller, &key()).is_nothing());
+    fixture.cluster.delete(&key(), &Default::default());
+    assert!(fixture.cluster.reconcile(&fixture.controller, &key()).is_nothing());
 }
 
 #[test]
 fn a_node_change_wakes_only_affected_daemon_sets() {
-    let mut scene = Scene::running(&["amber"]);
-    let before: Arc<Entry> = scene.cluster.cache.entry(&key_of::<Node>("", "amber")).unwrap().clone();
-    let concerned = |scene: &Scene| {
-        let entry = scene.cluster.cache.entry(&key_of::<Node>("", "amber")).unwrap();
+    let mut fixture = Fixture::running(&["amber"]);
+    let before: Arc<Entry> = fixture.cluster.cache.entry(&key_of::<Node>("", "amber")).unwrap().clone();
+    let concerned = |fixture: &Fixture| {
+        let entry = fixture.cluster.cache.entry(&key_of::<Node>("", "amber")).unwrap();
         let change = Change { entry, previous: Some(&before), is_deleted: false };
         let mut keys = Vec::new();
-        scene.controller.concerns(&change, &scene.cluster.cache, &mut |key| keys.push(key));
+        fixture.controller.concerns(&change, &fixture.cluster.cache, &mut |key| keys.push(key));
         keys
     };
-    scene.cluster.edit::<Node>("", "amber", |node| node.metadata.labels = Some(labels("disk", "fast")));
-    assert_eq!(concerned(&scene), []);
-    scene.taint("amber", "team", "NoSchedule");
-    assert_eq!(concerned(&scene), [key()]);
+    fixture.cluster.edit::<Node>("", "amber", |node| node.metadata.labels = Some(labels("disk", "fast")));
+    assert_eq!(concerned(&fixture), []);
+    fixture.taint("amber", "team", "NoSchedule");
+    assert_eq!(concerned(&fixture), [key()]);
 }

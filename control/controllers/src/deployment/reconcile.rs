@@ -16,7 +16,7 @@ use super::{
 use crate::{
     common::{adopt, is_deleting, reference, release, selects},
     framework::{
-        Action, Cache, Change, ClusterView, Note, Plan, Reconciler, Report, Write, controller_of, key_of,
+        Action, Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write, controller_of, key_of,
     },
 };
 
@@ -24,7 +24,7 @@ use crate::{
 pub struct Deployments;
 
 /// The data for one decision about a Deployment, and its result.
-pub(super) struct Look<'a> {
+pub(super) struct Reconciliation<'a> {
     pub deployment: &'a Deployment,
     pub spec: &'a DeploymentSpec,
     pub view: &'a ClusterView<'a>,
@@ -45,12 +45,12 @@ impl Reconciler for Deployments {
         "deployment-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ReplicaSet>() {
             for set in change.states() {
                 match controller_of(&set.meta) {
                     Some(owner) if owner.kind == "Deployment" => {
-                        look(key_of::<Deployment>(&set.meta.namespace, &owner.name));
+                        enqueue(key_of::<Deployment>(&set.meta.namespace, &owner.name));
                     }
                     Some(_) => (),
                     None if change.is_deleted => (),
@@ -60,7 +60,7 @@ impl Reconciler for Deployments {
                             selector::matches_api(&deployment.spec.selector, &*set.meta.labels)
                         })
                         .for_each(|deployment| {
-                            look(key_of::<Deployment>(deployment.namespace(), deployment.name()));
+                            enqueue(key_of::<Deployment>(deployment.namespace(), deployment.name()));
                         }),
                 }
             }
@@ -74,7 +74,7 @@ impl Reconciler for Deployments {
             if let Some(owner) = set.as_ref().and_then(|set| owner::controller_of(&set.metadata))
                 && owner.kind == "Deployment"
             {
-                look(key_of::<Deployment>(&change.entry.meta.namespace, &owner.name));
+                enqueue(key_of::<Deployment>(&change.entry.meta.namespace, &owner.name));
             }
         }
     }
@@ -88,7 +88,7 @@ impl Reconciler for Deployments {
         }
         let mut plan = Plan::nothing();
         let sets = claim(deployment, spec, view.cache, &mut plan);
-        let mut look = Look {
+        let mut reconciliation = Reconciliation {
             deployment,
             spec,
             view,
@@ -98,8 +98,8 @@ impl Reconciler for Deployments {
             revision: None,
             outdated: Vec::new(),
         };
-        look.decide();
-        look.write(plan)
+        reconciliation.decide();
+        reconciliation.write(plan)
     }
 
     fn pace(&self) -> std::time::Duration {
@@ -107,12 +107,12 @@ impl Reconciler for Deployments {
     }
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     fn decide(&mut self) {
         if is_deleting(self.deployment) {
             return self.report_counts();
         }
-        self.note_pause();
+        self.record_pause();
         if self.spec.paused == Some(true) || self.is_being_scaled() {
             self.adopt_revision();
             self.scale();
@@ -154,8 +154,8 @@ impl Look<'_> {
         if !is_status_first {
             plan.then(status);
         }
-        if let Some(delay) = self.progress.look_again {
-            plan.look_again(delay);
+        if let Some(delay) = self.progress.requeue_after {
+            plan.requeue_after(delay);
         }
         plan
     }
@@ -193,7 +193,7 @@ fn write_set(set: &WorkingSet, about: &k8s_openapi::api::core::v1::ObjectReferen
     let (before, after, name) = (set.before(), set.replicas(), set.set.name());
     let direction = if after > before { "up" } else { "down" };
     let success = (before != after).then(|| {
-        Note::normal(
+        Event::normal(
             "ScalingReplicaSet",
             format!("Scaled {direction} replica set {name} from {before} to {after}"),
         )
@@ -201,7 +201,7 @@ fn write_set(set: &WorkingSet, about: &k8s_openapi::api::core::v1::ObjectReferen
     let is_new = set.original.is_none();
     let failure = is_new.then(|| {
         let message = format!("Failed to create new replica set \"{name}\": {{error}}");
-        Note::warning("ReplicaSetCreateError", message)
+        Event::warning("ReplicaSetCreateError", message)
     });
     let write = if is_new { Write::create(set.set.clone()) } else { Write::update(set.set.clone()) };
     write.reported(Report { about: about.clone(), success, failure })
@@ -236,7 +236,7 @@ fn complain_about_selector(deployment: &Deployment) -> Plan {
     let message = "This deployment is selecting all pods. A non-empty selector is required.";
     let report = Report {
         about: reference(deployment),
-        success: Some(Note::warning("SelectingAll", message)),
+        success: Some(Event::warning("SelectingAll", message)),
         failure: None,
     };
     let mut plan = Plan::nothing();

@@ -12,7 +12,7 @@ use naru_model::{
 };
 
 use super::{
-    reconcile::Look,
+    reconcile::Reconciliation,
     sets::{WorkingSet, is_same_template},
 };
 use crate::common::template_hash;
@@ -29,7 +29,7 @@ const OWN_ANNOTATIONS: [&str; 6] =
     ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAXIMUM, ROLLBACK_TO];
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// Updates the revision and annotations of the new ReplicaSet, if it exists.
     pub fn adopt_revision(&mut self) {
         let revision = self.next_revision();
@@ -42,7 +42,7 @@ impl Look<'_> {
             spec.min_ready_seconds = min_ready_seconds;
         }
         self.revision = new.annotation(REVISION).map(Into::into);
-        self.note_set_found(new.set.name());
+        self.record_set_found(new.set.name());
         self.sets.new = Some(new);
     }
 
@@ -61,7 +61,7 @@ impl Look<'_> {
                 && template.is_some_and(|template| is_same_template(template, &self.spec.template));
             if !is_ours {
                 self.progress.status.collision_count = Some(collisions.unwrap_or(0) + 1);
-                self.progress.look_again = Some(std::time::Duration::ZERO);
+                self.progress.requeue_after = Some(std::time::Duration::ZERO);
             }
             return; // The set is ours, but not adopted yet or being deleted. Wait for the next change.
         }
@@ -73,7 +73,7 @@ impl Look<'_> {
         new.set_replicas(replicas);
         annotate_sizes(&mut new, self.replicas, self.replicas + self.max_surge());
         self.revision = Some(revision.to_string());
-        self.note_set_created(new.set.name());
+        self.record_set_created(new.set.name());
         self.sets.new = Some(new);
     }
 

@@ -7,13 +7,13 @@ use naru_model::{
 };
 
 use super::{
-    reconcile::Look,
+    reconcile::Reconciliation,
     revision::annotate_sizes,
     sets::{Sets, WorkingSet},
 };
 use crate::framework::Member;
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// Takes one step of a rolling update: grows the new set within `maxSurge`, or else shrinks old ones
     /// within `maxUnavailable`.
     pub fn roll(&mut self) {
@@ -52,8 +52,8 @@ impl Look<'_> {
         // Existing pods count, too. Kubernetes counts only desired ones, and so exceeds `maxSurge` while a
         // set is shrinking.
         let total = self.sets.old.iter().map(|set| self.occupied(set)).sum::<i32>() + current;
-        let room = self.replicas + self.max_surge() - total;
-        if room <= 0 { current } else { current + room.min(self.replicas - current).max(0) }
+        let remaining = self.replicas + self.max_surge() - total;
+        if remaining <= 0 { current } else { current + remaining.min(self.replicas - current).max(0) }
     }
 
     /// The set's desired replicas, or its existing pods if there are more.

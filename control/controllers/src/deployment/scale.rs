@@ -1,12 +1,12 @@
 //! Scales the ReplicaSets outside of rollout steps: while paused, and when `spec.replicas` changes.
 
 use super::{
-    reconcile::Look,
+    reconcile::Reconciliation,
     revision::{annotate_sizes, desired_of, maximum_of},
     sets::WorkingSet,
 };
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// Whether a set was last scaled for another size of the Deployment.
     pub fn is_being_scaled(&self) -> bool {
         let mut active = self.sets.iter().filter(|set| set.replicas() > 0);

@@ -10,7 +10,7 @@ use k8s_openapi::{
 use naru_model::Object;
 
 use super::{
-    reconcile::Look,
+    reconcile::Reconciliation,
     sets::{Sets, WorkingSet},
 };
 use crate::common::{nonzero, until};
@@ -26,12 +26,12 @@ const PAUSED: &str = "DeploymentPaused";
 /// The new status, and the time at which it may change by itself.
 pub struct Progress {
     pub status: DeploymentStatus,
-    pub look_again: Option<Duration>,
+    pub requeue_after: Option<Duration>,
 }
 
 impl Progress {
     pub fn start(deployment: &Deployment) -> Self {
-        Self { status: deployment.status.clone().unwrap_or_default(), look_again: None }
+        Self { status: deployment.status.clone().unwrap_or_default(), requeue_after: None }
     }
 
     fn condition(&self, type_: &str) -> Option<&DeploymentCondition> {
@@ -62,9 +62,9 @@ impl Progress {
     }
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// Records that the rollout is paused or resumed, so that its deadline does not count the pause.
-    pub fn note_pause(&mut self) {
+    pub fn record_pause(&mut self) {
         let (reason, is_paused) = match self.progress.condition(PROGRESSING) {
             Some(condition) => (condition.reason.clone(), condition.reason.as_deref() == Some(PAUSED)),
             None => (None, false),
@@ -81,13 +81,13 @@ impl Look<'_> {
         }
     }
 
-    pub fn note_set_found(&mut self, name: &str) {
+    pub fn record_set_found(&mut self, name: &str) {
         if self.deadline().is_some() && self.progress.condition(PROGRESSING).is_none() {
             self.set_progressing("True", "FoundNewReplicaSet", format!("Found new replica set \"{name}\""));
         }
     }
 
-    pub fn note_set_created(&mut self, name: &str) {
+    pub fn record_set_created(&mut self, name: &str) {
         if self.deadline().is_none() {
             return;
         }
@@ -129,7 +129,7 @@ impl Look<'_> {
             Some(failure) => self.progress.set(failure),
             None => self.progress.remove(REPLICA_FAILURE),
         }
-        self.progress.look_again = match self.progress.look_again {
+        self.progress.requeue_after = match self.progress.requeue_after {
             Some(soon) => Some(soon),
             None => self.next_deadline(),
         };

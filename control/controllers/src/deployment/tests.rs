@@ -81,9 +81,9 @@ fn revision(set: &ReplicaSet) -> String {
 
 /// Runs both controllers for all objects. Returns whether anything was written.
 fn turn(cluster: &mut SimulatedCluster) -> bool {
-    let mut is_busy = !cluster.look(&DEPLOYMENTS, &key_of::<Deployment>("default", "web")).is_nothing();
+    let mut is_busy = !cluster.reconcile(&DEPLOYMENTS, &key_of::<Deployment>("default", "web")).is_nothing();
     for set in cluster.list::<ReplicaSet>() {
-        is_busy |= !cluster.look(&SETS, &key_of::<ReplicaSet>("default", set.name())).is_nothing();
+        is_busy |= !cluster.reconcile(&SETS, &key_of::<ReplicaSet>("default", set.name())).is_nothing();
     }
     is_busy
 }
@@ -122,7 +122,7 @@ fn deployed(replicas: i32) -> SimulatedCluster {
 fn a_new_deployment_creates_one_replica_set_and_an_event() {
     let mut cluster = SimulatedCluster::default();
     cluster.add(deployment(3));
-    cluster.look(&DEPLOYMENTS, &key_of::<Deployment>("default", "web"));
+    cluster.reconcile(&DEPLOYMENTS, &key_of::<Deployment>("default", "web"));
     let set = cluster.list::<ReplicaSet>().remove(0);
     let hash = &set.metadata.labels.as_ref().unwrap()["pod-template-hash"];
     assert_eq!(set.name(), format!("web-{hash}"));
@@ -163,7 +163,7 @@ fn a_complete_rollout_has_the_status_that_kubectl_rollout_waits_for() {
 fn the_first_pods_of_a_deployment_come_before_its_status() {
     let mut cluster = deployed(0);
     cluster.edit::<Deployment>("default", "web", |deployment| deployment.spec.replicas = Some(1));
-    let plan = cluster.look(&DEPLOYMENTS, &key_of::<Deployment>("default", "web"));
+    let plan = cluster.reconcile(&DEPLOYMENTS, &key_of::<Deployment>("default", "web"));
     let actions: Vec<_> = plan.writes().map(|write| &write.action).collect();
     assert!(matches!(&actions[..], [Action::Update(_)]), "{actions:?}");
     complete(&mut cluster);
@@ -200,7 +200,7 @@ fn a_stuck_rollout_reports_progress_deadline_exceeded() {
     deployment.spec.progress_deadline_seconds = Some(60);
     cluster.add(deployment);
     rest(&mut cluster);
-    let again = cluster.look(&DEPLOYMENTS, &key_of::<Deployment>("default", "web")).again.unwrap();
+    let again = cluster.reconcile(&DEPLOYMENTS, &key_of::<Deployment>("default", "web")).again.unwrap();
     assert_eq!(again.as_secs(), 61);
     cluster.advance(61);
     rest(&mut cluster);
@@ -234,7 +234,7 @@ fn a_paused_deployment_scales_but_does_not_roll() {
 
 #[test]
 fn recreate_starts_new_pods_only_when_no_old_pod_is_left() {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     let mut deployment = deployment(3);
     deployment.spec.strategy =
         Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });
@@ -343,7 +343,7 @@ fn random_rollouts_never_exceed_max_surge_or_max_unavailable() {
         let surge = i32::try_from(dice.roll(4)).unwrap();
         let unavailable = i32::try_from(dice.roll(4)).unwrap();
         let mut cluster =
-            SimulatedCluster { pods_end_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
+            SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
         let mut deployment = deployment(replicas);
         deployment.spec.strategy = Some(rolling(IntOrString::Int(surge), IntOrString::Int(unavailable)));
         cluster.add(deployment);
@@ -381,11 +381,13 @@ fn random_rollouts_never_exceed_max_surge_or_max_unavailable() {
 fn one_thing_happens(cluster: &mut SimulatedCluster, dice: &mut Dice) {
     let pick = |dice: &mut Dice, count: usize| usize::try_from(dice.roll(count as u64)).unwrap();
     match dice.roll(5) {
-        0 | 1 => drop(cluster.look(&DEPLOYMENTS as &dyn Controller, &key_of::<Deployment>("default", "web"))),
+        0 | 1 => {
+            drop(cluster.reconcile(&DEPLOYMENTS as &dyn Controller, &key_of::<Deployment>("default", "web")));
+        }
         2 | 3 => {
             let sets = cluster.list::<ReplicaSet>();
             let set = &sets[pick(dice, sets.len())];
-            cluster.look(&SETS, &key_of::<ReplicaSet>("default", set.name()));
+            cluster.reconcile(&SETS, &key_of::<ReplicaSet>("default", set.name()));
         }
         _ => {
             let pods = cluster.list::<Pod>();

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     common::{tell, until},
     framework::{
-        Cache, Change, ClusterView, Member, Note, Plan, Reconciler, Write, brief, controller_of, decoded,
+        Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Write, brief, controller_of, decoded,
     },
 };
 
@@ -51,7 +51,7 @@ impl Reconciler for Budgets {
     }
 
     /// Watches pods only, because scaling a workload also changes its pods.
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !cache.has_budgets() || !change.is::<Pod>() || !affects_counts(change) {
             return;
         }
@@ -59,7 +59,7 @@ impl Reconciler for Budgets {
             let Some(budget) = decoded::<PodDisruptionBudget>(entry) else { continue };
             let Some(selector) = selector_of(&budget) else { continue };
             if change.states().any(|pod| matches_api(selector, &*pod.meta.labels)) {
-                look(entry.key.clone());
+                enqueue(entry.key.clone());
             }
         }
     }
@@ -68,7 +68,7 @@ impl Reconciler for Budgets {
         let pods = pods_of(budget, view.cache);
         let mut news = Vec::new();
         if pods.is_empty() {
-            news.push(tell(budget, Note::normal("NoPods", "No matching pods found")));
+            news.push(tell(budget, Event::normal("NoPods", "No matching pods found")));
         }
         let mut plan = Plan::nothing();
         let status = match expected(budget, &pods, view.cache, &self.catalog.kinds()) {
@@ -85,13 +85,13 @@ impl Reconciler for Budgets {
                         .map(|pod| tell(&*pod, not_deleted(budget))),
                 );
                 if let Some(next) = disrupted.next_expiry {
-                    plan.look_again(until(next, view.now));
+                    plan.requeue_after(until(next, view.now));
                 }
                 counted(budget, &pods, &expected, disrupted.waiting, view.now)
             }
             Err(problem) => {
                 let message = format!("Failed to calculate the number of expected pods: {problem}");
-                news.push(tell(budget, Note::warning("CalculateExpectedPodCountFailed", message)));
+                news.push(tell(budget, Event::warning("CalculateExpectedPodCountFailed", message)));
                 failed(budget, problem, view.now)
             }
         };
@@ -223,9 +223,9 @@ fn report(
     condition::set(&mut status.conditions, condition, now);
 }
 
-fn unmanaged(budget: &PodDisruptionBudget) -> Note {
+fn unmanaged(budget: &PodDisruptionBudget) -> Event {
     let selector = format_api(selector_of(budget));
-    Note::warning(
+    Event::warning(
         "UnmanagedPods",
         format!(
             "Pods selected by this PodDisruptionBudget (selector: {selector}) have no controller, so they are not \
@@ -235,9 +235,9 @@ fn unmanaged(budget: &PodDisruptionBudget) -> Note {
     )
 }
 
-fn not_deleted(budget: &PodDisruptionBudget) -> Note {
+fn not_deleted(budget: &PodDisruptionBudget) -> Event {
     let (namespace, name) = (budget.namespace(), budget.name());
-    Note::warning(
+    Event::warning(
         "NotDeleted",
         format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't"),
     )

@@ -28,12 +28,12 @@ impl Controller for StaleTargets {
         NAME
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is_deleted
             && change.is::<Pod>()
             && brief(change.entry).is_some_and(|pod| pod.is_disruption_target)
         {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
@@ -43,7 +43,7 @@ impl Controller for StaleTargets {
         let Some(since) = target_since(&pod) else { return plan };
         let end = since.saturating_add(TIMEOUT).unwrap_or(Timestamp::MAX);
         if end > view.now {
-            plan.look_again(until(end, view.now));
+            plan.requeue_after(until(end, view.now));
             return plan;
         }
         let mut pod = (*pod).clone();

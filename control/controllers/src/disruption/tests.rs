@@ -120,7 +120,7 @@ fn allowed_disruptions_follow_from_min_available_or_max_unavailable() {
 
 #[test]
 fn unready_and_deleted_pods_are_not_healthy() {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     cluster.add(budget("minAvailable", json!(1)));
     let owner = set_of_deployment(&mut cluster, 3);
     ready_pods(&mut cluster, Some(&owner), &["one", "two", "three"]);
@@ -294,7 +294,7 @@ fn an_evicted_pod_counts_as_lost_until_it_goes_or_two_minutes_have_passed() {
 fn only_relevant_changes_of_matching_pods_wake_a_budget() {
     let mut cluster = SimulatedCluster::default();
     cluster.add(budget("minAvailable", json!(1)));
-    let looked = |cluster: &SimulatedCluster, before: &SimulatedCluster, is_deleted: bool| {
+    let enqueued = |cluster: &SimulatedCluster, before: &SimulatedCluster, is_deleted: bool| {
         let pod = key_of::<Pod>("default", "one");
         let entry = cluster.cache.entry(&pod).or_else(|| before.cache.entry(&pod)).expect("the pod");
         let change = Change { entry, previous: before.cache.entry(&pod), is_deleted };
@@ -313,7 +313,7 @@ fn only_relevant_changes_of_matching_pods_wake_a_budget() {
         let before = copy(&cluster);
         change(&mut cluster);
         let is_deleted = cluster.find::<Pod>("default", "one").is_none();
-        looked(&cluster, &before, is_deleted)
+        enqueued(&cluster, &before, is_deleted)
     };
     let none: Vec<Key> = Vec::new();
     assert_eq!(step(&|cluster| ready_pods(cluster, None, &["one"])), [key()], "a new pod");
@@ -362,7 +362,7 @@ fn an_outdated_disruption_target_condition_is_reset() {
     };
     let one = key_of::<Pod>("default", "one");
     cluster.advance(30);
-    let plan = cluster.look(&StaleTargets, &one);
+    let plan = cluster.reconcile(&StaleTargets, &one);
     assert_eq!((plan.is_nothing(), plan.again), (true, Some(Duration::from_secs(90))));
     cluster.advance(90);
     for name in ["one", "two"] {

@@ -59,7 +59,7 @@ pub fn backends(service: &Service, spec: &ServiceSpec, is_ipv6: bool, cache: &Ca
 }
 
 /// Enqueues the Services whose selector matches the pod, before or after its change.
-pub fn concerned_services(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+pub fn concerned_services(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
     // A pod without an address is not an endpoint yet. A reconcile now would delay the one that is needed when it gets
     // an address.
     let has_address = |pod: &Arc<Entry>| brief(pod).is_some_and(|brief| !brief.addresses.is_empty());
@@ -73,13 +73,13 @@ pub fn concerned_services(change: &Change<'_>, cache: &Cache, look: &mut dyn FnM
             selector.iter().all(|(label, value)| labels.get(label) == Some(value))
         };
         if change.states().any(|pod| is_selected(&pod.meta.labels)) {
-            look(key_of::<Service>(service.namespace(), service.name()));
+            enqueue(key_of::<Service>(service.namespace(), service.name()));
         }
     }
 }
 
 /// Enqueues the Services of a workload for which sleeping when idle is turned on or off.
-pub fn services_of_sleepers(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+pub fn services_of_sleepers(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
     let Some(served) = cache.scaled(change.entry) else { return };
     let old = change.previous.and_then(|previous| Sleeper::of(previous, served));
     let new = Sleeper::of(change.entry, served).filter(|_| !change.is_deleted);
@@ -89,7 +89,7 @@ pub fn services_of_sleepers(change: &Change<'_>, cache: &Cache, look: &mut dyn F
     }
     for service in cache.list::<Service>(Some(change.entry.key.namespace())) {
         if [&old, &new].into_iter().flatten().any(|sleeper| sleeper.is_behind(&service)) {
-            look(key_of::<Service>(service.namespace(), service.name()));
+            enqueue(key_of::<Service>(service.namespace(), service.name()));
         }
     }
 }

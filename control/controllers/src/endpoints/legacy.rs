@@ -29,14 +29,14 @@ impl Controller for LegacyEndpoints {
         "endpoint-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
-        concerned_services(change, cache, look);
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
+        concerned_services(change, cache, enqueue);
         let key = &change.entry.key;
         if change.is::<Service>() || change.is::<Endpoints>() {
-            look(key_of::<Service>(key.namespace(), key.name()));
+            enqueue(key_of::<Service>(key.namespace(), key.name()));
         }
         if change.is::<Service>() && change.is_deleted {
-            look(key_of::<Endpoints>(key.namespace(), key.name()));
+            enqueue(key_of::<Endpoints>(key.namespace(), key.name()));
         }
     }
 

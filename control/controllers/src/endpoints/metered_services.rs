@@ -27,7 +27,7 @@ pub fn has_counted_requests(service: &Service, cache: &Cache) -> bool {
 
 /// Enqueues the Services whose request count an autoscaler starts or stops needing. If its target is created later, the
 /// target's first pod triggers a reconcile.
-pub fn services_of_autoscalers(change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+pub fn services_of_autoscalers(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
     if !change.is::<HorizontalPodAutoscaler>() {
         return;
     }
@@ -40,7 +40,7 @@ pub fn services_of_autoscalers(change: &Change<'_>, cache: &Cache, look: &mut dy
     }
     for service in cache.list::<Service>(Some(change.entry.key.namespace())) {
         if before.iter().chain(&after).any(|object| leads_to(&service, object, cache)) {
-            look(key_of::<Service>(service.namespace(), service.name()));
+            enqueue(key_of::<Service>(service.namespace(), service.name()));
         }
     }
 }

@@ -42,15 +42,15 @@ impl Reconciler for MirroredEndpoints {
         "endpointslicemirroring-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         if change.is::<Service>() {
-            look(key_of::<Endpoints>(key.namespace(), key.name()));
+            enqueue(key_of::<Endpoints>(key.namespace(), key.name()));
         }
         if change.is::<EndpointSlice>()
             && let Some(owner) = controller_of(&change.entry.meta).filter(|owner| owner.kind == "Endpoints")
         {
-            look(key_of::<Endpoints>(key.namespace(), &owner.name));
+            enqueue(key_of::<Endpoints>(key.namespace(), &owner.name));
         }
     }
 

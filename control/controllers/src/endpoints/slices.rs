@@ -43,14 +43,14 @@ impl Reconciler for EndpointSlices {
         "endpointslice-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
-        concerned_services(change, cache, look);
-        services_of_sleepers(change, cache, look);
-        services_of_autoscalers(change, cache, look);
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
+        concerned_services(change, cache, enqueue);
+        services_of_sleepers(change, cache, enqueue);
+        services_of_autoscalers(change, cache, enqueue);
         if change.is::<EndpointSlice>()
             && let Some(owner) = controller_of(&change.entry.meta).filter(|owner| owner.kind == "Service")
         {
-            look(key_of::<Service>(change.entry.key.namespace(), &owner.name));
+            enqueue(key_of::<Service>(change.entry.key.namespace(), &owner.name));
         }
     }
 
@@ -157,9 +157,11 @@ fn reconcile_group(
         draft.fill(&mut rest);
     }
     if !rest.is_empty() {
-        let has_room =
+        let has_capacity =
             |draft: &&mut Draft| !draft.is_changed && draft.endpoints.len() + rest.len() <= MAX_ENDPOINTS;
-        if let Some(fullest) = drafts.iter_mut().filter(has_room).max_by_key(|draft| draft.endpoints.len()) {
+        if let Some(fullest) =
+            drafts.iter_mut().filter(has_capacity).max_by_key(|draft| draft.endpoints.len())
+        {
             fullest.fill(&mut rest);
         }
     }
@@ -208,9 +210,9 @@ fn is_labelled_alike(slice: &EndpointSlice, template: &EndpointSlice) -> bool {
 
 impl Draft {
     fn fill(&mut self, rest: &mut Vec<Endpoint>) {
-        let room = MAX_ENDPOINTS.saturating_sub(self.endpoints.len()).min(rest.len());
-        if room > 0 {
-            self.endpoints.extend(rest.drain(..room));
+        let remaining = MAX_ENDPOINTS.saturating_sub(self.endpoints.len()).min(rest.len());
+        if remaining > 0 {
+            self.endpoints.extend(rest.drain(..remaining));
             self.is_changed = true;
         }
     }

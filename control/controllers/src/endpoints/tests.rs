@@ -111,7 +111,7 @@ fn an_endpoint_slice_has_pods_nodes_ports_and_its_service() {
 #[test]
 fn a_terminating_pod_serves_but_is_not_ready() {
     let mut cluster = cluster_with_pods(1);
-    cluster.pods_end_slowly = true;
+    cluster.pods_terminate_slowly = true;
     cluster.delete(&key_of::<Pod>("default", "p0000"), &Default::default());
     cluster.settle(&SLICES, &key());
     let slice = cluster.list::<EndpointSlice>().remove(0);
@@ -174,16 +174,20 @@ fn services_are_counted_while_an_autoscaler_needs_their_requests() {
             json!({ "metadata": { "name": "by-requests", "namespace": "default" }, "spec": spec });
         cluster.add::<HorizontalPodAutoscaler>(serde_json::from_value(autoscaler).unwrap());
         let autoscaler = key_of::<HorizontalPodAutoscaler>("default", "by-requests");
-        let looks = |cluster: &SimulatedCluster, is_deleted| {
+        let enqueued = |cluster: &SimulatedCluster, is_deleted| {
             let entry = cluster.cache.entry(&autoscaler).unwrap();
             let previous = Some(entry).filter(|_| is_deleted);
-            let mut looks = Vec::new();
-            let mut look = |key| looks.push(key);
-            SLICES.concerns(&Change { entry, previous, is_deleted }, &cluster.cache, &mut look);
-            looks
+            let mut enqueued = Vec::new();
+            let mut enqueue = |key| enqueued.push(key);
+            SLICES.concerns(&Change { entry, previous, is_deleted }, &cluster.cache, &mut enqueue);
+            enqueued
         };
         let expected = if is_counted { vec![key()] } else { Vec::new() };
-        assert_eq!((looks(&cluster, false), looks(&cluster, true)), (expected.clone(), expected), "{text}");
+        assert_eq!(
+            (enqueued(&cluster, false), enqueued(&cluster, true)),
+            (expected.clone(), expected),
+            "{text}"
+        );
         cluster.settle(&SLICES, &key());
         let slice = cluster.list::<EndpointSlice>().remove(0);
         assert_eq!(
@@ -212,12 +216,12 @@ fn endpoint_slices_have_at_most_a_hundred_endpoints_each() {
 fn one_changed_pod_changes_one_slice() {
     let mut cluster = cluster_with_pods(250);
     cluster.set_ready("default", "p0007", false);
-    let plan = cluster.look(&SLICES, &key());
+    let plan = cluster.reconcile(&SLICES, &key());
     assert_eq!(plan.writes().count(), 1);
     assert_eq!(ready_addresses(&cluster).len(), 249);
     cluster.cache.remove(&key_of::<Pod>("default", "p0008"), cluster.now);
     add_pod(&mut cluster, "p9999", "127.5.9.9", 8080, true);
-    let plan = cluster.look(&SLICES, &key());
+    let plan = cluster.reconcile(&SLICES, &key());
     assert_eq!(plan.writes().count(), 1, "the newcomer takes the place of the one that left");
     assert!(matches!(plan.writes().next().unwrap().action, Action::Update(_)));
 }

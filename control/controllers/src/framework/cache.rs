@@ -224,11 +224,11 @@ impl Cache {
         if let Some(previous) = &previous {
             self.unindex(previous, Some(&entry));
         }
-        self.note_heartbeat(&entry, previous.as_ref(), now);
-        self.note_schedule(&entry, previous.as_ref(), now);
+        self.record_heartbeat(&entry, previous.as_ref(), now);
+        self.record_schedule(&entry, previous.as_ref(), now);
         if let Some(served) = self.scaled(&entry) {
             let sleeper = Sleeper::of(&entry, served);
-            self.note_sleeper(&entry.key, sleeper);
+            self.record_sleeper(&entry.key, sleeper);
         }
         self.index(&entry);
         previous
@@ -245,11 +245,11 @@ impl Cache {
             self.vanished.insert(key.name().into(), now);
         }
         self.rescheduled.remove(key);
-        self.note_sleeper(key, None);
+        self.record_sleeper(key, None);
         Some(previous)
     }
 
-    fn note_sleeper(&mut self, key: &Key, sleeper: Option<Sleeper>) {
+    fn record_sleeper(&mut self, key: &Key, sleeper: Option<Sleeper>) {
         match sleeper {
             Some(sleeper) => {
                 self.sleepers.entry(key.namespace().into()).or_default().insert(key.clone(), sleeper);
@@ -465,14 +465,14 @@ impl Cache {
         }
     }
 
-    fn note_schedule(&mut self, entry: &Arc<Entry>, previous: Option<&Arc<Entry>>, now: Timestamp) {
+    fn record_schedule(&mut self, entry: &Arc<Entry>, previous: Option<&Arc<Entry>>, now: Timestamp) {
         let is_cron_job = entry.key.resource() == "cronjobs.batch";
         if is_cron_job && previous.is_some_and(|previous| schedule_of(previous) != schedule_of(entry)) {
             self.rescheduled.insert(entry.key.clone(), now);
         }
     }
 
-    fn note_heartbeat(&mut self, entry: &Arc<Entry>, previous: Option<&Arc<Entry>>, now: Timestamp) {
+    fn record_heartbeat(&mut self, entry: &Arc<Entry>, previous: Option<&Arc<Entry>>, now: Timestamp) {
         let node = entry.key.name();
         match entry.key.resource() {
             "nodes" => {

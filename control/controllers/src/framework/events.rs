@@ -1,4 +1,4 @@
-//! Writes `Event` objects about the controllers' actions, and limits their number.
+//! Writes `CoreEvent` objects about the controllers' actions, and limits their number.
 //!
 //! Events are written shortly after the action that they report. Other controllers react to that action at once, and
 //! their writes would otherwise queue for the disk behind an event, which is not urgent.
@@ -9,7 +9,7 @@
 use std::{borrow::Cow, collections::HashMap, sync::Arc, time::Duration};
 
 use k8s_openapi::{
-    api::core::v1::{Event, EventSource, ObjectReference},
+    api::core::v1::{Event as CoreEvent, EventSource, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
     jiff::Timestamp,
 };
@@ -22,7 +22,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::Note;
+use super::Event;
 
 const QUEUE: usize = 1024;
 /// The minimum delay before an event is written. In this time, a pod can be created, scheduled and started.
@@ -54,29 +54,29 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder. Its writing task runs as one of `parts`.
-    pub fn new(client: ApiClient, component: &'static str, parts: &Supervisor) -> Self {
+    /// Creates a recorder. Its writing task runs as one of `supervisor`.
+    pub fn new(client: ApiClient, component: &'static str, supervisor: &Supervisor) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE);
         let requests = Arc::new(Mutex::new(requests));
-        parts.keep_endless(format!("events of {component}"), move || {
+        supervisor.keep_endless(format!("events of {component}"), move || {
             let (client, requests) = (client.clone(), requests.clone());
             async move { write_all(&client, component, &mut *requests.lock().await).await }
         });
         Self { queue }
     }
 
-    pub fn record(&self, about: &ObjectReference, note: &Note, message: &str) {
+    pub fn record(&self, about: &ObjectReference, event: &Event, message: &str) {
         let request = EventRequest {
             about: about.clone(),
-            type_: note.type_,
-            reason: note.reason.clone(),
+            type_: event.type_,
+            reason: event.reason.clone(),
             message: message.into(),
             at: Timestamp::now(),
             due: Instant::now() + DELAY,
         };
         if self.queue.try_send(request).is_err() {
             tracing::debug!(
-                reason = &*note.reason,
+                reason = &*event.reason,
                 message,
                 "too many events are waiting; this one is dropped"
             );
@@ -192,7 +192,7 @@ async fn write(
     let at = Time(request.at);
     if let Some((name, count)) = &event_write.repeats {
         let patch = json!({"count": count + 1, "lastTimestamp": at, "message": event_write.message});
-        match client.patch::<Event>(&namespace, name, "", Patch::Merge(patch)).await {
+        match client.patch::<CoreEvent>(&namespace, name, "", Patch::Merge(patch)).await {
             Ok(_) => {
                 correlator.written.insert(event_write.memory, (name.clone(), count + 1));
                 return;
@@ -209,11 +209,11 @@ async fn write(
     }
 }
 
-fn event(component: &str, request: &EventRequest, message: &str, namespace: &str, at: Time) -> Event {
+fn event(component: &str, request: &EventRequest, message: &str, namespace: &str, at: Time) -> CoreEvent {
     let about = request.about.name.as_deref().unwrap_or_default();
     // The name as client-go forms it: practically unique, and sorted by time for each object.
     let name = format!("{about}.{:x}", at.0.as_nanosecond());
-    Event {
+    CoreEvent {
         metadata: ObjectMeta { name: Some(name), namespace: Some(namespace.into()), ..Default::default() },
         involved_object: request.about.clone(),
         reason: Some(request.reason.to_string()),
@@ -253,7 +253,7 @@ mod tests {
         client.create(&Namespace { metadata, ..Default::default() }).await.unwrap();
         let recorder = Recorder::new(client.clone(), "tester", &Supervisor::default());
         let began = Instant::now();
-        recorder.record(&request("").about, &Note::normal("Tested", ""), "a test");
+        recorder.record(&request("").about, &Event::normal("Tested", ""), "a test");
         while client.store().snapshot().count(&Scope::all("events")) == 0 {
             assert!(began.elapsed() < Duration::from_secs(20), "no event comes");
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -67,12 +67,12 @@ pub struct Hub {
     /// is polled.
     nudge: Notify,
     subscribers: Vec<Subscriber>,
-    parts: Supervisor,
+    supervisor: Supervisor,
 }
 
 impl Hub {
-    /// Creates an empty hub for all served resources. Its users run as `parts`.
-    pub fn new(client: &ApiClient, parts: Supervisor) -> Self {
+    /// Creates an empty hub for all served resources. Its users run as `supervisor`.
+    pub fn new(client: &ApiClient, supervisor: Supervisor) -> Self {
         let (progress, _) = watch::channel(Revision::default());
         Self {
             store: client.store().clone(),
@@ -83,12 +83,12 @@ impl Hub {
             progress,
             nudge: Notify::new(),
             subscribers: Vec::new(),
-            parts,
+            supervisor,
         }
     }
 
-    pub(super) fn parts(&self) -> &Supervisor {
-        &self.parts
+    pub(super) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Registers a controller, which will be notified of every change. Must be called before `run`.
@@ -116,7 +116,7 @@ impl Hub {
     }
 
     /// Enqueues a key for a controller, for a reason other than a change of an object.
-    pub fn look(&self, controller: &str, key: Key) {
+    pub fn enqueue(&self, controller: &str, key: Key) {
         let subscribers = self.subscribers.iter().filter(|of| of.controller.name() == controller);
         for Subscriber { inbox, .. } in subscribers {
             inbox.with(|queue| queue.add(key.clone(), tokio::time::Instant::now()));
@@ -273,10 +273,10 @@ impl Hub {
     fn show(&self, change: &Change<'_>, cache: &Cache, concerned: &mut [bool]) {
         let now = tokio::time::Instant::now();
         let mut rest = self.subscribers.iter().zip(concerned);
-        let asked = Cell::new("");
+        let requested = Cell::new("");
         let mut show = || {
             for (Subscriber { controller, inbox }, is_concerned) in rest.by_ref() {
-                asked.set(controller.name());
+                requested.set(controller.name());
                 controller.concerns(change, cache, &mut |key| {
                     *is_concerned = true;
                     let due = now + controller.lag(&key);
@@ -285,9 +285,9 @@ impl Hub {
             }
         };
         while catch_unwind(AssertUnwindSafe(&mut show)).is_err() {
-            let controller = asked.get();
-            self.parts.count(controller);
-            tracing::error!(controller, key = change.entry.key.as_str(), "a look at a change panicked");
+            let controller = requested.get();
+            self.supervisor.count(controller);
+            tracing::error!(controller, key = change.entry.key.as_str(), "a change handler panicked");
         }
     }
 }

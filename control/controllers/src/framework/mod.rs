@@ -21,7 +21,7 @@ mod tests;
 pub use cache::{Cache, Change, Member, controller_of};
 pub use events::Recorder;
 pub use hub::Hub;
-pub use plan::{Action, Body, Errand, Note, Plan, Report, Write};
+pub use plan::{Action, Body, Effect, Event, Plan, Report, Write};
 pub use runner::{Runner, Settings as RunnerSettings};
 pub use sleepers::{Sleeper, leads_to_pods_of};
 
@@ -52,8 +52,8 @@ pub trait Controller: Send + Sync + 'static {
         self.name()
     }
 
-    /// Calls `look` for each key that must be reconciled because of `change`. Called for every change of every object.
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key));
+    /// Calls `reconcile` for each key that must be reconciled because of `change`. Called for every change of every object.
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key));
 
     /// Decides what to do for a key. Pure: the same view gives the same plan.
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan;
@@ -90,8 +90,8 @@ pub trait Reconciler: Send + Sync + 'static {
 
     fn reconcile(&self, object: &Self::Object, view: &ClusterView<'_>) -> Plan;
 
-    /// Calls `look` for each object of this kind that must be reconciled because another object has changed.
-    fn concerns(&self, _change: &Change<'_>, _cache: &Cache, _look: &mut dyn FnMut(Key)) {}
+    /// Calls `reconcile` for each object of this kind that must be reconciled because another object has changed.
+    fn concerns(&self, _change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {}
 
     fn pace(&self) -> Duration {
         Duration::ZERO
@@ -115,11 +115,11 @@ impl<R: Reconciler> Controller for Typed<R> {
         self.0.source()
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<R::Object>() {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
-        self.0.concerns(change, cache, look);
+        self.0.concerns(change, cache, enqueue);
     }
 
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan {

@@ -123,25 +123,25 @@ pub enum Action {
     /// Only writes the events in its report.
     Tell,
     /// Runs a side effect instead of a request.
-    Errand(Arc<dyn Errand>),
+    Effect(Arc<dyn Effect>),
 }
 
 /// A side effect outside the API, such as a request to another server. The controller must save the result, including
 /// failures, for its next reconcile, and schedule that reconcile itself.
-pub trait Errand: fmt::Debug + Send + Sync {
+pub trait Effect: fmt::Debug + Send + Sync {
     fn run(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The type, reason and message of an event. In the message, `{name}` is replaced by the name of the written
 /// object, and `{error}` by the API's error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct Event {
     pub type_: &'static str,
     pub reason: Cow<'static, str>,
     pub message: String,
 }
 
-impl Note {
+impl Event {
     pub fn normal(reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self { type_: "Normal", reason: reason.into(), message: message.into() }
     }
@@ -154,9 +154,9 @@ impl Note {
 #[derive(Debug, Clone)]
 pub struct Report {
     pub about: ObjectReference,
-    pub success: Option<Note>,
+    pub success: Option<Event>,
     /// With this event, the failure is also passed to the key's next reconcile, as `last_failure` of the view.
-    pub failure: Option<Note>,
+    pub failure: Option<Event>,
 }
 
 /// An action with its report.
@@ -187,8 +187,8 @@ impl Write {
     pub fn merge_patch(key: Key, subresource: &'static str, patch: serde_json::Value) -> Self {
         Action::Patch { key, subresource, patch: Patch::Merge(patch) }.into()
     }
-    pub fn errand(errand: impl Errand + 'static) -> Self {
-        Action::Errand(Arc::new(errand)).into()
+    pub fn effect(effect: impl Effect + 'static) -> Self {
+        Action::Effect(Arc::new(effect)).into()
     }
     /// Deletes the object. Fails if it was replaced in the meantime.
     pub fn delete<T: Object>(object: &T) -> Self {
@@ -262,7 +262,7 @@ impl Plan {
     }
 
     /// Schedules another reconcile after `delay`, unless an earlier one is already scheduled.
-    pub fn look_again(&mut self, delay: Duration) {
+    pub fn requeue_after(&mut self, delay: Duration) {
         self.again = Some(self.again.map_or(delay, |again| again.min(delay)));
     }
 

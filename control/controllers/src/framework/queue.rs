@@ -16,11 +16,11 @@ const FIRST_DELAY: Duration = Duration::from_millis(5);
 const DIRTY_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_secs(1000);
 /// In a rate-limited queue, the delay after a reconcile is at least this many times its duration.
-const PAUSE_PER_LOOK: u32 = 8;
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const DELAY_PER_RECONCILE: u32 = 8;
+const MAX_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-struct State {
+struct KeyState {
     /// Whether the key is in `ready`.
     is_ready: bool,
     /// Whether a worker has the key.
@@ -39,7 +39,7 @@ struct State {
 pub struct Queue {
     ready: VecDeque<Key>,
     delayed: BTreeSet<(Instant, Key)>,
-    states: HashMap<Key, State>,
+    states: HashMap<Key, KeyState>,
     pace: Duration,
 }
 
@@ -123,8 +123,8 @@ impl Queue {
     fn release(&mut self, key: &Key, again: Option<Instant>, now: Instant) {
         let state = self.states.get_mut(key).expect("the caller has just seen it");
         state.is_active = false;
-        let pause = self.pace.max((state.took * PAUSE_PER_LOOK).min(LONGEST_PAUSE));
-        state.not_before = (!self.pace.is_zero()).then(|| now + pause);
+        let delay = self.pace.max((state.took * DELAY_PER_RECONCILE).min(MAX_DELAY));
+        state.not_before = (!self.pace.is_zero()).then(|| now + delay);
         if std::mem::take(&mut state.is_dirty) {
             if state.failures == 0 {
                 self.add(key.clone(), now);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_retry_after_a_failure_is_no_later_than_a_requested_look() {
+    fn the_retry_after_a_failure_is_no_later_than_a_requested_reconcile() {
         let (mut queue, mut now) = often_failed();
         for (again, expected) in [(60, 60), (5000, 1000), (0, 1000)] {
             queue.take(now);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_reconciliation_lengthens_the_pause_between_runs() {
+    fn slow_reconciliation_lengthens_the_delay_between_runs() {
         let pace = Duration::from_millis(20);
         let (mut queue, now) = (Queue::paced(pace), Instant::now());
         let mut next_after = |took: u64| {
@@ -298,12 +298,12 @@ mod tests {
             queue.add(key("a"), now);
             let due = queue.next_due().expect("it waits");
             assert_eq!(queue.take(due), Some(key("a")));
-            queue.done(&key("a"), None, now - LONGEST_PAUSE);
+            queue.done(&key("a"), None, now - MAX_DELAY);
             due - now
         };
         assert_eq!(next_after(1), pace);
         assert_eq!(next_after(10), Duration::from_millis(80));
-        assert_eq!(next_after(10_000), LONGEST_PAUSE);
+        assert_eq!(next_after(10_000), MAX_DELAY);
         assert_eq!(next_after(1), pace);
     }
 
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_reason_does_not_put_off_a_look() {
+    fn a_later_reason_does_not_put_off_a_reconcile() {
         let lag = Duration::from_millis(20);
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add_for(now + lag, key("a"), now);

@@ -45,7 +45,7 @@ pub struct Runner {
     recorder: Recorder,
     inbox: Arc<Inbox>,
     settings: Settings,
-    parts: Supervisor,
+    supervisor: Supervisor,
     /// The errors that are passed to each key's next reconcile. The lock is held for single statements only.
     failures: Mutex<HashMap<Key, String>>,
 }
@@ -70,9 +70,17 @@ impl Runner {
     ) -> Arc<Self> {
         let inbox = hub.subscribe(controller.clone());
         let client = client.acting_as(&format!("system:serviceaccount:kube-system:{}", controller.name()));
-        let parts = hub.parts().clone();
-        let recorder = Recorder::new(client.clone(), controller.source(), &parts);
-        Arc::new(Self { controller, client, recorder, inbox, settings, parts, failures: Mutex::default() })
+        let supervisor = hub.supervisor().clone();
+        let recorder = Recorder::new(client.clone(), controller.source(), &supervisor);
+        Arc::new(Self {
+            controller,
+            client,
+            recorder,
+            inbox,
+            settings,
+            supervisor,
+            failures: Mutex::default(),
+        })
     }
 
     /// The controller's name.
@@ -91,7 +99,7 @@ impl Runner {
                 && let Some(key) = runner.inbox.with(|queue| queue.take(Instant::now()))
             {
                 let (runner, hub) = (runner.clone(), hub.clone());
-                jobs.spawn(async move { runner.look_or_fail(&key, &hub).await });
+                jobs.spawn(async move { runner.reconcile_or_fail(&key, &hub).await });
             }
             let due = runner.inbox.with(|queue| queue.next_due());
             let is_full = jobs.len() >= runner.controller.concurrency();
@@ -105,15 +113,15 @@ impl Runner {
     }
 
     /// Reconciles a key. A panic only affects this key.
-    async fn look_or_fail(&self, key: &Key, hub: &Hub) {
-        if AssertUnwindSafe(self.look_at(key, hub)).catch_unwind().await.is_err() {
-            self.parts.count(self.name());
-            tracing::error!(controller = self.name(), key = key.as_str(), "a look at an object panicked");
+    async fn reconcile_or_fail(&self, key: &Key, hub: &Hub) {
+        if AssertUnwindSafe(self.reconcile_key(key, hub)).catch_unwind().await.is_err() {
+            self.supervisor.count(self.name());
+            tracing::error!(controller = self.name(), key = key.as_str(), "a reconcile panicked");
             self.inbox.with(|queue| queue.failed(key, None, Instant::now()));
         }
     }
 
-    async fn look_at(&self, key: &Key, hub: &Hub) {
+    async fn reconcile_key(&self, key: &Key, hub: &Hub) {
         let started = Instant::now();
         let plan = self.plan(key, hub);
         self.inbox.with(|queue| queue.decided(key, started.elapsed()));
@@ -217,10 +225,10 @@ impl Runner {
                     outcome.written_at = outcome.written_at.max(entry.revision);
                 }
                 if let Some(report) = &write.report
-                    && let Some(note) = &report.success
+                    && let Some(event) = &report.success
                 {
                     let name = written.as_ref().map_or("", |entry| entry.key.name());
-                    self.recorder.record(&report.about, note, &note.message.replace("{name}", name));
+                    self.recorder.record(&report.about, event, &event.message.replace("{name}", name));
                 }
             }
             Err(error) if is_moot(&write.action, &error) => (),
@@ -233,10 +241,10 @@ impl Runner {
                 // A name that is already taken, as by the previous pod, is not worth an event.
                 if !matches!(error, ApiError::AlreadyExists { .. })
                     && let Some(report) = &write.report
-                    && let Some(note) = &report.failure
+                    && let Some(event) = &report.failure
                 {
                     let text = error.to_string();
-                    self.recorder.record(&report.about, note, &note.message.replace("{error}", &text));
+                    self.recorder.record(&report.about, event, &event.message.replace("{error}", &text));
                     outcome.failure.get_or_insert(text);
                 }
             }
@@ -278,8 +286,8 @@ async fn send(client: &ApiClient, action: &Action) -> Result<Option<Arc<Entry>>,
             .await
             .map(|()| None),
         Action::Tell => Ok(None),
-        Action::Errand(errand) => {
-            errand.run().await;
+        Action::Effect(effect) => {
+            effect.run().await;
             Ok(None)
         }
     }
@@ -304,7 +312,7 @@ fn target_of(action: &Action) -> &str {
         Action::Create(body) | Action::Update(body) | Action::UpdateStatus(body) => body.name(),
         Action::Patch { key, .. } | Action::Delete { key, .. } | Action::Scale { key, .. } => key.as_str(),
         Action::CreateResource { resource, .. } => resource,
-        Action::Tell | Action::Errand(_) => "",
+        Action::Tell | Action::Effect(_) => "",
     }
 }
 

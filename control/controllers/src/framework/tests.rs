@@ -9,7 +9,7 @@ use std::{
 use futures::FutureExt as _;
 use k8s_openapi::{
     api::{
-        core::v1::{ConfigMap, Event, Namespace, ObjectReference},
+        core::v1::{ConfigMap, Event as CoreEvent, Namespace, ObjectReference},
         events::v1::Event as NewEvent,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -23,7 +23,7 @@ use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Cache, Change, ClusterView, Controller, Hub, Note, Plan, Report, Runner, RunnerSettings, Write, key_of,
+    Cache, Change, ClusterView, Controller, Event, Hub, Plan, Report, Runner, RunnerSettings, Write, key_of,
 };
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ fn entries_are_found_by_resource_and_namespace() {
     for key in &keys {
         let entry = Arc::new(Entry::new(key.clone(), Revision(1), &draft));
         let change = Change { entry: &entry, previous: None, is_deleted: false };
-        assert_eq!(change.is::<Event>(), key.resource() == "events");
+        assert_eq!(change.is::<CoreEvent>(), key.resource() == "events");
         assert_eq!(change.is::<NewEvent>(), key.resource() != "events");
         assert!(!change.is::<Namespace>());
         assert!(cache.put(entry, now).is_none());
@@ -106,10 +106,10 @@ impl Controller for Fives {
         "root-ca-cert-publisher"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
             let map = change.entry.typed::<ConfigMap>().unwrap();
-            look(key_of::<ConfigMap>("default", &map.data.as_ref().unwrap()["value"]));
+            enqueue(key_of::<ConfigMap>("default", &map.data.as_ref().unwrap()["value"]));
         }
     }
 
@@ -168,9 +168,9 @@ impl Controller for Unlucky {
         "root-ca-cert-publisher"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
@@ -179,7 +179,7 @@ impl Controller for Unlucky {
             Write::create(map(name, "")).reported(Report {
                 about: ObjectReference { name: Some(key.name().into()), ..Default::default() },
                 success: None,
-                failure: Some(Note::warning("FailedCreate", "{error}")),
+                failure: Some(Event::warning("FailedCreate", "{error}")),
             })
         };
         let mut plan = Plan::nothing();
@@ -193,9 +193,9 @@ async fn failed_writes_become_events_except_for_name_conflicts() {
     let client = cluster().await;
     let (shutdown, _tasks) = run(Arc::new(Unlucky), &client);
     client.create(&map("taken", "")).await.unwrap();
-    let events = || client.store().snapshot().list::<Event>(&Scope::all("events"));
+    let events = || client.store().snapshot().list::<CoreEvent>(&Scope::all("events"));
     // After the second event, all events of the first attempt were written.
-    until("the second refusal", || events().iter().any(|event| event.count >= Some(2))).await;
+    until("the second rejection", || events().iter().any(|event| event.count >= Some(2))).await;
     shutdown.cancel();
     let told = events().iter().filter_map(|event| event.message.clone()).collect::<Vec<_>>();
     assert!(matches!(&told[..], [one] if one.contains("No Name")), "{told:?}");
@@ -210,9 +210,9 @@ impl Controller for Census {
         "census"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
@@ -241,7 +241,7 @@ async fn controllers_start_only_after_the_cache_has_all_objects() {
     }
     let token = shutdown.clone();
     tokio::spawn(async move { hub.run(token).await });
-    until("a look at each map", || census.0.lock().unwrap().len() == RUNNERS * MAPS).await;
+    until("a reconcile of each map", || census.0.lock().unwrap().len() == RUNNERS * MAPS).await;
     assert_eq!(census.0.lock().unwrap().iter().min(), Some(&MAPS));
     shutdown.cancel();
 }
@@ -255,7 +255,7 @@ impl Controller for Diary {
         "diary"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
             self.0.lock().unwrap().push((change.entry.key.name().into(), change.is_deleted));
         }
@@ -364,7 +364,7 @@ impl Controller for Order {
         "order"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
         self.0.lock().unwrap().push(change.entry.revision.0);
     }
 
@@ -377,7 +377,7 @@ impl Controller for Order {
 #[derive(Default)]
 struct Squeamish {
     shown: Mutex<Vec<String>>,
-    looked_at: Mutex<Vec<String>>,
+    reconciled: Mutex<Vec<String>>,
 }
 
 impl Controller for Squeamish {
@@ -385,44 +385,45 @@ impl Controller for Squeamish {
         "squeamish"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
             self.shown.lock().unwrap().push(change.entry.key.name().into());
             assert_ne!(change.entry.key.name(), "poison");
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
     }
 
     fn reconcile(&self, key: &Key, _view: &ClusterView<'_>) -> Plan {
-        self.looked_at.lock().unwrap().push(key.name().into());
+        self.reconciled.lock().unwrap().push(key.name().into());
         Plan::nothing()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_that_panics_on_a_change_misses_only_that_one() {
-    let (client, parts) = (cluster().await, Supervisor::default());
+    let (client, supervisor) = (cluster().await, Supervisor::default());
     let (squeamish, diary) = (Arc::new(Squeamish::default()), Arc::new(Diary::default()));
-    let mut hub = Hub::new(&client, parts.clone());
+    let mut hub = Hub::new(&client, supervisor.clone());
     let runner = Runner::new(&mut hub, squeamish.clone(), &client, RunnerSettings::default());
     hub.subscribe(diary.clone());
     let hub = Arc::new(hub);
     let (followed, runs) = (hub.clone(), hub.clone());
-    parts.keep("squeamish", move |shutdown| runner.clone().run(followed.clone(), shutdown));
-    parts.keep("watch hub", move |shutdown| {
+    supervisor.keep("squeamish", move |shutdown| runner.clone().run(followed.clone(), shutdown));
+    supervisor.keep("watch hub", move |shutdown| {
         let hub = runs.clone();
         async move { hub.run(shutdown).await }
     });
     for name in ["a", "poison", "b"] {
         client.create(&map(name, "1")).await.unwrap();
     }
-    until("a look at what follows", || squeamish.looked_at.lock().unwrap().contains(&"b".to_owned())).await;
+    until("a reconcile of what follows", || squeamish.reconciled.lock().unwrap().contains(&"b".to_owned()))
+        .await;
     until("all changes", || diary.0.lock().unwrap().len() == 3).await;
     let names = ["a", "poison", "b"].map(|name| (name.to_owned(), false));
     assert_eq!(*diary.0.lock().unwrap(), names);
-    assert_eq!(parts.failures(), BTreeMap::from([("squeamish".to_owned(), 1)]));
-    parts.shutdown().cancel();
-    parts.ended().await;
+    assert_eq!(supervisor.failures(), BTreeMap::from([("squeamish".to_owned(), 1)]));
+    supervisor.shutdown().cancel();
+    supervisor.stopped().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

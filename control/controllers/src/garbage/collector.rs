@@ -7,7 +7,7 @@ use naru_model::{Delete, ResourceInfo, owner::group_version};
 use naru_store::{Entry, Key, Meta};
 use serde_json::json;
 
-use crate::framework::{Action, Cache, Change, ClusterView, Controller, Note, Plan, Report, Write};
+use crate::framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write};
 
 pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
@@ -126,7 +126,7 @@ impl Controller for GarbageCollector {
         256
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let meta = &change.entry.meta;
         let is_newly_deleting = meta.deletion_timestamp.is_some()
             && change.previous.is_none_or(|old| old.meta.deletion_timestamp.is_none());
@@ -134,11 +134,11 @@ impl Controller for GarbageCollector {
             old.meta.owner_references != meta.owner_references || old.meta.finalizers != meta.finalizers
         });
         if change.is_deleted || is_newly_deleting || (has_changed && meta.deletion_timestamp.is_some()) {
-            cache.owned_by(&meta.uid).for_each(|dependent| look(dependent.key.clone()));
+            cache.owned_by(&meta.uid).for_each(|dependent| enqueue(dependent.key.clone()));
         }
         let is_collectable = !meta.owner_references.is_empty() || meta.deletion_timestamp.is_some();
         if !change.is_deleted && is_collectable && (has_changed || is_newly_deleting) {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
         }
         // Owners that are being deleted may be waiting for this change.
         if change.is_deleted || has_changed {
@@ -146,7 +146,7 @@ impl Controller for GarbageCollector {
             let owners = owners.filter_map(|owner| cache.by_uid(&owner.uid));
             owners
                 .filter(|owner| owner.meta.deletion_timestamp.is_some())
-                .for_each(|owner| look(owner.key.clone()));
+                .for_each(|owner| enqueue(owner.key.clone()));
         }
     }
 
@@ -199,7 +199,7 @@ fn complain(entry: &Entry, reference: &OwnerReference, cache: &Cache) -> Write {
         reference.uid,
         entry.meta.namespace
     );
-    let success = Some(Note::warning("OwnerRefInvalidNamespace", message));
+    let success = Some(Event::warning("OwnerRefInvalidNamespace", message));
     Write::from(Action::Tell).reported(Report { about, success, failure: None })
 }
 

@@ -22,7 +22,8 @@ fn collect(cluster: &mut SimulatedCluster) {
     let collector = GarbageCollector;
     for _ in 0..20 {
         let keys = cluster.cache.keys().cloned().collect::<Vec<_>>();
-        let writes = keys.iter().map(|key| cluster.look(&collector, key).writes().count()).sum::<usize>();
+        let writes =
+            keys.iter().map(|key| cluster.reconcile(&collector, key).writes().count()).sum::<usize>();
         if writes == 0 {
             return;
         }
@@ -71,7 +72,7 @@ fn background_deletion_deletes_the_owner_first() {
 #[test]
 fn foreground_deletion_deletes_the_owner_last() {
     let mut cluster = family();
-    cluster.pods_end_slowly = true;
+    cluster.pods_terminate_slowly = true;
     delete(&mut cluster, &key_of::<Deployment>("default", "web"), "Foreground");
     collect(&mut cluster);
     assert_eq!(names(&cluster).len(), 3, "all wait for the pod");
@@ -84,7 +85,7 @@ fn foreground_deletion_deletes_the_owner_last() {
 #[test]
 fn foreground_deletion_only_waits_for_blocking_dependents() {
     let mut cluster = family();
-    cluster.pods_end_slowly = true;
+    cluster.pods_terminate_slowly = true;
     cluster.edit::<Pod>("default", "web-1-a", |pod| {
         pod.metadata.owner_references.as_mut().unwrap()[0].block_owner_deletion = None;
     });
@@ -168,7 +169,7 @@ fn a_cluster_scoped_object_is_never_deleted_with_a_namespaced_owner() {
         for name in ["of-living", "of-gone"] {
             let key = key_of::<Namespace>("", name);
             assert!(
-                cluster.look(&GarbageCollector, &key).writes().all(|write| write.report.is_some()),
+                cluster.reconcile(&GarbageCollector, &key).writes().all(|write| write.report.is_some()),
                 "{policy}"
             );
             assert!(
@@ -223,7 +224,7 @@ fn status_changes_do_not_wake_the_garbage_collector() {
     cluster.set_ready("default", "web-1-a", true);
     let after = cluster.cache.entry(&key).unwrap().clone();
     let change = crate::framework::Change { entry: &after, previous: Some(&before), is_deleted: false };
-    let mut looks = Vec::new();
-    GarbageCollector.concerns(&change, &cluster.cache, &mut |key| looks.push(key));
-    assert_eq!(looks, []);
+    let mut enqueued = Vec::new();
+    GarbageCollector.concerns(&change, &cluster.cache, &mut |key| enqueued.push(key));
+    assert_eq!(enqueued, []);
 }

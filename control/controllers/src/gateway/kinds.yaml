@@ -246,7 +246,7 @@ filters: &filters
   maxItems: 16
   x-kubernetes-list-type: atomic
   x-kubernetes-validations: *filterRules
-  description: "What happens to requests and answers on the way."
+  description: "What happens to requests and responses on the way."
   items:
     type: object
     required: [type]
@@ -257,7 +257,7 @@ filters: &filters
       requestMirror:
         type: object
         required: [backendRef]
-        description: "Another backend gets a copy of the requests. Its answers are dropped."
+        description: "Another backend gets a copy of the requests. Its responses are dropped."
         properties:
           backendRef: *backendRef
           percent: { type: integer, format: int32, minimum: 0, maximum: 100 }
@@ -282,7 +282,7 @@ filters: &filters
         properties: { hostname: *preciseHostname, path: *pathModifier }
       cors:
         type: object
-        description: "Which other sites' scripts may read the answers."
+        description: "Which other sites' scripts may read the responses."
         properties:
           allowOrigins: { type: array, maxItems: 64, x-kubernetes-list-type: set, items: { type: string, minLength: 1, maxLength: 253 } }
           allowCredentials: { type: boolean }
@@ -354,7 +354,7 @@ kinds:
           type: array
           maxItems: 16
           x-kubernetes-list-type: atomic
-          description: "The addresses to ask for. One is chosen if there are none."
+          description: "The addresses to request. One is chosen if there are none."
           items: { type: object, properties: { type: { type: string, minLength: 1, maxLength: 253, default: IPAddress }, value: { type: string, maxLength: 253 } } }
         infrastructure:
           type: object
@@ -387,7 +387,7 @@ kinds:
                 clientCertificateRef:
                   type: object
                   required: [name]
-                  description: "A Secret with tls.crt and tls.key, for backends that ask for a certificate."
+                  description: "A Secret with tls.crt and tls.key, for backends that request a certificate."
                   properties:
                     group: { type: string, maxLength: 253, default: "" }
                     kind: { type: string, minLength: 1, maxLength: 63, default: Secret }
@@ -483,7 +483,7 @@ kinds:
                 properties: { request: *duration, backendRequest: *duration }
               retry:
                 type: object
-                description: "Which answers of backends lead to another attempt."
+                description: "Which responses of backends lead to another attempt."
                 properties:
                   codes: { type: array, x-kubernetes-list-type: atomic, items: { type: integer, minimum: 400, maximum: 599 } }
                   attempts: { type: integer, minimum: 0 }

@@ -31,7 +31,7 @@ use serde_json::json;
 
 use super::{
     common::{tell, until},
-    framework::{Action, Cache, Change, ClusterView, Controller, Note, Plan, Write},
+    framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Write},
 };
 
 const GATEWAY_CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
@@ -39,7 +39,7 @@ const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 /// Changes within this time are handled together.
 const PACE: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time that users have to create the Services and Secrets of a new Ingress.
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -61,7 +61,7 @@ impl Controller for Gateways {
         "gateway-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let key = &change.entry.key;
         let is_of_group = key.resource().ends_with(GATEWAY_GROUP);
         // The first namespace triggers a reconcile when a cluster starts.
@@ -80,7 +80,7 @@ impl Controller for Gateways {
             || change.is::<IngressClass>()
             || (may_matter && has_gateways(cache))
         {
-            look(everything());
+            enqueue(everything());
         }
     }
 
@@ -101,7 +101,7 @@ impl Controller for Gateways {
         }
         let mut writes = Vec::new();
         if view.cache.resource(GATEWAY_CLASSES).is_none() {
-            plan.look_again(PATIENCE); // The kinds are not served yet.
+            plan.requeue_after(RETRY_DELAY); // The kinds are not served yet.
         } else if view.cache.entry(&everything()).is_none() {
             let class = json!({
                 "apiVersion": "gateway.networking.k8s.io/v1",
@@ -139,14 +139,14 @@ impl Gateways {
             let created = ingress.metadata.creation_timestamp.as_ref().map_or(view.now, |time| time.0);
             let rest = GRACE.saturating_sub(until(view.now, created));
             if !problems.is_empty() && !rest.is_zero() {
-                plan.look_again(rest);
+                plan.requeue_after(rest);
                 continue;
             }
             for problem in problems {
                 let known = (ingress.uid().to_owned(), problem.message.clone());
                 let is_new = !told.contains(&known);
                 if found.insert(known) && is_new {
-                    events.push(tell(&**ingress, Note::warning(problem.reason, &problem.message)));
+                    events.push(tell(&**ingress, Event::warning(problem.reason, &problem.message)));
                 }
             }
         }

@@ -55,7 +55,7 @@ impl Cluster for CachedCluster<'_> {
         problem.map(|problem| format!("the Secret {key}: {problem}"))
     }
 
-    fn authorities(&self, key: &ObjectKey) -> Option<String> {
+    fn ca_certs(&self, key: &ObjectKey) -> Option<String> {
         let config_map = self.0.get::<ConfigMap>(&key.namespace, &key.name)?;
         config_map.data.as_ref()?.get("ca.crt").filter(|text| text.contains("BEGIN CERTIFICATE")).cloned()
     }

@@ -97,9 +97,9 @@ fn a_service_follows_the_changes_of_its_gateway() {
 #[test]
 fn a_refused_service_stops_no_status() {
     let (mut cluster, controller) = (cluster_with("edge"), Gateways::default());
-    cluster.look(&controller, &everything()); // Creates the definitions.
+    cluster.reconcile(&controller, &everything()); // Creates the definitions.
     cluster.create_failures.push_back("services \"edge-naru\" is forbidden: exceeded quota".into());
-    cluster.look(&controller, &everything());
+    cluster.reconcile(&controller, &everything());
     assert!(cluster.list::<Service>().is_empty());
     assert_eq!(reason(&cluster, "edge", "Accepted"), "Accepted");
 }

@@ -16,7 +16,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::pods::JobPod;
 use crate::{
     common::until,
-    framework::{Errand, Write},
+    framework::{Effect, Write},
 };
 
 const FIRST: Duration = Duration::from_secs(10);
@@ -69,9 +69,9 @@ impl Memory {
     }
 
     /// Saves the failures of a job, if they have changed.
-    pub fn note(&self, uid: &str, past: Past) -> Option<Write> {
+    pub fn record(&self, uid: &str, past: Past) -> Option<Write> {
         let is_news = self.of(uid) != past;
-        is_news.then(|| Write::errand(Note { uid: uid.into(), past, memory: self.clone() }))
+        is_news.then(|| Write::effect(RecordBackoff { uid: uid.into(), past, memory: self.clone() }))
     }
 
     pub fn forget(&self, uid: &str) {
@@ -83,19 +83,19 @@ impl Memory {
     }
 }
 
-struct Note {
+struct RecordBackoff {
     uid: String,
     past: Past,
     memory: Memory,
 }
 
-impl fmt::Debug for Note {
+impl fmt::Debug for RecordBackoff {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Note").field(&self.uid).field(&self.past).finish()
+        formatter.debug_tuple("RecordBackoff").field(&self.uid).field(&self.past).finish()
     }
 }
 
-impl Errand for Note {
+impl Effect for RecordBackoff {
     fn run(&self) -> BoxFuture<'_, ()> {
         self.memory.with(|known| known.insert(self.uid.clone(), self.past.clone()));
         Box::pin(std::future::ready(()))

@@ -8,7 +8,7 @@ use k8s_openapi::{
 };
 
 use super::{
-    end_of,
+    finished_condition,
     pods::{TRACKING, untrack},
     reconcile::{is_managed_elsewhere, would_adopt},
 };
@@ -24,14 +24,14 @@ impl Controller for FinalizerCleanup {
         "job-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() {
             if !change.is_deleted && has_stale_finalizer(change.entry, cache) {
-                look(change.entry.key.clone());
+                enqueue(change.entry.key.clone());
             }
         } else if change.is::<Job>() && (change.is_deleted || is_over(change.entry)) {
             let pods = cache.owned_by(&change.entry.meta.uid).filter(|pod| is_tracked(pod));
-            pods.for_each(|pod| look(pod.key.clone()));
+            pods.for_each(|pod| enqueue(pod.key.clone()));
         }
     }
 
@@ -66,6 +66,6 @@ fn has_stale_finalizer(pod: &Entry, cache: &Cache) -> bool {
 fn is_over(job: &Arc<Entry>) -> bool {
     decoded::<Job>(job).is_some_and(|job| {
         let is_elsewhere = job.spec.as_ref().is_some_and(is_managed_elsewhere);
-        end_of(&job).is_some() && !is_elsewhere
+        finished_condition(&job).is_some() && !is_elsewhere
     })
 }

@@ -33,7 +33,7 @@ pub use finalizer_cleanup::FinalizerCleanup;
 pub use reconcile::Jobs;
 
 /// The condition `Complete` or `Failed`, if the job has finished.
-pub fn end_of(job: &Job) -> Option<&JobCondition> {
+pub fn finished_condition(job: &Job) -> Option<&JobCondition> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let is_end = |condition: &&JobCondition| {
         matches!(condition.type_.as_str(), "Complete" | "Failed") && condition.status == "True"

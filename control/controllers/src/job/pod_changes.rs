@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     common::reference,
-    framework::{Action, Note, Report, Write},
+    framework::{Action, Event, Report, Write},
     replica_set::least_useful,
 };
 
@@ -152,8 +152,8 @@ impl<'a> RunningJob<'a> {
     fn create(&self, pod: Pod) -> Write {
         Write::create(pod).reported(Report {
             about: reference(self.job),
-            success: Some(Note::normal("SuccessfulCreate", "Created pod: {name}")),
-            failure: Some(Note::warning("FailedCreate", "Error creating: {error}")),
+            success: Some(Event::normal("SuccessfulCreate", "Created pod: {name}")),
+            failure: Some(Event::warning("FailedCreate", "Error creating: {error}")),
         })
     }
 }
@@ -174,7 +174,7 @@ pub fn delete(job: &Job, pod: &JobPod) -> Write {
     let options = Delete { uid: Some(pod.uid().into()), ..Delete::default() };
     Write::from(Action::Delete { key: pod.key().clone(), options }).reported(Report {
         about: reference(job),
-        success: Some(Note::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.member.name()))),
-        failure: Some(Note::warning("FailedDelete", "Error deleting: {error}")),
+        success: Some(Event::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.member.name()))),
+        failure: Some(Event::warning("FailedDelete", "Error deleting: {error}")),
     })
 }

@@ -33,11 +33,11 @@ pub struct JobPod {
     /// Whether the pod still has the finalizer [`TRACKING`].
     pub is_tracked: bool,
     /// Set if the pod failed and is not counted yet.
-    pub failure: Option<Failure>,
+    pub failure: Option<PodFailure>,
 }
 
 /// Details of a failed pod.
-pub struct Failure {
+pub struct PodFailure {
     pub effect: FailureEffect,
     /// The number of earlier failed pods of the same index: those that count, and ignored ones.
     pub before: i32,
@@ -50,7 +50,7 @@ impl JobPod {
         let index = if is_indexed(spec) { index_of(&member) } else { None };
         let mut pod = Self { member, index, is_tracked, failure: None };
         if is_tracked && pod.has_failed(spec) {
-            pod.failure = pod.member.pod().map(|pod| Failure::new(&pod, spec));
+            pod.failure = pod.member.pod().map(|pod| PodFailure::new(&pod, spec));
         }
         pod
     }
@@ -93,12 +93,12 @@ impl JobPod {
     /// The approximate time at which the pod terminated.
     pub fn ended(&self) -> Option<Timestamp> {
         let (meta, brief) = (&self.member.entry.meta, &self.member.brief);
-        let asked_to_end = || {
+        let told_to_end = || {
             let grace = self.member.pod()?.metadata.deletion_grace_period_seconds.unwrap_or(0);
             Some(meta.deletion_timestamp? - SignedDuration::from_secs(grace))
         };
         let unready = brief.ready_changed.filter(|_| !brief.is_ready);
-        brief.ended.or(unready).or_else(asked_to_end).or(meta.creation_timestamp)
+        brief.ended.or(unready).or_else(told_to_end).or(meta.creation_timestamp)
     }
 
     /// Removes the pod's finalizer, because its result is in the job's status.
@@ -107,7 +107,7 @@ impl JobPod {
     }
 }
 
-impl Failure {
+impl PodFailure {
     fn new(pod: &Pod, spec: &JobSpec) -> Self {
         let count = |name: &str| {
             let text = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(name));

@@ -14,7 +14,7 @@ use naru_store::{Key, Meta};
 
 use super::{
     backoff::{Memory, Past},
-    end_of,
+    finished_condition,
     outcome::{self, JobOutcome},
     pod_changes::{PodChanges, RunningJob, delete},
     pods::{JobPod, claim},
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     common::{is_deleting, reference, until},
-    framework::{Cache, Change, ClusterView, Note, Plan, Reconciler, Report, Write, key_of},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write, key_of},
     members::concerned,
 };
 
@@ -32,7 +32,7 @@ const CONTROLLER: &str = "kubernetes.io/job-controller";
 
 /// The maximum delay before pods that could not be created are tried again, since nothing announces free
 /// quota.
-const PATIENCE: Duration = Duration::from_mins(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// Runs the pods of Jobs until they are complete or have failed.
 #[derive(Default)]
@@ -47,12 +47,12 @@ impl Reconciler for Jobs {
         "job-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Job>() && change.is_deleted {
             self.memory.forget(&change.entry.meta.uid);
         }
         if change.is::<Pod>() {
-            concerned::<Job>(change, cache, would_adopt, look);
+            concerned::<Job>(change, cache, would_adopt, enqueue);
         }
     }
 
@@ -60,7 +60,7 @@ impl Reconciler for Jobs {
         let empty = (JobSpec::default(), JobStatus::default());
         let spec = job.spec.as_ref().unwrap_or(&empty.0);
         let mut plan = Plan::nothing();
-        if end_of(job).is_some() || is_managed_elsewhere(spec) {
+        if finished_condition(job).is_some() || is_managed_elsewhere(spec) {
             return plan;
         }
         let pods = claim(job, spec, view.cache, &mut plan);
@@ -72,7 +72,7 @@ impl Reconciler for Jobs {
             status.start_time = Some(Time(view.now));
         }
         let past = self.memory.of(job.uid()).and(&pods);
-        Look { job, spec, pods, past, view, memory: &self.memory }.plan(status)
+        Reconciliation { job, spec, pods, past, view, memory: &self.memory }.plan(status)
     }
 
     /// Combines the changes of many pods into a few status updates per second.
@@ -84,7 +84,7 @@ impl Reconciler for Jobs {
 /// Whether the job would adopt a pod without a controller.
 pub fn would_adopt(job: &Job, pod: &Meta) -> bool {
     let Some(spec) = &job.spec else { return false };
-    let is_open = !is_deleting(job) && end_of(job).is_none() && !is_managed_elsewhere(spec);
+    let is_open = !is_deleting(job) && finished_condition(job).is_none() && !is_managed_elsewhere(spec);
     let selects = || spec.selector.as_ref().is_some_and(|selector| matches_api(selector, &*pod.labels));
     is_open && pod.deletion_timestamp.is_none() && selects()
 }
@@ -94,7 +94,7 @@ pub fn is_managed_elsewhere(spec: &JobSpec) -> bool {
 }
 
 /// The data for one decision about an unfinished job.
-struct Look<'a> {
+struct Reconciliation<'a> {
     job: &'a Job,
     spec: &'a JobSpec,
     pods: Vec<JobPod>,
@@ -109,12 +109,12 @@ struct StatusUpdate<'a> {
     status: JobStatus,
     /// Pods whose finalizers can be removed once the status is written.
     released: Vec<&'a JobPod>,
-    told: Option<Note>,
+    told: Option<Event>,
     /// The job's outcome, if nothing is left to wait for.
     end: Option<JobOutcome>,
 }
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     fn plan(&self, status: JobStatus) -> Plan {
         let tally = Tally::new(self.spec, &status, &self.pods);
         let outcome = outcome::reach(self.spec, &status, &self.pods, &tally, self.view.now);
@@ -127,20 +127,20 @@ impl Look<'_> {
             // counted.
             plan.then(changes.delete.iter().filter(|pod| pod.is_tracked).map(|pod| pod.release()));
             plan.then(std::mem::take(&mut deletes));
-            changes.wait.into_iter().for_each(|wait| plan.look_again(wait));
+            changes.wait.into_iter().for_each(|wait| plan.requeue_after(wait));
         }
         // The status already counts the new pods. But if writes failed the last time, create the pods later.
         let is_trouble = self.view.last_failure.is_some();
         let later = if is_trouble { std::mem::take(&mut changes.create) } else { Vec::new() };
         if !later.is_empty() {
-            plan.look_again(PATIENCE);
+            plan.requeue_after(MAX_RETRY_DELAY);
         }
         let counts = self.pod_counts(&changes);
         plan.then_slowly(changes.create);
         let is_ending = outcome.is_some();
         let update = self.status_update(status, &tally, &replaced, outcome, counts);
         if let Some(deadline) = outcome::deadline(self.spec, &update.status).filter(|_| !is_ending) {
-            plan.look_again(until(deadline, self.view.now));
+            plan.requeue_after(until(deadline, self.view.now));
         }
         self.report(update, deletes, &mut plan);
         plan.then_slowly(later);
@@ -199,7 +199,7 @@ impl Look<'_> {
             let last = pod.index.and_then(|index| replaced.get(&index));
             last.is_none_or(|last| last.uid() != pod.uid())
         };
-        let released = status::note(&mut status, spec, &self.pods, outcome.as_ref(), |pod| {
+        let released = status::record(&mut status, spec, &self.pods, outcome.as_ref(), |pod| {
             is_unwanted || pod.has_succeeded() || (pod.failure.is_some() && is_replaced(pod))
         });
         if let Some(outcome) = &outcome {
@@ -219,7 +219,7 @@ impl Look<'_> {
             self.write(status, told, plan);
             plan.then(deletes);
             if !released.is_empty() {
-                plan.then(self.memory.note(self.job.uid(), self.past.clone())); // Before the pods are deleted.
+                plan.then(self.memory.record(self.job.uid(), self.past.clone())); // Before the pods are deleted.
             }
             return plan.then(released.into_iter().map(JobPod::release));
         };
@@ -237,23 +237,23 @@ impl Look<'_> {
         plan.then([write.reported(self.tell(ending(&outcome)))]);
     }
 
-    fn write(&self, status: JobStatus, told: Option<Note>, plan: &mut Plan) {
+    fn write(&self, status: JobStatus, told: Option<Event>, plan: &mut Plan) {
         if self.job.status.as_ref() == Some(&status) {
             return;
         }
         let mut write = Write::update_status(Job { status: Some(status), ..self.job.clone() });
-        write.report = told.map(|note| self.tell(note));
+        write.report = told.map(|event| self.tell(event));
         plan.then([write]);
     }
 
-    fn tell(&self, note: Note) -> Report {
-        Report { about: reference(self.job), success: Some(note), failure: None }
+    fn tell(&self, event: Event) -> Report {
+        Report { about: reference(self.job), success: Some(event), failure: None }
     }
 }
 
-fn ending(outcome: &JobOutcome) -> Note {
+fn ending(outcome: &JobOutcome) -> Event {
     if outcome.is_success {
-        return Note::normal("Completed", "Job completed");
+        return Event::normal("Completed", "Job completed");
     }
-    Note::warning(outcome.reason.clone(), outcome.message.as_str())
+    Event::warning(outcome.reason.clone(), outcome.message.as_str())
 }

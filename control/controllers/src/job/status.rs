@@ -16,10 +16,10 @@ use super::{
     pods::{JobPod, is_indexed},
     tally::Tally,
 };
-use crate::framework::Note;
+use crate::framework::Event;
 
 /// The maximum number of pod uids in the status, which limits them to 20 kB.
-const NOTED_AT_ONCE: usize = 500;
+const RECORDED_AT_ONCE: usize = 500;
 
 /// The numbers of pods that are active, ready or terminating.
 #[derive(Default, Clone, Copy)]
@@ -43,7 +43,7 @@ impl PodCounts {
 pub fn count(status: &mut JobStatus, pods: &[JobPod], is_released: bool) {
     let tracked = pods.iter().filter(|pod| pod.is_tracked && !is_released).map(JobPod::uid);
     let tracked = tracked.collect::<HashSet<_>>();
-    let noted = status.uncounted_terminated_pods.get_or_insert_default();
+    let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
     let settle = |uids: &mut Option<Vec<String>>, count: &mut Option<i32>| {
         let Some(list) = uids else { return };
         let before = list.len();
@@ -56,20 +56,21 @@ pub fn count(status: &mut JobStatus, pods: &[JobPod], is_released: bool) {
             *uids = None;
         }
     };
-    settle(&mut noted.succeeded, &mut status.succeeded);
-    settle(&mut noted.failed, &mut status.failed);
+    settle(&mut uncounted.succeeded, &mut status.succeeded);
+    settle(&mut uncounted.failed, &mut status.failed);
 }
 
 /// Adds finished pods to the status. Returns those whose finalizers can be removed once it is written.
-pub fn note<'a>(
+pub fn record<'a>(
     status: &mut JobStatus,
     spec: &JobSpec,
     pods: &'a [JobPod],
     outcome: Option<&JobOutcome>,
     is_over: impl Fn(&JobPod) -> bool,
 ) -> Vec<&'a JobPod> {
-    let noted = status.uncounted_terminated_pods.get_or_insert_default();
-    let known = noted.succeeded.iter().chain(&noted.failed).flatten().cloned().collect::<HashSet<_>>();
+    let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
+    let known =
+        uncounted.succeeded.iter().chain(&uncounted.failed).flatten().cloned().collect::<HashSet<_>>();
     let (mut succeeded, mut failed) = (Vec::new(), Vec::new());
     let mut released = Vec::new();
     let is_failing = outcome.is_some_and(|outcome| !outcome.is_success);
@@ -77,7 +78,7 @@ pub fn note<'a>(
         !is_indexed(spec) || pod.index.is_some_and(|index| index < spec.completions.unwrap_or(0))
     };
     for pod in pods.iter().filter(|pod| pod.is_tracked && is_over(pod)) {
-        if released.len() >= NOTED_AT_ONCE {
+        if released.len() >= RECORDED_AT_ONCE {
             break;
         }
         released.push(pod);
@@ -93,10 +94,10 @@ pub fn note<'a>(
         }
     }
     if !succeeded.is_empty() {
-        noted.succeeded.get_or_insert_default().extend(succeeded);
+        uncounted.succeeded.get_or_insert_default().extend(succeeded);
     }
     if !failed.is_empty() {
-        noted.failed.get_or_insert_default().extend(failed);
+        uncounted.failed.get_or_insert_default().extend(failed);
     }
     released
 }
@@ -126,7 +127,7 @@ pub fn announce(status: &mut JobStatus, outcome: &JobOutcome, is_last: bool, now
 
 /// Updates the condition `Suspended` and the start time, which a suspended job does not have. Returns an
 /// event if the condition changed.
-pub fn suspend(status: &mut JobStatus, spec: &JobSpec, now: Timestamp) -> Option<Note> {
+pub fn suspend(status: &mut JobStatus, spec: &JobSpec, now: Timestamp) -> Option<Event> {
     let is_suspended = spec.suspend == Some(true);
     if condition::is_true(status.conditions.as_ref(), "Suspended") == is_suspended {
         return None;
@@ -135,7 +136,7 @@ pub fn suspend(status: &mut JobStatus, spec: &JobSpec, now: Timestamp) -> Option
     let [reason, message] =
         if is_suspended { ["JobSuspended", "Job suspended"] } else { ["JobResumed", "Job resumed"] };
     set(status, "Suspended", is_suspended, reason, message, now);
-    Some(Note::normal(if is_suspended { "Suspended" } else { "Resumed" }, message))
+    Some(Event::normal(if is_suspended { "Suspended" } else { "Resumed" }, message))
 }
 
 /// The patch that marks a job as finished, relative to the status `last` that was written just before.

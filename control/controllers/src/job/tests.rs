@@ -18,7 +18,7 @@ use naru_model::{
 };
 use naru_store::{Entry, Key};
 
-use super::{FinalizerCleanup, Jobs, end_of, pods::TRACKING};
+use super::{FinalizerCleanup, Jobs, finished_condition, pods::TRACKING};
 use crate::{
     framework::{Change, Controller, Plan, Typed, key_of},
     testing::{SimulatedCluster, named, pod, selector, template},
@@ -78,7 +78,7 @@ fn active(cluster: &SimulatedCluster) -> Vec<Arc<Pod>> {
 }
 
 /// Simulates the kubelet: the pod's container exits now with this code.
-fn end(cluster: &mut SimulatedCluster, pod: &str, code: i32) {
+fn finish(cluster: &mut SimulatedCluster, pod: &str, code: i32) {
     let now = cluster.now;
     cluster.report::<Pod>("default", pod, |pod| {
         let terminated =
@@ -92,9 +92,9 @@ fn end(cluster: &mut SimulatedCluster, pod: &str, code: i32) {
     });
 }
 
-fn end_all(cluster: &mut SimulatedCluster, code: i32) {
+fn finish_all(cluster: &mut SimulatedCluster, code: i32) {
     for pod in active(cluster) {
-        end(cluster, pod.name(), code);
+        finish(cluster, pod.name(), code);
     }
 }
 
@@ -120,7 +120,7 @@ fn is_tracked(pod: &Pod) -> bool {
 #[test]
 fn a_job_runs_its_pods_until_enough_succeeded() {
     let mut cluster = cluster(Some(3), 2, |_| ());
-    let plan = cluster.look(&jobs(), &key());
+    let plan = cluster.reconcile(&jobs(), &key());
     assert_eq!(plan.writes().count(), 3, "two pods and one status");
     let pods = cluster.list::<Pod>();
     assert!(pods.iter().all(|pod| is_tracked(pod) && pod.name().starts_with("count-")));
@@ -131,13 +131,13 @@ fn a_job_runs_its_pods_until_enough_succeeded() {
     cluster.make_all_ready();
     settle(&mut cluster);
     assert_eq!((status(&cluster).ready, status(&cluster).terminating), (Some(2), Some(0)));
-    end_all(&mut cluster, 0);
+    finish_all(&mut cluster, 0);
     settle(&mut cluster);
     assert_eq!(counts(&cluster), (1, 2, 0), "one is missing");
     assert!(conditions(&cluster).is_empty());
 
     cluster.advance(5);
-    end_all(&mut cluster, 0);
+    finish_all(&mut cluster, 0);
     settle(&mut cluster);
     assert_eq!(counts(&cluster), (0, 3, 0));
     assert_eq!(
@@ -154,7 +154,7 @@ fn an_interrupted_plan_neither_loses_nor_double_counts_pods() {
     for cut in 0..12 {
         let mut cluster = cluster(Some(2), 2, |_| ());
         settle(&mut cluster);
-        end_all(&mut cluster, 0);
+        finish_all(&mut cluster, 0);
         carry_out_some(&mut cluster, cut);
         // Finished pods without a finalizer may be deleted at any time.
         for pod in cluster.list::<Pod>() {
@@ -163,7 +163,7 @@ fn an_interrupted_plan_neither_loses_nor_double_counts_pods() {
         settle(&mut cluster);
         assert_eq!(counts(&cluster), (0, 2, 0), "cut off after {cut} writes");
         assert_eq!(cluster.list::<Pod>().len(), 0);
-        assert!(end_of(&cluster.get::<Job>("default", "count")).is_some());
+        assert!(finished_condition(&cluster.get::<Job>("default", "count")).is_some());
     }
 }
 
@@ -172,11 +172,11 @@ fn a_job_without_completions_is_complete_after_one_success_and_no_active_pods() 
     let mut cluster = cluster(None, 3, |_| ());
     settle(&mut cluster);
     let pods = active(&cluster);
-    end(&mut cluster, pods[0].name(), 0);
+    finish(&mut cluster, pods[0].name(), 0);
     settle(&mut cluster);
     assert_eq!(counts(&cluster), (2, 1, 0), "the others may end their work");
-    end(&mut cluster, pods[1].name(), 1);
-    end(&mut cluster, pods[2].name(), 0);
+    finish(&mut cluster, pods[1].name(), 1);
+    finish(&mut cluster, pods[2].name(), 0);
     settle(&mut cluster);
     assert_eq!(counts(&cluster), (0, 2, 1));
     assert!(conditions(&cluster).contains(&"Complete CompletionsReached".into()));
@@ -187,7 +187,7 @@ fn each_failure_doubles_the_delay_of_the_next_pod() {
     let mut cluster = cluster(Some(1), 1, |_| ());
     settle(&mut cluster);
     for wait in [10, 20, 40] {
-        end_all(&mut cluster, 1);
+        finish_all(&mut cluster, 1);
         cluster.advance(1);
         settle(&mut cluster);
         assert_eq!(active(&cluster).len(), 0);
@@ -202,13 +202,13 @@ fn each_failure_doubles_the_delay_of_the_next_pod() {
 
 #[test]
 fn the_backoff_after_a_failure_remains_when_the_failed_pod_is_deleted() {
-    for has_ended in [true, false] {
+    for has_finished in [true, false] {
         let jobs = jobs();
         let mut cluster = cluster(Some(1), 1, |_| ());
         cluster.settle(&jobs, &key());
         let pod = key_of::<Pod>("default", active(&cluster)[0].name());
-        if has_ended {
-            end(&mut cluster, pod.name(), 1);
+        if has_finished {
+            finish(&mut cluster, pod.name(), 1);
             cluster.settle(&jobs, &key());
         }
         cluster.delete(&pod, &Default::default());
@@ -301,14 +301,14 @@ fn a_pod_that_no_longer_matches_can_be_deleted() {
 #[test]
 fn jobs_with_another_managed_by_are_ignored() {
     let mut cluster = cluster(Some(1), 1, |spec| spec.managed_by = Some("acme.io/jobs".into()));
-    assert!(cluster.look(&jobs(), &key()).is_nothing());
+    assert!(cluster.reconcile(&jobs(), &key()).is_nothing());
 }
 
 #[test]
 fn the_pod_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
     for (policy, expected) in [("TerminatingOrFailed", 1), ("Failed", 0)] {
         let mut cluster = cluster(Some(1), 1, |spec| spec.pod_replacement_policy = Some(policy.into()));
-        cluster.pods_end_slowly = true;
+        cluster.pods_terminate_slowly = true;
         settle(&mut cluster);
         let name = active(&cluster)[0].name().to_owned();
         cluster.delete(&key_of::<Pod>("default", &name), &Default::default());
@@ -316,7 +316,7 @@ fn the_pod_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
         settle(&mut cluster);
         assert_eq!(active(&cluster).len(), expected, "{policy}");
         assert_eq!(status(&cluster).terminating, Some(1));
-        end(&mut cluster, &name, 1);
+        finish(&mut cluster, &name, 1);
         cluster.advance(10);
         settle(&mut cluster);
         assert_eq!((active(&cluster).len(), status(&cluster).failed), (1, Some(1)), "{policy}");
@@ -326,14 +326,14 @@ fn the_pod_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
 #[test]
 fn pods_that_cannot_be_created_are_not_reported_as_active() {
     let mut cluster = cluster(Some(1), 1, |_| ());
-    let refusal = "pods \"count-\" is forbidden: exceeded quota";
+    let rejection = "pods \"count-\" is forbidden: exceeded quota";
     for _ in 0..2 {
-        cluster.create_failures.push_back(refusal.into());
-        cluster.look(&jobs(), &key());
+        cluster.create_failures.push_back(rejection.into());
+        cluster.reconcile(&jobs(), &key());
         assert_eq!(counts(&cluster), (0, 0, 0));
     }
     assert!(status(&cluster).start_time.is_some(), "it says what it can");
-    assert!(cluster.events.contains(&("FailedCreate".into(), format!("Error creating: {refusal}"))));
+    assert!(cluster.events.contains(&("FailedCreate".into(), format!("Error creating: {rejection}"))));
     let again = cluster.plan(&jobs(), &key()).again;
     assert_eq!(again, Some(Duration::from_mins(1)), "it does not wait for ever longer");
     settle(&mut cluster);
@@ -345,9 +345,9 @@ fn pods_of_a_deleted_job_lose_their_job_finalizer() {
     let mut cluster = cluster(Some(1), 1, |_| ());
     settle(&mut cluster);
     let pod = key_of::<Pod>("default", active(&cluster)[0].name());
-    assert!(cluster.look(&FinalizerCleanup, &pod).is_nothing(), "its job counts it");
+    assert!(cluster.reconcile(&FinalizerCleanup, &pod).is_nothing(), "its job counts it");
     cluster.cache.remove(&key(), cluster.now);
-    cluster.look(&FinalizerCleanup, &pod);
+    cluster.reconcile(&FinalizerCleanup, &pod);
     assert!(!is_tracked(&cluster.get::<Pod>("default", pod.name())));
 }
 
@@ -370,23 +370,23 @@ fn pods_of_other_controllers_and_adoptable_pods_keep_the_job_finalizer() {
         (tracked("foreign", "nothing", Some("batch.volcano.sh/v1alpha1")), true),
     ] {
         let name = cluster.add(pod).name().to_owned();
-        cluster.look(&FinalizerCleanup, &key_of::<Pod>("default", &name));
+        cluster.reconcile(&FinalizerCleanup, &key_of::<Pod>("default", &name));
         assert_eq!(is_tracked(&cluster.get::<Pod>("default", &name)), is_kept, "{name}");
     }
 }
 
 #[test]
-fn a_thousand_pods_that_end_together_take_few_writes_of_the_status() {
+fn a_thousand_pods_that_finish_together_take_few_writes_of_the_status() {
     let mut cluster = cluster(Some(1000), 1000, |_| ());
     let is_status = |plan: &Plan| {
         let writes = plan.writes().map(|write| format!("{:?}", write.action));
         writes.filter(|action| action.starts_with("UpdateStatus") || action.contains("\"status\"")).count()
     };
     settle(&mut cluster);
-    end_all(&mut cluster, 0);
+    finish_all(&mut cluster, 0);
     let mut writes = 0;
     for _ in 0..10 {
-        writes += is_status(&cluster.look(&jobs(), &key()));
+        writes += is_status(&cluster.reconcile(&jobs(), &key()));
     }
     assert_eq!(counts(&cluster), (0, 1000, 0));
     assert!(writes <= 5, "{writes}");

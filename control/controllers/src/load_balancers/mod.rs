@@ -9,7 +9,7 @@
 //! when they request it. There is a single key for all Services, so addresses are assigned one after another, and the
 //! cache always has the previous ones.
 
-mod machines; // The nodes' own addresses.
+mod hosts; // The nodes' own addresses.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -27,7 +27,7 @@ use serde_json::json;
 
 use super::{
     common::{is_deleting, reference, tell},
-    framework::{Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, decoded, key_of},
+    framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, decoded, key_of},
 };
 
 /// The load balancer class with which Services select this controller explicitly.
@@ -44,14 +44,14 @@ impl Controller for LoadBalancers {
         "service-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         // A deleted Service may free an address that another one requests.
         let is_balanced = |service: &Service| wants_balancer(service) || !addresses(service).is_empty();
         if change.is::<Service>()
             && change.states().filter_map(decoded::<Service>).any(|service| is_balanced(&service))
-            || self.cluster().is_some_and(|cluster| machines::are_changed(change, cluster, cache))
+            || self.cluster().is_some_and(|cluster| hosts::are_changed(change, cluster, cache))
         {
-            look(Key::new("services", "", ""));
+            enqueue(Key::new("services", "", ""));
         }
     }
 
@@ -61,8 +61,8 @@ impl Controller for LoadBalancers {
         for service in &services {
             taken.add(service, &addresses(service));
         }
-        let on_machines = self.cluster().map(|cluster| machines::share(&services, cluster, view.cache));
-        let mut on_machines = on_machines.unwrap_or_default();
+        let on_hosts = self.cluster().map(|cluster| hosts::share(&services, cluster, view.cache));
+        let mut on_hosts = on_hosts.unwrap_or_default();
         let mut plan = Plan::nothing();
         let (mut announcements, mut writes) = (Vec::new(), Vec::new());
         for service in services.iter().filter(|service| !is_deleting(&***service)) {
@@ -72,19 +72,19 @@ impl Controller for LoadBalancers {
                 if is_changed && !has.is_empty() {
                     announcements.push(tell(
                         &**service,
-                        Note::normal("DeletingLoadBalancer", "Deleting load balancer"),
+                        Event::normal("DeletingLoadBalancer", "Deleting load balancer"),
                     ));
                     writes.push(assign(service, &[], "DeletedLoadBalancer", "Deleted load balancer"));
                 }
                 continue;
             }
-            let chosen = match on_machines.remove(service.uid()) {
+            let chosen = match on_hosts.remove(service.uid()) {
                 Some(Ok(addresses)) => Ok(addresses),
-                Some(Err(why)) if asked_address(service).is_some() => Err(why),
+                Some(Err(why)) if requested_address(service).is_some() => Err(why),
                 Some(Err(why)) => {
                     let message =
-                        format!("{why}; this Service gets an address that only the cluster's machines reach");
-                    announcements.push(tell(&**service, Note::warning("NodeAddressesUnavailable", message)));
+                        format!("{why}; this Service gets an address that only the cluster's hosts reach");
+                    announcements.push(tell(&**service, Event::warning("NodeAddressesUnavailable", message)));
                     self.choose(service, &has, &taken)
                 }
                 None => self.choose(service, &has, &taken),
@@ -95,16 +95,16 @@ impl Controller for LoadBalancers {
                     taken.add(service, &chosen);
                     announcements.push(tell(
                         &**service,
-                        Note::normal("EnsuringLoadBalancer", "Ensuring load balancer"),
+                        Event::normal("EnsuringLoadBalancer", "Ensuring load balancer"),
                     ));
                     writes.push(assign(service, &chosen, "EnsuredLoadBalancer", "Ensured load balancer"));
                 }
                 Err(why) => {
                     let message =
                         format!("Error syncing load balancer: failed to ensure load balancer: {why}");
-                    announcements.push(tell(&**service, Note::warning("SyncLoadBalancerFailed", message)));
+                    announcements.push(tell(&**service, Event::warning("SyncLoadBalancerFailed", message)));
                     // Another Service may have these ports of the nodes now.
-                    if self.cluster().is_some_and(|cluster| machines::has_address(service, cluster)) {
+                    if self.cluster().is_some_and(|cluster| hosts::has_address(service, cluster)) {
                         writes.push(assign(service, &[], "DeletedLoadBalancer", "Deleted load balancer"));
                     }
                 }
@@ -128,15 +128,15 @@ impl LoadBalancers {
 
     /// The addresses that the Service should have, one for each of its IP families: those that it has, if they fit.
     fn choose(&self, service: &Service, has: &[IpAddr], taken: &Taken) -> Result<Vec<IpAddr>, String> {
-        let is_free = |address: &Ipv4Addr| taken.has_room(*address, service);
+        let is_free = |address: &Ipv4Addr| taken.has_capacity(*address, service);
         let spec = service.spec.as_ref();
-        let address = if let Some(asked) = asked_address(service) {
-            let own = asked.parse::<Ipv4Addr>().ok().filter(|address| self.range.contains(address));
+        let address = if let Some(requested) = requested_address(service) {
+            let own = requested.parse::<Ipv4Addr>().ok().filter(|address| self.range.contains(address));
             let own =
-                own.ok_or_else(|| format!("loadBalancerIP {asked} is not in the range {}", self.range))?;
+                own.ok_or_else(|| format!("loadBalancerIP {requested} is not in the range {}", self.range))?;
             Some(own)
                 .filter(is_free)
-                .ok_or_else(|| format!("another Service has its port of the loadBalancerIP {asked}"))?
+                .ok_or_else(|| format!("another Service has its port of the loadBalancerIP {requested}"))?
         } else {
             let mut own = has.iter().filter_map(|address| loopback::ipv4(*address));
             let kept = own.find(|address| self.range.contains(address)).filter(is_free);
@@ -179,7 +179,7 @@ impl Taken {
     }
 
     /// Whether no other Service uses any of this Service's ports on the address.
-    fn has_room(&self, address: Ipv4Addr, service: &Service) -> bool {
+    fn has_capacity(&self, address: Ipv4Addr, service: &Service) -> bool {
         let own = ports(service);
         let mut others = self.0.get(&address).into_iter().flatten();
         others.all(|(uid, ports)| uid == service.uid() || ports.is_disjoint(&own))
@@ -191,8 +191,8 @@ fn ports(service: &Service) -> Ports {
     ports.map(|port| (port.protocol.clone().unwrap_or_else(|| "TCP".into()), port.port)).collect()
 }
 
-fn asked_address(service: &Service) -> Option<&str> {
-    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|asked| !asked.is_empty())
+fn requested_address(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|requested| !requested.is_empty())
 }
 
 /// Whether the Service needs an address from this controller.
@@ -215,7 +215,7 @@ fn assign(service: &Service, addresses: &[IpAddr], reason: &'static str, message
     let patch =
         json!({ "metadata": { "uid": service.uid() }, "status": { "loadBalancer": { "ingress": ingress } } });
     let key = key_of::<Service>(service.namespace(), service.name());
-    let success = Some(Note::normal(reason, message));
+    let success = Some(Event::normal(reason, message));
     Write::merge_patch(key, "status", patch).reported(Report {
         about: reference(service),
         success,
@@ -237,17 +237,17 @@ mod tests {
         });
         service["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         cluster.add::<Service>(serde_json::from_value(service).expect("a Service"));
-        look(cluster);
+        reconcile(cluster);
     }
 
-    fn look(cluster: &mut SimulatedCluster) {
-        look_with_range(cluster, "127.4.128.0/30");
+    fn reconcile(cluster: &mut SimulatedCluster) {
+        reconcile_with_range(cluster, "127.4.128.0/30");
     }
 
-    fn look_with_range(cluster: &mut SimulatedCluster, range: &str) {
+    fn reconcile_with_range(cluster: &mut SimulatedCluster, range: &str) {
         let range = range.parse().unwrap();
         for _ in 0..3 {
-            cluster.look(&LoadBalancers { range }, &Key::new("services", "", ""));
+            cluster.reconcile(&LoadBalancers { range }, &Key::new("services", "", ""));
         }
     }
 
@@ -275,7 +275,7 @@ mod tests {
         cluster.edit::<Service>("shop", "any", |service| {
             service.spec.as_mut().unwrap().type_ = Some("ClusterIP".into());
         });
-        look(&mut cluster);
+        reconcile(&mut cluster);
         assert_eq!(["any", "late"].map(|name| address(&cluster, name)), ["", "127.4.128.2"]);
     }
 
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(reason, "SyncLoadBalancerFailed");
         assert!(message.ends_with("the range 127.4.128.0/30 has no IPv6 addresses"), "{message}");
 
-        look_with_range(&mut cluster, "10.4.128.0/30");
+        reconcile_with_range(&mut cluster, "10.4.128.0/30");
         let all = ["one", "two"].map(|name| address(&cluster, name));
         assert_eq!(all, ["fd6e:6172:7500::a04:8001", "fd6e:6172:7500::a04:8002"]);
     }

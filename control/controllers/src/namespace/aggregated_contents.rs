@@ -15,8 +15,8 @@ use k8s_openapi::{
     kube_aggregator::pkg::apis::apiregistration::v1::APIService,
 };
 
-use crate::framework::{Cache, Errand};
-use naru_apimachinery::other_servers::{Found, OtherServers};
+use crate::framework::{Cache, Effect};
+use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
 
 /// The time for which a result is used.
 pub(super) const FRESH: SignedDuration = SignedDuration::from_secs(5);
@@ -43,7 +43,7 @@ struct Seen {
     at: Timestamp,
     /// The API versions at the time of the request.
     versions: Versions,
-    found: Found,
+    found: RemainingContent,
 }
 
 /// The results for all namespaces, by uid.
@@ -60,7 +60,7 @@ impl AggregatedContents {
     }
 
     /// A recent result, if the API versions have not changed since.
-    pub fn known(&self, uid: &str, versions: &Versions, now: Timestamp) -> Option<Found> {
+    pub fn known(&self, uid: &str, versions: &Versions, now: Timestamp) -> Option<RemainingContent> {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let is_fresh = |seen: &&Seen| now.duration_since(seen.at) < FRESH && seen.versions == *versions;
         seen.get(uid).filter(is_fresh).map(|seen| seen.found.clone())
@@ -88,7 +88,7 @@ impl fmt::Debug for DeleteAggregatedContents {
     }
 }
 
-impl Errand for DeleteAggregatedContents {
+impl Effect for DeleteAggregatedContents {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let available = self.versions.iter().filter(|(_, is_available)| **is_available);

@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Namespace, NamespaceCondition},
     jiff::Timestamp,
 };
-use naru_apimachinery::other_servers::Found;
+use naru_apimachinery::other_servers::RemainingContent;
 use naru_model::condition;
 
 use super::Remains;
@@ -16,7 +16,7 @@ use crate::framework::Write;
 pub fn report(
     namespace: &Namespace,
     remains: &[Remains<'_>],
-    found: &Found,
+    found: &RemainingContent,
     now: Timestamp,
 ) -> Option<Write> {
     let mut namespace = namespace.clone();
@@ -71,7 +71,7 @@ fn without_counts(condition: &NamespaceCondition) -> impl Iterator<Item = &str> 
     words.filter(|word| word.parse::<u64>().is_err())
 }
 
-fn undiscovered(found: &Found) -> Option<String> {
+fn undiscovered(found: &RemainingContent) -> Option<String> {
     let failing = &found.undiscovered;
     let each: Vec<String> =
         failing.iter().map(|version| format!("{version}: stale GroupVersion discovery: {version}")).collect();
@@ -84,14 +84,14 @@ fn undiscovered(found: &Found) -> Option<String> {
     })
 }
 
-fn undeleted(found: &Found) -> Option<String> {
+fn undeleted(found: &RemainingContent) -> Option<String> {
     let mut why = found.failures.clone();
     why.sort();
     let (count, why) = (why.len(), why.join(", "));
     (count > 0).then(|| format!("Failed to delete all resource types, {count} remaining: {why}"))
 }
 
-fn content(remains: &[Remains<'_>], found: &Found) -> Option<String> {
+fn content(remains: &[Remains<'_>], found: &RemainingContent) -> Option<String> {
     let here = remains.iter().map(|remains| (remains.resource, remains.entries.len()));
     let there = found.remaining.iter().map(|(resource, count)| (resource.as_str(), *count));
     let mut counts: Vec<String> = here
@@ -107,7 +107,7 @@ fn content(remains: &[Remains<'_>], found: &Found) -> Option<String> {
 }
 
 /// The finalizers that keep objects, each with the number of objects.
-fn held_by_finalizers(remains: &[Remains<'_>], found: &Found) -> Option<String> {
+fn held_by_finalizers(remains: &[Remains<'_>], found: &RemainingContent) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> =
         found.finalizers.iter().map(|(finalizer, count)| (finalizer.as_str(), *count)).collect();
     let ending = remains.iter().flat_map(|remains| &remains.entries);

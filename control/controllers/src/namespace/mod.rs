@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::{
     api::core::v1::Namespace, jiff::Timestamp, kube_aggregator::pkg::apis::apiregistration::v1::APIService,
 };
-use naru_apimachinery::other_servers::{Found, OtherServers};
+use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
 use naru_model::{Delete, Object};
 use naru_store::{Entry, Key};
 use serde_json::json;
@@ -53,33 +53,35 @@ impl Namespaces {
         view: &ClusterView<'_>,
         is_due: bool,
         plan: &mut Plan,
-    ) -> Option<Found> {
+    ) -> Option<RemainingContent> {
         let (Some(aggregated), versions) = (&self.aggregated, aggregated_contents::versions(view.cache))
         else {
-            return Some(Found::default());
+            return Some(RemainingContent::default());
         };
         let undiscovered = versions.iter().filter(|(_, is_available)| !**is_available);
-        let mut found =
-            Found { undiscovered: undiscovered.map(|(name, _)| name.clone()).collect(), ..Found::default() };
+        let mut found = RemainingContent {
+            undiscovered: undiscovered.map(|(name, _)| name.clone()).collect(),
+            ..RemainingContent::default()
+        };
         if versions.is_empty() || !is_due {
             return Some(found);
         }
         let Some(told) = aggregated.known(namespace.uid(), &versions, view.now) else {
-            plan.then([Write::errand(DeleteAggregatedContents {
+            plan.then([Write::effect(DeleteAggregatedContents {
                 aggregated: aggregated.clone(),
                 namespace: namespace.name().into(),
                 uid: namespace.uid().into(),
                 versions,
             })]);
-            plan.look_again(Duration::ZERO);
+            plan.requeue_after(Duration::ZERO);
             return None;
         };
         found.undiscovered.extend(told.undiscovered);
         if !(found.undiscovered.is_empty() && told.failures.is_empty() && told.remaining.is_empty()) {
             // Other servers do not announce changes, so check again.
-            plan.look_again(aggregated_contents::FRESH.unsigned_abs());
+            plan.requeue_after(aggregated_contents::FRESH.unsigned_abs());
         }
-        Some(Found { undiscovered: found.undiscovered, ..told })
+        Some(RemainingContent { undiscovered: found.undiscovered, ..told })
     }
 }
 
@@ -90,11 +92,11 @@ impl Reconciler for Namespaces {
         "namespace-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<APIService>() && self.aggregated.is_some() {
             let namespaces = cache.entries(&resource_of::<Namespace>(), None);
             let ending = namespaces.filter(|entry| entry.meta.deletion_timestamp.is_some());
-            return ending.for_each(|entry| look(entry.key.clone()));
+            return ending.for_each(|entry| enqueue(entry.key.clone()));
         }
         if change.is::<Namespace>() && change.is_deleted {
             if let Some(aggregated) = &self.aggregated {
@@ -108,7 +110,7 @@ impl Reconciler for Namespaces {
         }
         let key = key_of::<Namespace>("", namespace);
         if cache.entry(&key).is_some_and(|entry| entry.meta.deletion_timestamp.is_some()) {
-            look(key);
+            enqueue(key);
         }
     }
 
@@ -141,7 +143,7 @@ impl Reconciler for Namespaces {
         plan.then(entries.filter(|entry| entry.meta.deletion_timestamp.is_none()).map(|entry| delete(entry)));
         plan.stages.extend(later.stages);
         if let Some(again) = later.again {
-            plan.look_again(again);
+            plan.requeue_after(again);
         }
         plan
     }

@@ -13,7 +13,7 @@ use naru_model::condition;
 use naru_store::Key;
 use serde_json::json;
 
-use super::{AggregatedContents, Found, Namespaces, OtherServers};
+use super::{AggregatedContents, Namespaces, OtherServers, RemainingContent};
 use crate::{
     framework::{Typed, key_of},
     testing::{SimulatedCluster, named, pod},
@@ -26,14 +26,14 @@ fn controller() -> Typed<Namespaces> {
 /// A simulated API server for carts, with the number of requests so far and its response.
 #[derive(Default)]
 struct Shop {
-    asked: Mutex<Vec<Vec<String>>>,
-    found: Mutex<Found>,
+    received: Mutex<Vec<Vec<String>>>,
+    found: Mutex<RemainingContent>,
 }
 
 impl OtherServers for Shop {
-    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, Found> {
+    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, RemainingContent> {
         assert_eq!(namespace, "default");
-        self.asked.lock().unwrap().push(versions.to_vec());
+        self.received.lock().unwrap().push(versions.to_vec());
         Box::pin(async { self.found.lock().unwrap().clone() })
     }
 }
@@ -63,7 +63,7 @@ fn key() -> Key {
 
 /// The namespace `default`, which is being deleted, with a pod and a ConfigMap.
 fn cluster() -> SimulatedCluster {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     cluster.add(Namespace {
         metadata: ObjectMeta { name: Some("default".into()), ..Default::default() },
         spec: Some(NamespaceSpec { finalizers: Some(vec!["kubernetes".into()]) }),
@@ -148,7 +148,7 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     let controller = controller_beside(&shop);
     let mut cluster = cluster();
     cluster.add(api_service("True"));
-    *shop.found.lock().unwrap() = Found {
+    *shop.found.lock().unwrap() = RemainingContent {
         undiscovered: Default::default(),
         failures: vec!["carts are locked".into()],
         remaining: BTreeMap::from([("carts.shop.example.com".into(), 2)]),
@@ -156,10 +156,10 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     };
     // While there are pods, the other server is not queried.
     cluster.settle(&controller, &key());
-    assert!(shop.asked.lock().unwrap().is_empty());
+    assert!(shop.received.lock().unwrap().is_empty());
     cluster.finish_pods();
     cluster.settle(&controller, &key());
-    assert_eq!(*shop.asked.lock().unwrap(), [["shop.example.com/v1".to_owned()]]);
+    assert_eq!(*shop.received.lock().unwrap(), [["shop.example.com/v1".to_owned()]]);
     let told = |cluster: &SimulatedCluster, kind| complaint(cluster, kind).1;
     assert_eq!(
         complaint(&cluster, "NamespaceDeletionContentFailure"),
@@ -178,12 +178,12 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     );
     // It is queried again when the result is old, not earlier.
     assert!(cluster.plan(&controller, &key()).again.is_some_and(|again| !again.is_zero()));
-    *shop.found.lock().unwrap() = Found::default();
+    *shop.found.lock().unwrap() = RemainingContent::default();
     cluster.settle(&controller, &key());
     assert!(cluster.find::<Namespace>("", "default").is_some());
     cluster.advance(6);
-    let again = cluster.look(&controller, &key()).again;
-    assert_eq!((again, shop.asked.lock().unwrap().len()), (Some(std::time::Duration::ZERO), 2));
+    let again = cluster.reconcile(&controller, &key()).again;
+    assert_eq!((again, shop.received.lock().unwrap().len()), (Some(std::time::Duration::ZERO), 2));
     cluster.now = SimulatedCluster::default().now;
     cluster.settle(&controller, &key());
     assert!(cluster.find::<Namespace>("", "default").is_none());
@@ -211,7 +211,7 @@ fn failed_discovery_of_an_aggregated_api_server_keeps_namespaces_terminating() {
         )
     );
     assert!(cluster.find::<ConfigMap>("default", "prices").is_none());
-    assert_eq!(*shop.asked.lock().unwrap(), [Vec::<String>::new()]);
+    assert_eq!(*shop.received.lock().unwrap(), [Vec::<String>::new()]);
     // When the server is available again, it is queried at once.
     cluster.report::<APIService>("", "v1.shop.example.com", |service| {
         service.status = api_service("True").status;

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     common::{is_deleting, reference, until},
-    framework::{Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, brief, decoded, key_of},
+    framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, brief, decoded, key_of},
 };
 
 /// Evicts pods because of taints. The key is a pod.
@@ -24,7 +24,7 @@ impl Controller for TaintEviction {
         "taint-eviction-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is_deleted {
             return;
         }
@@ -32,13 +32,13 @@ impl Controller for TaintEviction {
             let taints = |entry: &Arc<Entry>| decoded::<Node>(entry).map(|node| no_execute(&node));
             let now = taints(change.entry).unwrap_or_default();
             if now != change.previous.and_then(taints).unwrap_or_default() {
-                cache.pods_on_node(change.entry.key.name()).for_each(|pod| look(pod.key.clone()));
+                cache.pods_on_node(change.entry.key.name()).for_each(|pod| enqueue(pod.key.clone()));
             }
         } else if change.is::<Pod>() {
             // Most nodes have no such taints, so there is nothing to do.
             let node = brief(change.entry).and_then(|pod| cache.get::<Node>("", pod.node_name.as_deref()?));
             if node.is_some_and(|node| !no_execute(&node).is_empty()) {
-                look(change.entry.key.clone());
+                enqueue(change.entry.key.clone());
             }
         }
     }
@@ -55,7 +55,7 @@ impl Controller for TaintEviction {
         }
         match tolerated_until(&taints, &pod) {
             Tolerance::Endless => (),
-            Tolerance::Until(end) if end > view.now => plan.look_again(until(end, view.now)),
+            Tolerance::Until(end) if end > view.now => plan.requeue_after(until(end, view.now)),
             Tolerance::Until(_) | Tolerance::None => evict(&pod, view.now, &mut plan),
         }
         plan
@@ -74,7 +74,7 @@ fn evict(pod: &Pod, now: Timestamp, plan: &mut Plan) {
     plan.then([disruption(pod, "DeletionByTaintManager", message, now)]);
     plan.then([Write::delete(pod).reported(Report {
         about: reference(pod),
-        success: Some(Note::normal("TaintManagerEviction", format!("Marking for deletion Pod {name}"))),
+        success: Some(Event::normal("TaintManagerEviction", format!("Marking for deletion Pod {name}"))),
         failure: None,
     })]);
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     common::{is_deleting, reference},
-    framework::{Action, Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, key_of},
+    framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, key_of},
 };
 
 /// Sets `spec.podCIDR` of nodes.
@@ -29,12 +29,12 @@ impl Controller for NodeIpam {
         "node-ipam-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, _cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         // A deleted node may free a range that another one needs.
         if change.is::<Node>()
             && (change.is_deleted || change.previous.is_none() || change.entry_lacks_range())
         {
-            look(Key::new("nodes", "", ""));
+            enqueue(Key::new("nodes", "", ""));
         }
     }
 
@@ -89,7 +89,7 @@ fn complain(node: &Node, prefix: u8) -> Write {
          the servers with a larger --node-cidr-mask-size to divide its range",
         node.name()
     );
-    let success = Some(Note::warning("CIDRNotAvailable", message));
+    let success = Some(Event::warning("CIDRNotAvailable", message));
     Write::from(Action::Tell).reported(Report { about: reference(node), success, failure: None })
 }
 

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{condition, ready_status};
 use crate::{
     common::{is_deleting, reference, until},
-    framework::{Cache, ClusterView, Note, Plan, Reconciler, Report, Write, decoded, key_of},
+    framework::{Cache, ClusterView, Event, Plan, Reconciler, Report, Write, decoded, key_of},
 };
 
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -55,14 +55,14 @@ impl Reconciler for NodeLifecycle {
         let heard = view.cache.heartbeat(node.name()).unwrap_or(view.now);
         let deadline = heard + k8s_openapi::jiff::SignedDuration::try_from(grace).unwrap_or_default();
         if view.now < deadline {
-            plan.look_again(until(deadline, view.now));
+            plan.requeue_after(until(deadline, view.now));
         } else if let Some(write) = mark_unknown(node, view.now) {
             // The taints depend on the conditions, so they follow in the next reconcile.
             plan.then([write]);
             return plan;
         }
         if ready_status(node) != "True" {
-            plan.look_again(MONITOR_PERIOD); // Its taints also depend on the state of the other nodes.
+            plan.requeue_after(MONITOR_PERIOD); // Its taints also depend on the state of the other nodes.
         }
         if ready_status(node) == "Unknown" {
             plan.then(
@@ -101,8 +101,8 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Option<Write> {
         }
         is_changed = true;
     }
-    let note = Note::normal("NodeNotReady", format!("Node {} status is now: NodeNotReady", node.name()));
-    let report = Report { about: reference(&node), success: was_ready.then_some(note), failure: None };
+    let event = Event::normal("NodeNotReady", format!("Node {} status is now: NodeNotReady", node.name()));
+    let report = Report { about: reference(&node), success: was_ready.then_some(event), failure: None };
     is_changed.then(|| Write::update_status(node).reported(report))
 }
 
@@ -174,7 +174,7 @@ fn mark_not_ready(pod: &Pod, now: Timestamp) -> Write {
     let key = key_of::<Pod>(pod.namespace(), pod.name());
     Write::strategic_status_patch(key, patch).reported(Report {
         about: reference(pod),
-        success: Some(Note::warning("NodeNotReady", "Node is not ready")),
+        success: Some(Event::warning("NodeNotReady", "Node is not ready")),
         failure: None,
     })
 }

@@ -29,19 +29,19 @@ impl Controller for PodGc {
         "pod-garbage-collector"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Node>() {
             let is_out_of_service =
                 decoded::<Node>(change.entry).is_some_and(|node| is_out_of_service(&node));
             if change.is_deleted || is_out_of_service {
-                cache.pods_on_node(change.entry.key.name()).for_each(|pod| look(pod.key.clone()));
+                cache.pods_on_node(change.entry.key.name()).for_each(|pod| enqueue(pod.key.clone()));
             }
         } else if change.is::<Pod>() && !change.is_deleted {
             let Some(pod) = brief(change.entry) else { return };
             let is_on_no_node =
                 pod.node_name.as_ref().is_some_and(|node| cache.entry(&key_of::<Node>("", node)).is_none());
             if is_on_no_node || change.entry.meta.deletion_timestamp.is_some() {
-                look(change.entry.key.clone());
+                enqueue(change.entry.key.clone());
             }
         }
     }
@@ -69,7 +69,7 @@ impl Controller for PodGc {
                 let missing_since = view.cache.missing_since(name).max(bound_since(&pod)).unwrap_or(view.now);
                 let deadline = missing_since + QUARANTINE;
                 if deadline > view.now {
-                    plan.look_again(until(deadline, view.now));
+                    plan.requeue_after(until(deadline, view.now));
                 } else if !is_deleting(&*pod) || is_unfinished(&pod) {
                     let reason =
                         disruption(&pod, "DeletionByPodGC", "PodGC: node no longer exists", view.now);

@@ -74,7 +74,7 @@ fn a_silent_node_becomes_unknown_after_the_grace_period_and_not_before() {
     add_node(&mut cluster, "amber");
     add_node(&mut cluster, "birch");
     cluster.advance(39);
-    let plan = cluster.look(&lifecycle(), &key("amber"));
+    let plan = cluster.reconcile(&lifecycle(), &key("amber"));
     assert!(plan.is_nothing());
     assert_eq!(plan.again, Some(Duration::from_secs(1)));
     cluster.advance(1);
@@ -219,7 +219,7 @@ fn pods_of_a_silent_node_become_unready_and_are_evicted_after_their_toleration()
     cluster.settle(&lifecycle(), &key("amber"));
     assert!(!naru_model::pod::is_ready(&cluster.get::<Pod>("default", "patient")));
     for name in ["patient", "endless", "strict"] {
-        cluster.look(&TaintEviction, &key_of::<Pod>("default", name));
+        cluster.reconcile(&TaintEviction, &key_of::<Pod>("default", name));
     }
     assert!(cluster.find::<Pod>("default", "strict").is_none());
     assert!(
@@ -230,23 +230,23 @@ fn pods_of_a_silent_node_become_unready_and_are_evicted_after_their_toleration()
     let plan = cluster.plan(&TaintEviction, &key_of::<Pod>("default", "patient"));
     assert_eq!((plan.is_nothing(), plan.again), (true, Some(Duration::from_mins(5))));
     cluster.advance(301);
-    cluster.look(&TaintEviction, &key_of::<Pod>("default", "patient"));
-    cluster.look(&TaintEviction, &key_of::<Pod>("default", "endless"));
+    cluster.reconcile(&TaintEviction, &key_of::<Pod>("default", "patient"));
+    cluster.reconcile(&TaintEviction, &key_of::<Pod>("default", "endless"));
     assert!(cluster.find::<Pod>("default", "patient").is_none());
     assert!(cluster.find::<Pod>("default", "endless").is_some());
 }
 
 #[test]
 fn pods_of_a_deleted_node_are_removed_after_a_quarantine() {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     add_node(&mut cluster, "amber");
     add_pod_on(&mut cluster, "web", "amber", None);
     cluster.advance(100);
     cluster.delete(&key("amber"), &Default::default());
     let pod = key_of::<Pod>("default", "web");
-    assert_eq!(cluster.look(&PodGc, &pod).again, Some(Duration::from_secs(40)));
+    assert_eq!(cluster.reconcile(&PodGc, &pod).again, Some(Duration::from_secs(40)));
     cluster.advance(40);
-    cluster.look(&PodGc, &pod);
+    cluster.reconcile(&PodGc, &pod);
     assert!(cluster.find::<Pod>("default", "web").is_none());
 }
 
@@ -260,9 +260,9 @@ fn a_pod_may_exist_before_its_node_object() {
     early.metadata.creation_timestamp = Some(Time(cluster.now));
     cluster.add(early);
     let pod = key_of::<Pod>("default", "early");
-    assert_eq!(cluster.look(&PodGc, &pod).again, Some(Duration::from_secs(40)));
+    assert_eq!(cluster.reconcile(&PodGc, &pod).again, Some(Duration::from_secs(40)));
     cluster.advance(40);
-    cluster.look(&PodGc, &pod);
+    cluster.reconcile(&PodGc, &pod);
     assert!(cluster.find::<Pod>("default", "early").is_none());
 }
 
@@ -293,14 +293,14 @@ fn every_node_gets_its_own_pod_range_without_overlaps() {
     for name in ["amber", "birch", "cedar", "dune"] {
         add_node(&mut cluster, name);
     }
-    cluster.look(&ipam, &all);
+    cluster.reconcile(&ipam, &all);
     assert_eq!(range(&cluster, "amber").as_deref(), Some("127.5.0.0/18"));
     assert_eq!(range(&cluster, "birch").as_deref(), Some("127.5.128.0/18"));
     assert_eq!(range(&cluster, "cedar").as_deref(), Some("127.5.192.0/18"));
     assert_eq!(range(&cluster, "dune"), None);
     assert!(cluster.events.iter().any(|(reason, _)| reason == "CIDRNotAvailable"));
     cluster.delete(&key("taken"), &Default::default());
-    cluster.look(&ipam, &all);
+    cluster.reconcile(&ipam, &all);
     assert_eq!(range(&cluster, "dune").as_deref(), Some("127.5.64.0/18"));
 }
 
@@ -313,7 +313,7 @@ fn a_deleted_unscheduled_pod_with_finalizers_becomes_failed() {
     cluster.add(held);
     let key = key_of::<Pod>("default", "held");
     cluster.delete(&key, &Default::default());
-    cluster.look(&PodGc, &key);
+    cluster.reconcile(&PodGc, &key);
     assert_eq!(naru_model::pod::phase(&cluster.get::<Pod>("default", "held")), "Failed");
     assert!(cluster.plan(&PodGc, &key).is_nothing(), "the rest is up to them");
 }

@@ -16,7 +16,7 @@ use naru_store::{Key, Meta};
 use super::{ranking, replicated::Replicated, status};
 use crate::{
     common::{is_deleting, reference},
-    framework::{Cache, Change, ClusterView, Member, Note, Plan, Reconciler, Report, Write},
+    framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write},
     members::{claim, concerned},
 };
 
@@ -39,9 +39,14 @@ impl<T: Replicated> Reconciler for Sets<T> {
         T::CONTROLLER
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() {
-            concerned::<T>(change, cache, |set, pod| matches_api(&set.spec().selector, &*pod.labels), look);
+            concerned::<T>(
+                change,
+                cache,
+                |set, pod| matches_api(&set.spec().selector, &*pod.labels),
+                enqueue,
+            );
         }
     }
 
@@ -75,8 +80,8 @@ fn manage<T: Replicated>(
     if active.len() < desired {
         let create = Write::create(new_pod(set, spec)).reported(Report {
             about: reference(set),
-            success: Some(Note::normal("SuccessfulCreate", "Created pod: {name}")),
-            failure: Some(Note::warning("FailedCreate", "Error creating: {error}")),
+            success: Some(Event::normal("SuccessfulCreate", "Created pod: {name}")),
+            failure: Some(Event::warning("FailedCreate", "Error creating: {error}")),
         });
         plan.then_slowly(std::iter::repeat_n(create, (desired - active.len()).min(BURST)));
     } else if active.len() > desired {
@@ -91,8 +96,8 @@ fn manage<T: Replicated>(
 fn delete<T: Replicated>(set: &T, pod: &Pod) -> Write {
     Write::delete(pod).reported(Report {
         about: reference(set),
-        success: Some(Note::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.name()))),
-        failure: Some(Note::warning("FailedDelete", "Error deleting: {error}")),
+        success: Some(Event::normal("SuccessfulDelete", format!("Deleted pod: {}", pod.name()))),
+        failure: Some(Event::warning("FailedDelete", "Error deleting: {error}")),
     })
 }
 

@@ -28,7 +28,7 @@ pub fn report<T: Replicated>(
     let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
     let waits = active.iter().filter_map(|pod| pod.brief.available_in(min_ready_seconds, view.now));
     if let Some(soonest) = waits.filter(|wait| !wait.is_zero()).min() {
-        plan.look_again(soonest);
+        plan.requeue_after(soonest);
     }
     let old = set.status();
     let new = set.with_status(status(set, spec, active, inactive, view, &old));

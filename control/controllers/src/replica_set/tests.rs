@@ -63,7 +63,7 @@ fn a_new_replica_set_creates_and_owns_pods_of_its_template() {
 
 #[test]
 fn finished_and_terminating_pods_are_replaced_at_once() {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     cluster.add(set(3));
     cluster.settle(&CONTROLLER, &key());
     let pods = cluster.list::<Pod>();
@@ -119,12 +119,12 @@ fn failing_creates_show_as_a_condition_until_they_succeed() {
     let mut cluster = SimulatedCluster::default();
     cluster.add(set(2));
     cluster.create_failures.push_back("pods \"web-\" is forbidden: exceeded quota".into());
-    cluster.look(&CONTROLLER, &key());
+    cluster.reconcile(&CONTROLLER, &key());
     assert!(cluster.events.iter().any(|(reason, message)| {
         reason == "FailedCreate" && message == "Error creating: pods \"web-\" is forbidden: exceeded quota"
     }));
     cluster.create_failures.push_back("pods \"web-\" is forbidden: exceeded quota".into());
-    cluster.look(&CONTROLLER, &key());
+    cluster.reconcile(&CONTROLLER, &key());
     let conditions = cluster.get::<ReplicaSet>("default", "web").status.clone().unwrap().conditions.unwrap();
     assert_eq!(conditions[0].type_.as_deref(), Some("ReplicaFailure"));
     assert_eq!(conditions[0].reason.as_deref(), Some("FailedCreate"));
@@ -145,7 +145,7 @@ fn pods_become_available_after_min_ready_seconds() {
     cluster.settle(&CONTROLLER, &key());
     assert_eq!(status(&cluster), (1, 1, 0, 0));
     cluster.advance(4);
-    assert_eq!(cluster.look(&CONTROLLER, &key()).again.unwrap().as_secs(), 6);
+    assert_eq!(cluster.reconcile(&CONTROLLER, &key()).again.unwrap().as_secs(), 6);
     cluster.advance(6);
     cluster.settle(&CONTROLLER, &key());
     assert_eq!(status(&cluster), (1, 1, 1, 0));
@@ -168,14 +168,14 @@ fn new_pods_do_not_wait_for_the_observed_generation() {
     cluster.add(set(0));
     cluster.settle(&CONTROLLER, &key());
     cluster.edit::<ReplicaSet>("default", "web", |set| set.spec.replicas = Some(1));
-    let plan = cluster.look(&CONTROLLER, &key());
+    let plan = cluster.reconcile(&CONTROLLER, &key());
     let actions: Vec<_> = plan.writes().map(|write| &write.action).collect();
     assert!(matches!(&actions[..], [Action::Create(_)]), "{actions:?}");
 
     // Lost pods are reported in the status before they are replaced.
     cluster.settle(&CONTROLLER, &key());
     cluster.delete(&key_of::<Pod>("default", cluster.list::<Pod>()[0].name()), &Default::default());
-    let plan = cluster.look(&CONTROLLER, &key());
+    let plan = cluster.reconcile(&CONTROLLER, &key());
     let actions: Vec<_> = plan.writes().map(|write| &write.action).collect();
     assert!(matches!(&actions[..], [Action::UpdateStatus(_), Action::Create(_)]), "{actions:?}");
 }

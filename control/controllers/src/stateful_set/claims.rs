@@ -21,7 +21,7 @@ use serde_json::json;
 use super::identity;
 use crate::{
     common::reference,
-    framework::{Cache, Member, Note, Report, Write, key_of},
+    framework::{Cache, Event, Member, Report, Write, key_of},
 };
 
 /// The names of a pod's volumes with claims, and the names of the claims.
@@ -128,8 +128,8 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> 
     let place = format!("Pod {pod} in StatefulSet {}", set.name());
     let report = Report {
         about: reference(set),
-        success: Some(Note::normal("SuccessfulCreate", format!("create Claim {name} {place} success"))),
-        failure: Some(Note::warning(
+        success: Some(Event::normal("SuccessfulCreate", format!("create Claim {name} {place} success"))),
+        failure: Some(Event::warning(
             "FailedCreate",
             format!("create Claim {name} for {place} failed error: {{error}}"),
         )),

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     common::{is_deleting, reference, tell, until},
-    framework::{Cache, Change, ClusterView, Member, Note, Plan, Reconciler, Report, Write, key_of},
+    framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write, key_of},
     members::{claim, concerned},
     revisions::{History, Revised, template_of},
 };
@@ -35,7 +35,7 @@ const SHORTEST_LIFE: Duration = Duration::from_secs(1);
 pub struct StatefulSets;
 
 /// The data for one decision about a set.
-pub(super) struct Look<'a> {
+pub(super) struct Reconciliation<'a> {
     pub set: &'a StatefulSet,
     pub view: &'a ClusterView<'a>,
     /// The ordinals that must have a pod.
@@ -84,18 +84,18 @@ impl Reconciler for StatefulSets {
         "statefulset-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() {
-            concerned(change, cache, is_member, look);
+            concerned(change, cache, is_member, enqueue);
         } else if change.is::<ControllerRevision>() {
             let selects = |set: &StatefulSet, meta: &Meta| matches_api(&set.spec.selector, &*meta.labels);
-            concerned(change, cache, selects, look);
+            concerned(change, cache, selects, enqueue);
         } else if change.is::<PersistentVolumeClaim>() && (change.is_deleted || has_other_owners(change)) {
             // A pod may be waiting for the name to be free, and a new claim needs its owner.
             let meta = &change.entry.meta;
             let sets = cache.list::<StatefulSet>(Some(&meta.namespace));
             sets.filter(|set| claims::is_of(set, &meta.name))
-                .for_each(|set| look(key_of::<StatefulSet>(set.namespace(), set.name())));
+                .for_each(|set| enqueue(key_of::<StatefulSet>(set.namespace(), set.name())));
         }
     }
 
@@ -118,10 +118,10 @@ impl Reconciler for StatefulSets {
                 || pods.iter().any(|pod| revision_of(pod) == Some(revision.name()))
         };
         let forgotten: Vec<_> = history.forget(set.spec.revision_history_limit, is_live).collect();
-        let look = Look::new(set, view, &pods, history.latest.clone(), current);
-        look.steps().write(&mut plan);
+        let reconciliation = Reconciliation::new(set, view, &pods, history.latest.clone(), current);
+        reconciliation.steps().write(&mut plan);
         plan.then(forgotten);
-        let revisions = status::revisions(&look, history.collisions);
+        let revisions = status::revisions(&reconciliation, history.collisions);
         status::report(set, &pods, revisions, view, &mut plan);
         plan
     }
@@ -144,7 +144,7 @@ pub(super) fn revision_of(pod: &Member) -> Option<&str> {
     pod.labels().get(REVISION_LABEL).map(String::as_str)
 }
 
-impl<'a> Look<'a> {
+impl<'a> Reconciliation<'a> {
     fn new(
         set: &'a StatefulSet,
         view: &'a ClusterView<'a>,
@@ -217,7 +217,7 @@ impl<'a> Look<'a> {
     /// Writes an event with the reason why a pod is not created.
     fn report_failed_create(&self, pod: &str, reason: &str) -> Write {
         let message = format!("create Pod {pod} in StatefulSet {} failed error: {reason}", self.set.name());
-        tell(self.set, Note::warning("FailedCreate", message))
+        tell(self.set, Event::warning("FailedCreate", message))
     }
 
     /// Handles an existing pod. Returns whether the next ordinal can be processed.
@@ -289,8 +289,8 @@ impl<'a> Look<'a> {
         let what = format!("{} Pod {pod} in StatefulSet {}", verb.to_lowercase(), self.set.name());
         write.reported(Report {
             about: reference(self.set),
-            success: Some(Note::normal(success, format!("{what} successful"))),
-            failure: Some(Note::warning(failure, format!("{what} failed error: {{error}}"))),
+            success: Some(Event::normal(success, format!("{what} successful"))),
+            failure: Some(Event::warning(failure, format!("{what} failed error: {{error}}"))),
         })
     }
 }
@@ -302,7 +302,7 @@ impl Steps {
         plan.then_slowly(self.create);
         plan.then(self.delete);
         if let Some(again) = self.again {
-            plan.look_again(again);
+            plan.requeue_after(again);
         }
     }
 }

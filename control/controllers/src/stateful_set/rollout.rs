@@ -8,10 +8,10 @@ use naru_model::{
     intstr::{Rounding, scaled},
 };
 
-use super::reconcile::{Look, Steps, revision_of};
+use super::reconcile::{Reconciliation, Steps, revision_of};
 use crate::framework::Member;
 
-impl Look<'_> {
+impl Reconciliation<'_> {
     /// Deletes outdated pods, from the highest ordinal down, as long as not too many pods are unavailable. If
     /// the order does not matter, outdated pods that are unavailable anyway are deleted at once.
     pub fn roll(&self, steps: &mut Steps) {

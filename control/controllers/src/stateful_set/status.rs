@@ -3,19 +3,19 @@
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use naru_model::Object;
 
-use super::reconcile::{Look, revision_of};
+use super::reconcile::{Reconciliation, revision_of};
 use crate::{
     common::nonzero,
     framework::{ClusterView, Member, Plan, Write},
 };
 
 /// A status with only the revisions.
-pub fn revisions(look: &Look<'_>, collisions: Option<i32>) -> StatefulSetStatus {
+pub fn revisions(reconciliation: &Reconciliation<'_>, collisions: Option<i32>) -> StatefulSetStatus {
     StatefulSetStatus {
         collision_count: collisions,
-        conditions: look.set.status.as_ref().and_then(|status| status.conditions.clone()),
-        current_revision: Some(look.current.name().into()),
-        update_revision: Some(look.latest.name().into()),
+        conditions: reconciliation.set.status.as_ref().and_then(|status| status.conditions.clone()),
+        current_revision: Some(reconciliation.current.name().into()),
+        update_revision: Some(reconciliation.latest.name().into()),
         ..Default::default()
     }
 }
@@ -31,7 +31,7 @@ pub fn report(
     let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
     let available_in = |pod: &Member| pod.brief.available_in(min_ready_seconds, view.now);
     if let Some(soonest) = pods.iter().filter_map(available_in).filter(|wait| !wait.is_zero()).min() {
-        plan.look_again(soonest);
+        plan.requeue_after(soonest);
     }
     let count = |is_counted: &dyn Fn(&Member) -> bool| {
         i32::try_from(pods.iter().filter(|pod| is_counted(pod)).count()).unwrap_or(i32::MAX)

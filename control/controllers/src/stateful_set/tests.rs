@@ -62,7 +62,7 @@ fn key() -> Key {
 
 /// A cluster with the set, in which kubelets are slow.
 fn cluster(set: StatefulSet) -> SimulatedCluster {
-    let mut cluster = SimulatedCluster { pods_end_slowly: true, ..SimulatedCluster::default() };
+    let mut cluster = SimulatedCluster { pods_terminate_slowly: true, ..SimulatedCluster::default() };
     cluster.add(set);
     cluster
 }
@@ -80,7 +80,7 @@ fn edit(cluster: &mut SimulatedCluster, change: impl FnOnce(&mut StatefulSetSpec
 
 fn complete(cluster: &mut SimulatedCluster) {
     for _ in 0..100 {
-        let has_decided = !cluster.look(&CONTROLLER, &key()).is_nothing();
+        let has_decided = !cluster.reconcile(&CONTROLLER, &key()).is_nothing();
         let is_moving = |pod: &Arc<Pod>| !is_ready(pod) || pod.metadata.deletion_timestamp.is_some();
         let is_moving = cluster.list::<Pod>().iter().any(is_moving);
         cluster.finish_pods();
@@ -218,7 +218,7 @@ fn finished_stateful_pods_are_recreated_with_a_delay() {
         assert_ne!(cluster.get::<Pod>("default", "db-0").uid(), before);
 
         end(&mut cluster);
-        let plan = cluster.look(&CONTROLLER, &key());
+        let plan = cluster.reconcile(&CONTROLLER, &key());
         assert_eq!(plan.again.map(|wait| wait.as_secs()), Some(1));
         assert_eq!(pods(&cluster), ["db-0 db:1", "db-1 db:1"]);
         cluster.advance(1);
@@ -241,7 +241,7 @@ fn a_stateful_set_adopts_only_pods_with_its_names() {
     assert_eq!(pods(&cluster), ["db-0 db:1", "stranger hello"]);
 
     cluster.edit::<Pod>("default", "db-0", |pod| pod.metadata.labels = Some(labels("app", "other")));
-    cluster.look(&CONTROLLER, &key());
+    cluster.reconcile(&CONTROLLER, &key());
     assert!(controller_of(&cluster.get::<Pod>("default", "db-0").metadata).is_none(), "and released");
 }
 

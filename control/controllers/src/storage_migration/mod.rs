@@ -34,7 +34,7 @@ use super::{
     common::until,
     framework::{Cache, Change, ClusterView, Plan, Reconciler, Write, key_of, resource_of},
 };
-use walk::{State, Steps, Walk, Walks};
+use walk::{Steps, Walk, WalkState, Walks};
 
 const NAME: &str = "storage-version-migrator-controller";
 const RUNNING: &str = "Running";
@@ -46,7 +46,7 @@ const NEEDED_VERBS: [&str; 3] = ["update", "patch", "list"];
 /// The time after the migration's creation at which a resource that is not served counts as missing.
 const GRACE: SignedDuration = SignedDuration::from_mins(1);
 /// The interval for checking whether the resource is served as defined now, and whether it is encrypted.
-const PATIENCE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub struct Migrations {
     client: ApiClient,
@@ -68,14 +68,14 @@ impl Migrations {
         let Some(served) = kinds.named(&resource) else {
             let created = migration.metadata.creation_timestamp.as_ref().map(|time| time.0);
             if created.unwrap_or_default() + GRACE > view.now {
-                plan.look_again(PATIENCE);
+                plan.requeue_after(RETRY_DELAY);
             } else {
                 plan.then(failure(migration, "resource does not exist in discovery".into(), view.now));
             }
             return plan;
         };
         if !is_stored_as_defined(served, view.cache) {
-            plan.look_again(PATIENCE);
+            plan.requeue_after(RETRY_DELAY);
             return plan;
         }
         if !NEEDED_VERBS.iter().all(|verb| served.info.verbs.contains(verb)) {
@@ -108,24 +108,24 @@ impl Migrations {
         let walk = self.walks.of(migration.uid());
         let so_far = running(progress(&walk));
         match &walk.state {
-            State::Done => {
+            WalkState::Done => {
                 let reason = "StorageVersionMigrationSucceeded";
                 let done = holding(SUCCEEDED, reason, "Migration completed".into());
                 return plan.then(told(migration, [so_far, done], view.now));
             }
-            State::Failed(why) => {
+            WalkState::Failed(why) => {
                 let why = format!(
                     "{}/{} not yet migrated. migration encountered unhandled error: {why}",
                     walk.left, walk.total
                 );
                 return plan.then(told(migration, [so_far, failed(why)], view.now));
             }
-            State::Troubled(_) => plan.then(told(migration, [so_far], view.now)),
-            State::Underway | State::Sealing => (),
+            WalkState::Troubled(_) => plan.then(told(migration, [so_far], view.now)),
+            WalkState::InFlight | WalkState::Sealing => (),
         }
         let rest = until(walk.rests_until, view.now);
         if rest.is_zero() {
-            plan.then([Write::errand(Steps {
+            plan.then([Write::effect(Steps {
                 client: self.client.clone(),
                 walks: self.walks.clone(),
                 uid: migration.uid().into(),
@@ -134,7 +134,7 @@ impl Migrations {
                 walk,
             })]);
         }
-        plan.look_again(rest);
+        plan.requeue_after(rest);
     }
 }
 
@@ -145,7 +145,7 @@ impl Reconciler for Migrations {
         NAME
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<StorageVersionMigration>() {
             return;
         }
@@ -155,7 +155,7 @@ impl Reconciler for Migrations {
         // Other migrations may be waiting for this one.
         cache
             .entries(&resource_of::<StorageVersionMigration>(), None)
-            .for_each(|entry| look(entry.key.clone()));
+            .for_each(|entry| enqueue(entry.key.clone()));
     }
 
     fn reconcile(&self, migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
@@ -336,7 +336,7 @@ fn progress(walk: &Walk) -> String {
     } else {
         format!("The migration is running, {total} objects verified migrated")
     };
-    if let State::Troubled(why) = &walk.state {
+    if let WalkState::Troubled(why) = &walk.state {
         text = format!("{text}; transient error: {why}");
     }
     text

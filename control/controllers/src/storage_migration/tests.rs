@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::{
     ControllerSettings,
-    framework::{Errand as _, Typed},
+    framework::{Effect as _, Typed},
     spawn,
     testing::SimulatedCluster,
 };
@@ -44,26 +44,26 @@ fn migrations_of_the_same_resource_run_one_after_the_other() {
     for (name, resource) in [("first", "cups"), ("second", "cups"), ("other", "bowls")] {
         cluster.add(migration(name, "toys.example.com", resource));
     }
-    assert!(cluster.look(&controller, &key("second")).is_nothing(), "it waits");
+    assert!(cluster.reconcile(&controller, &key("second")).is_nothing(), "it waits");
     let runs = |cluster: &SimulatedCluster, name: &str| {
         is(&cluster.get::<StorageVersionMigration>("", name), RUNNING)
     };
     for name in ["other", "first"] {
-        cluster.look(&controller, &key(name));
+        cluster.reconcile(&controller, &key(name));
         assert!(runs(&cluster, name));
     }
-    assert!(cluster.look(&controller, &key("second")).is_nothing(), "it still waits");
+    assert!(cluster.reconcile(&controller, &key("second")).is_nothing(), "it still waits");
 
     // `cups` are not defined yet, but may be soon.
-    assert_eq!(cluster.look(&controller, &key("first")).again, Some(PATIENCE));
+    assert_eq!(cluster.reconcile(&controller, &key("first")).again, Some(RETRY_DELAY));
     cluster.advance(61);
-    cluster.look(&controller, &key("first"));
+    cluster.reconcile(&controller, &key("first"));
     let first = cluster.get::<StorageVersionMigration>("", "first");
     let why = ("True", "StorageVersionMigrationFailed", "resource does not exist in discovery");
     assert_eq!(told_of(&first, FAILED), (why.0.into(), why.1.into(), why.2.into()));
-    cluster.look(&controller, &key("first"));
+    cluster.reconcile(&controller, &key("first"));
     assert!(!runs(&cluster, "first"));
-    cluster.look(&controller, &key("second"));
+    cluster.reconcile(&controller, &key("second"));
     assert!(runs(&cluster, "second"));
 }
 
@@ -71,22 +71,22 @@ fn migrations_of_the_same_resource_run_one_after_the_other() {
 fn the_status_of_a_migration_shows_its_progress() {
     let (mut cluster, controller) = (SimulatedCluster::default(), controller());
     let uid = cluster.add(migration("all", "", "configmaps")).uid().to_owned();
-    let walk = |state: State| Walk { total: 7, left: 3, state, ..Walk::default() };
-    let mut look = |walk: Walk| {
+    let walk = |state: WalkState| Walk { total: 7, left: 3, state, ..Walk::default() };
+    let mut reconcile = |walk: Walk| {
         controller.0.walks.keep(&uid, walk);
-        cluster.look(&controller, &key("all"));
+        cluster.reconcile(&controller, &key("all"));
         cluster.get::<StorageVersionMigration>("", "all")
     };
-    look(Walk::default());
-    let begun = look(Walk::default());
+    reconcile(Walk::default());
+    let begun = reconcile(Walk::default());
     assert_eq!(begun.status.as_ref().and_then(|status| status.resource_version.as_deref()), Some("0"));
 
     // The migration is waiting between batches, so only its progress is reported.
     let rests_until = Timestamp::MAX;
-    let troubled = look(Walk { rests_until, ..walk(State::Troubled("too busy".into())) });
+    let troubled = reconcile(Walk { rests_until, ..walk(WalkState::Troubled("too busy".into())) });
     let text = "The migration is running, 3/7 objects not yet migrated; transient error: too busy";
     assert_eq!(told_of(&troubled, RUNNING).2, text);
-    let failed = look(walk(State::Failed("it is odd".into())));
+    let failed = reconcile(walk(WalkState::Failed("it is odd".into())));
     let text = "3/7 not yet migrated. migration encountered unhandled error: it is odd";
     assert_eq!(told_of(&failed, FAILED).2, text);
 }
@@ -105,7 +105,7 @@ async fn objects_deleted_during_a_migration_do_not_count_as_remaining() {
     };
     steps.run().await;
     let walk = walks.of("all");
-    assert_eq!((walk.state, walk.left), (State::Done, 0));
+    assert_eq!((walk.state, walk.left), (WalkState::Done, 0));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_migration_updates_stored_versions_of_the_crd() {
         |cluster: &SimulatedCluster| migrating(&definition(cluster)).and_then(|of| of.message.clone());
     let mut migrate = |name: &str, outcome: Condition, meanwhile: &dyn Fn(&mut SimulatedCluster)| {
         cluster.add(migration(name, "toys.example.com", "cups"));
-        cluster.look(&controller, &key(name));
+        cluster.reconcile(&controller, &key(name));
         assert_eq!(message(&cluster), Some(format!("Migration {name} is running")));
         meanwhile(&mut cluster);
         cluster.report::<StorageVersionMigration>("", name, |migration| {
@@ -177,9 +177,9 @@ async fn store_old(client: &ApiClient, name: &str, key: &str) -> Revision {
 
 /// Migrates all ConfigMaps with the real controllers, and returns the finished migration.
 async fn migrated(client: &ApiClient) -> Arc<StorageVersionMigration> {
-    let parts = Supervisor::default();
-    let _stop = parts.shutdown().clone().drop_guard();
-    spawn(client, ControllerSettings::default(), &parts);
+    let supervisor = Supervisor::default();
+    let _stop = supervisor.shutdown().clone().drop_guard();
+    spawn(client, ControllerSettings::default(), &supervisor);
     client.create(&migration("all", "", "configmaps")).await.expect("a migration");
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {

@@ -11,12 +11,12 @@ use futures::future::BoxFuture;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
-use super::PATIENCE;
+use super::RETRY_DELAY;
 use naru_apimachinery::ApiClient;
 use naru_model::{ApiError, Patch};
 use naru_store::{Entry, Key, Revision, Scope};
 
-use crate::framework::Errand;
+use crate::framework::Effect;
 
 /// The maximum duration of a batch, during which others may have to wait.
 const WORK: Duration = Duration::from_millis(50);
@@ -35,14 +35,14 @@ pub struct Walk {
     /// The total number of objects, and how many are left.
     pub total: usize,
     pub left: usize,
-    pub state: State,
+    pub state: WalkState,
     pub rests_until: Timestamp,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum State {
+pub enum WalkState {
     #[default]
-    Underway,
+    InFlight,
     /// The next object cannot be written now. Try again later.
     Troubled(String),
     /// The next object can never be written.
@@ -95,14 +95,14 @@ impl fmt::Debug for Steps {
     }
 }
 
-impl Errand for Steps {
+impl Effect for Steps {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let (began, mut walk) = (Instant::now(), self.walk.clone());
             walk.state = self.go(&mut walk, began).await;
             let rest = match walk.state {
-                State::Troubled(_) => RETRY,
-                State::Sealing => PATIENCE,
+                WalkState::Troubled(_) => RETRY,
+                WalkState::Sealing => RETRY_DELAY,
                 _ => began.elapsed().max(LEAST_REST),
             };
             walk.rests_until = Timestamp::now() + rest;
@@ -112,22 +112,22 @@ impl Errand for Steps {
 }
 
 impl Steps {
-    async fn go(&self, walk: &mut Walk, began: Instant) -> State {
+    async fn go(&self, walk: &mut Walk, began: Instant) -> WalkState {
         let due = self.due(walk);
         if due.is_empty() {
             // Others may have changed or deleted the remaining objects.
             walk.left = 0;
-            return if self.client.store().is_reencrypted() { State::Done } else { State::Sealing };
+            return if self.client.store().is_reencrypted() { WalkState::Done } else { WalkState::Sealing };
         }
         if let Err(problem) = self.convert(&due).await {
-            return State::Troubled(problem);
+            return WalkState::Troubled(problem);
         }
         for entry in due {
             match self.rewrite(&entry).await {
                 // An object that was changed has been written again, and a deleted one needs no migration.
                 Ok(()) | Err(ApiError::Conflict { .. } | ApiError::NotFound { .. }) => (),
-                Err(error) if may_pass(&error) => return State::Troubled(error.to_string()),
-                Err(error) => return State::Failed(error.to_string()),
+                Err(error) if may_pass(&error) => return WalkState::Troubled(error.to_string()),
+                Err(error) => return WalkState::Failed(error.to_string()),
             }
             walk.after = Some(entry.key.clone());
             walk.left = walk.left.saturating_sub(1);
@@ -136,7 +136,7 @@ impl Steps {
             }
             tokio::task::yield_now().await;
         }
-        State::Underway
+        WalkState::InFlight
     }
 
     /// The next objects to process. On the first call, also counts all of them.

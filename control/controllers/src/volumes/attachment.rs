@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     common::{is_deleting, reference, until},
     framework::{
-        Action, Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, brief, decoded, key_of,
+        Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, brief, decoded, key_of,
     },
 };
 
@@ -51,11 +51,11 @@ impl Controller for Attachments {
         "attachdetach-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() {
             for pod in change.states().filter_map(|state| brief(state)) {
                 if let Some(node) = pod.node_name.as_deref().filter(|_| !pod.claims.is_empty()) {
-                    look(key_of::<Node>("", node));
+                    enqueue(key_of::<Node>("", node));
                 }
             }
         } else if change.is::<Node>() {
@@ -65,18 +65,18 @@ impl Controller for Attachments {
             };
             let now = decoded(change.entry).map(reports);
             if change.is_deleted || change.previous.and_then(decoded).map(reports) != now {
-                look(change.entry.key.clone());
+                enqueue(change.entry.key.clone());
             }
         } else if change.is::<VolumeAttachment>() {
             let Some(attachment) = decoded::<VolumeAttachment>(change.entry) else { return };
-            look(key_of::<Node>("", &attachment.spec.node_name));
+            enqueue(key_of::<Node>("", &attachment.spec.node_name));
             // Another node may be waiting for the volume.
             let volume =
                 attachment.spec.source.persistent_volume_name.as_deref().filter(|_| change.is_deleted);
             let volume = volume.and_then(|name| cache.get::<PersistentVolume>("", name));
             if let Some(claim) = volume.as_deref().and_then(claim_ref) {
                 let (namespace, name) = (claim.namespace.as_deref(), claim.name.as_deref());
-                look_at_users(namespace.unwrap_or_default(), name.unwrap_or_default(), cache, look);
+                enqueue_users(namespace.unwrap_or_default(), name.unwrap_or_default(), cache, enqueue);
             }
         } else if change.is::<PersistentVolumeClaim>() {
             // A pod can be on a node before its claim is bound, if it was created there.
@@ -84,7 +84,7 @@ impl Controller for Attachments {
                 decoded::<PersistentVolumeClaim>(entry).is_some_and(|claim| is_bound(&claim))
             };
             if has_volume(change.entry) && !change.previous.is_some_and(has_volume) {
-                look_at_users(&change.entry.meta.namespace, &change.entry.meta.name, cache, look);
+                enqueue_users(&change.entry.meta.namespace, &change.entry.meta.name, cache, enqueue);
             }
         }
     }
@@ -101,7 +101,7 @@ impl Controller for Attachments {
             && let Some(since) = cache.missing_since(name)
             && since + QUARANTINE > view.now
         {
-            plan.look_again(until(since + QUARANTINE, view.now));
+            plan.requeue_after(until(since + QUARANTINE, view.now));
             return plan;
         }
         let missing = wanted.iter().filter(|(name, _)| !present.contains_key(*name));
@@ -141,8 +141,8 @@ impl NeededVolume {
                 "Multi-Attach error for volume {volume:?} Volume is already exclusively attached to one node and \
                  can't be attached to another"
             );
-            plan.then(self.tell(&Note::warning("FailedAttachVolume", message)));
-            plan.look_again(RETRY);
+            plan.then(self.tell(&Event::warning("FailedAttachVolume", message)));
+            plan.requeue_after(RETRY);
             return None;
         }
         let attachment = VolumeAttachment {
@@ -161,9 +161,12 @@ impl NeededVolume {
     }
 
     /// Events for all pods that need the volume.
-    fn tell(&self, note: &Note) -> Vec<Write> {
-        let report =
-            |pod: &ObjectReference| Report { about: pod.clone(), success: Some(note.clone()), failure: None };
+    fn tell(&self, event: &Event) -> Vec<Write> {
+        let report = |pod: &ObjectReference| Report {
+            about: pod.clone(),
+            success: Some(event.clone()),
+            failure: None,
+        };
         self.pods.iter().map(|pod| Write::from(Action::Tell).reported(report(pod))).collect()
     }
 }
@@ -192,13 +195,13 @@ fn report(
         if status.attached && !is_deleting(&**attachment) {
             if !known.iter().any(|volume| volume.name == name) {
                 let message = format!("AttachVolume.Attach succeeded for volume {:?} ", wanted.volume.name());
-                plan.then(wanted.tell(&Note::normal("SuccessfulAttachVolume", message)));
+                plan.then(wanted.tell(&Event::normal("SuccessfulAttachVolume", message)));
             }
             attached.push(AttachedVolume { name, device_path: String::new() });
         } else if let Some(error) = status.attach_error.and_then(|error| error.message) {
             let message =
                 format!("AttachVolume.Attach failed for volume {:?} : {error}", wanted.volume.name());
-            plan.then(wanted.tell(&Note::warning("FailedAttachVolume", message)));
+            plan.then(wanted.tell(&Event::warning("FailedAttachVolume", message)));
         }
     }
     attached.sort_by(|left, right| left.name.cmp(&right.name));
@@ -266,10 +269,10 @@ fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", hex::encode(Sha256::digest([handle, driver, node].concat())))
 }
 
-fn look_at_users(namespace: &str, claim: &str, cache: &Cache, look: &mut dyn FnMut(Key)) {
+fn enqueue_users(namespace: &str, claim: &str, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
     let pods = cache.pods_in(namespace);
     let users = pods.filter(|pod| pod.brief.uses_claim(claim));
-    users.filter_map(|pod| pod.brief.node_name.clone()).for_each(|node| look(key_of::<Node>("", &node)));
+    users.filter_map(|pod| pod.brief.node_name.clone()).for_each(|node| enqueue(key_of::<Node>("", &node)));
 }
 
 fn is_out_of_service(node: &Node) -> bool {
@@ -315,9 +318,9 @@ mod tests {
         );
     }
 
-    fn look(cluster: &mut SimulatedCluster, node: &str) {
+    fn reconcile(cluster: &mut SimulatedCluster, node: &str) {
         for _ in 0..3 {
-            cluster.look(&Attachments, &key_of::<Node>("", node));
+            cluster.reconcile(&Attachments, &key_of::<Node>("", node));
         }
     }
 
@@ -338,11 +341,11 @@ mod tests {
     fn a_volume_moves_only_when_its_node_has_let_it_go() {
         let mut cluster = cluster();
         start_pod(&mut cluster, "a", "amber");
-        look(&mut cluster, "amber");
+        reconcile(&mut cluster, "amber");
         assert_eq!(attached(&cluster), ["amber"]);
         let name = cluster.list::<VolumeAttachment>()[0].name().to_owned();
         cluster.report::<VolumeAttachment>("", &name, |of| of.status.get_or_insert_default().attached = true);
-        look(&mut cluster, "amber");
+        reconcile(&mut cluster, "amber");
         let status = cluster.get::<Node>("", "amber").status.clone().expect("a status");
         let volumes = status.volumes_attached.unwrap_or_default();
         assert_eq!(
@@ -354,15 +357,15 @@ mod tests {
         set_in_use(&mut cluster, &["kubernetes.io/csi/example.com^1"]);
         cluster.delete(&key_of::<Pod>("default", "a"), &Default::default());
         start_pod(&mut cluster, "b", "birch");
-        look(&mut cluster, "amber");
-        look(&mut cluster, "birch");
+        reconcile(&mut cluster, "amber");
+        reconcile(&mut cluster, "birch");
         assert_eq!(attached(&cluster), ["amber"]);
         let (reason, message) = cluster.events.last().expect("an event");
         assert!(reason == "FailedAttachVolume" && message.contains("Multi-Attach error"), "{message}");
 
         set_in_use(&mut cluster, &[]);
-        look(&mut cluster, "amber");
-        look(&mut cluster, "birch");
+        reconcile(&mut cluster, "amber");
+        reconcile(&mut cluster, "birch");
         assert_eq!(attached(&cluster), ["birch"]);
         let status = cluster.get::<Node>("", "amber").status.clone().expect("a status");
         assert!(status.volumes_attached.unwrap_or_default().is_empty());
@@ -373,15 +376,15 @@ mod tests {
         for is_deleted in [false, true] {
             let mut cluster = cluster();
             start_pod(&mut cluster, "a", "amber");
-            look(&mut cluster, "amber");
+            reconcile(&mut cluster, "amber");
             set_in_use(&mut cluster, &["kubernetes.io/csi/example.com^1"]);
             cluster.delete(&key_of::<Pod>("default", "a"), &Default::default());
             cluster.advance(3600);
-            look(&mut cluster, "amber");
+            reconcile(&mut cluster, "amber");
             assert_eq!(attached(&cluster), ["amber"], "it is only silent");
             if is_deleted {
                 cluster.delete(&key_of::<Node>("", "amber"), &Default::default());
-                look(&mut cluster, "amber");
+                reconcile(&mut cluster, "amber");
                 assert_eq!(attached(&cluster), ["amber"], "it may register again");
                 cluster.advance(60);
             } else {
@@ -391,7 +394,7 @@ mod tests {
                     node.spec.get_or_insert_default().taints = Some(vec![taint]);
                 });
             }
-            look(&mut cluster, "amber");
+            reconcile(&mut cluster, "amber");
             assert_eq!(attached(&cluster), [] as [&str; 0]);
         }
     }
@@ -401,7 +404,7 @@ mod tests {
         let mut cluster = cluster();
         let spec = json!({"attacher": "example.com", "nodeName": "amber", "source": {"persistentVolumeName": "disk"}});
         add::<VolumeAttachment>(&mut cluster, json!({"metadata": {"name": "mine"}, "spec": spec}));
-        look(&mut cluster, "amber");
+        reconcile(&mut cluster, "amber");
         assert_eq!(attached(&cluster), ["amber"]);
     }
 
@@ -413,7 +416,7 @@ mod tests {
             json!({"metadata": {"name": "example.com"}, "spec": {"attachRequired": false}}),
         );
         start_pod(&mut cluster, "a", "amber");
-        look(&mut cluster, "amber");
+        reconcile(&mut cluster, "amber");
         assert_eq!(attached(&cluster), [] as [&str; 0]);
     }
 }

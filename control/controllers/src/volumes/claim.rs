@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     common::is_deleting,
-    framework::{Cache, ClusterView, Note, Plan},
+    framework::{Cache, ClusterView, Event, Plan},
 };
 
 pub fn reconcile(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
@@ -57,7 +57,7 @@ fn check_binding(claim: &PersistentVolumeClaim, cache: &Cache) -> Plan {
     let is_known = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost");
     if !is_known {
         plan.then(set_unbound(claim, "Lost"));
-        plan.then([tell(claim, Note::warning(reason, message))]);
+        plan.then([tell(claim, Event::warning(reason, message))]);
     }
     plan
 }
@@ -66,20 +66,20 @@ fn check_binding(claim: &PersistentVolumeClaim, cache: &Cache) -> Plan {
 fn bind_to(claim: &PersistentVolumeClaim, name: &str, cache: &Cache) -> Plan {
     let Some(volume) = cache.get::<PersistentVolume>("", name) else {
         let message = format!("waiting for the volume {name:?}, which does not exist");
-        return wait(claim, Note::normal("FailedBinding", message));
+        return wait(claim, Event::normal("FailedBinding", message));
     };
     if is_for(&volume, claim) {
         return bind(claim, &volume);
     }
     if claim_ref(&volume).is_some() {
         let message = format!("volume {name:?} already bound to a different claim.");
-        return wait(claim, Note::warning("FailedBinding", message));
+        return wait(claim, Event::warning("FailedBinding", message));
     }
     match mismatch(&volume, claim) {
         None => bind(claim, &volume),
         Some(reason) => {
             let message = format!("Cannot bind to requested volume {name:?}: {reason}");
-            wait(claim, Note::warning("VolumeMismatch", message))
+            wait(claim, Event::warning("VolumeMismatch", message))
         }
     }
 }
@@ -107,23 +107,23 @@ fn find_volume(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
         return wait(claim, wait_for_pod(claim, view.cache));
     }
     match class_name.filter(|name| !name.is_empty()) {
-        Some(name) => provisioning::ask(claim, name, class.as_deref(), view),
+        Some(name) => provisioning::request_volume(claim, name, class.as_deref(), view),
         None => {
             let message = "no persistent volumes available for this claim and no storage class is set";
-            wait(claim, Note::normal("FailedBinding", message))
+            wait(claim, Event::normal("FailedBinding", message))
         }
     }
 }
 
 /// Reports why the claim has no volume yet.
-pub fn wait(claim: &PersistentVolumeClaim, why: Note) -> Plan {
+pub fn wait(claim: &PersistentVolumeClaim, why: Event) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(set_unbound(claim, "Pending").into_iter().chain([tell(claim, why)]));
-    plan.look_again(REMIND);
+    plan.requeue_after(REMIND);
     plan
 }
 
-fn wait_for_pod(claim: &PersistentVolumeClaim, cache: &Cache) -> Note {
+fn wait_for_pod(claim: &PersistentVolumeClaim, cache: &Cache) -> Event {
     let mut pods: Vec<String> = cache
         .pods_in(claim.namespace())
         .filter(|pod| pod.brief.node_name.is_none() && !pod.brief.is_terminal)
@@ -134,12 +134,12 @@ fn wait_for_pod(claim: &PersistentVolumeClaim, cache: &Cache) -> Note {
     let message = match &pods[..] {
         [] => {
             let message = "waiting for first consumer to be created before binding";
-            return Note::normal("WaitForFirstConsumer", message);
+            return Event::normal("WaitForFirstConsumer", message);
         }
         [pod] => format!("waiting for pod {pod} to be scheduled"),
         pods => format!("waiting for pods {} to be scheduled", pods.join(",")),
     };
-    Note::normal("WaitForPodScheduled", message)
+    Event::normal("WaitForPodScheduled", message)
 }
 
 /// The newest class that is marked as the default one; of equally new ones, the first by name.

@@ -15,7 +15,7 @@ use naru_store::Key;
 use super::tell;
 use crate::{
     common::{is_deleting, reference},
-    framework::{Cache, Change, ClusterView, Controller, Note, Plan, Report, Write, brief},
+    framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, brief},
 };
 
 /// Works on pods with such volumes.
@@ -26,16 +26,16 @@ impl Controller for EphemeralVolumes {
         "ephemeral-volume-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<Pod>() && change.previous.is_none() && !change.is_deleted {
             if brief(change.entry).is_some_and(|pod| !pod.claims.is_empty()) {
-                look(change.entry.key.clone());
+                enqueue(change.entry.key.clone());
             }
         } else if change.is::<PersistentVolumeClaim>() && change.is_deleted {
             let claim = &change.entry.meta;
             let pods = cache.pods_in(&claim.namespace);
             let users = pods.filter(|pod| pod.brief.uses_claim(&claim.name));
-            users.for_each(|pod| look(pod.entry.key.clone()));
+            users.for_each(|pod| enqueue(pod.entry.key.clone()));
         }
     }
 
@@ -56,7 +56,7 @@ impl Controller for EphemeralVolumes {
                 pod.namespace(),
                 pod.name()
             );
-            is_foreign.then(|| tell(&*pod, Note::warning("FailedBinding", message)))
+            is_foreign.then(|| tell(&*pod, Event::warning("FailedBinding", message)))
         });
         plan.then(writes.collect::<Vec<_>>());
         plan
@@ -80,7 +80,7 @@ fn create(pod: &Pod, name: &str, volume: &Volume) -> Write {
         status: None,
     };
     let failure = format!("ephemeral volume {}: create PVC {name}: {{error}}", volume.name);
-    let failure = Some(Note::warning("FailedBinding", failure));
+    let failure = Some(Event::warning("FailedBinding", failure));
     Write::create(claim).reported(Report { about: reference(pod), success: None, failure })
 }
 
@@ -110,7 +110,7 @@ mod tests {
         cluster.delete(&claim, &Default::default());
         let foreign = json!({"metadata": {"name": "web-scratch", "namespace": "default"}});
         cluster.add::<PersistentVolumeClaim>(serde_json::from_value(foreign).expect("a claim"));
-        cluster.look(&EphemeralVolumes, &key);
+        cluster.reconcile(&EphemeralVolumes, &key);
         let (reason, message) = cluster.events.last().expect("an event");
         assert!(reason == "FailedBinding" && message.contains("pod is not owner"), "{message}");
     }

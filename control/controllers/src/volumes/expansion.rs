@@ -10,7 +10,7 @@ use naru_model::{
 use super::{REMIND, tell};
 use crate::{
     common::is_deleting,
-    framework::{ClusterView, Note, Plan, Reconciler},
+    framework::{ClusterView, Event, Plan, Reconciler},
 };
 
 pub struct Expansion;
@@ -38,8 +38,8 @@ impl Reconciler for Expansion {
             && !is_resizing
         {
             let message = "waiting for an external controller to expand this PVC";
-            plan.then([tell(claim, Note::normal("ExternalExpanding", message))]);
-            plan.look_again(REMIND);
+            plan.then([tell(claim, Event::normal("ExternalExpanding", message))]);
+            plan.requeue_after(REMIND);
         }
         plan
     }
@@ -60,7 +60,7 @@ mod tests {
         let claim = json!({"metadata": {"name": "data", "namespace": "default", "annotations": bound}, "status": status,
             "spec": {"volumeName": "disk", "resources": {"requests": {"storage": "2Gi"}}}});
         cluster.add::<PersistentVolumeClaim>(serde_json::from_value(claim).expect("a claim"));
-        cluster.look(&Typed(Expansion), &key_of::<PersistentVolumeClaim>("default", "data"));
+        cluster.reconcile(&Typed(Expansion), &key_of::<PersistentVolumeClaim>("default", "data"));
         cluster.events.len()
     }
 

@@ -61,31 +61,31 @@ impl Controller for VolumeBinder {
         "persistentvolume-controller"
     }
 
-    fn concerns(&self, change: &Change<'_>, cache: &Cache, look: &mut dyn FnMut(Key)) {
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<PersistentVolumeClaim>() {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
             if let Some(claim) = decoded::<PersistentVolumeClaim>(change.entry) {
-                volumes_of(&claim, change.is_deleted, cache).for_each(look);
+                volumes_of(&claim, change.is_deleted, cache).for_each(enqueue);
             }
         } else if change.is::<PersistentVolume>() {
-            look(change.entry.key.clone());
+            enqueue(change.entry.key.clone());
             let states = change.states().filter_map(decoded::<PersistentVolume>).collect::<Vec<_>>();
-            states.iter().filter_map(|volume| claim_key(volume)).for_each(&mut *look);
+            states.iter().filter_map(|volume| claim_key(volume)).for_each(&mut *enqueue);
             // A free volume may suit any claim of its class that waits.
             let free = states.first().filter(|volume| !change.is_deleted && claim_ref(volume).is_none());
             if let Some(volume) = free {
                 let class = class_of_volume(volume).to_owned();
-                waiting(cache, |wanted| wanted.unwrap_or_default() == class).for_each(look);
+                waiting(cache, |wanted| wanted.unwrap_or_default() == class).for_each(enqueue);
             }
         } else if change.is::<Pod>() && change.entry.meta.namespace == recycling::NAMESPACE {
             let volume = recycling::volume_of(&change.entry.meta.name);
             if let Some(name) = volume {
-                look(key_of::<PersistentVolume>("", name));
+                enqueue(key_of::<PersistentVolume>("", name));
             }
         } else if change.is::<StorageClass>() {
             // Claims without a class wait for a default one.
             let name = change.entry.key.name();
-            waiting(cache, |wanted| wanted.is_none_or(|wanted| wanted == name)).for_each(look);
+            waiting(cache, |wanted| wanted.is_none_or(|wanted| wanted == name)).for_each(enqueue);
         }
     }
 

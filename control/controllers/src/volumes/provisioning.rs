@@ -16,16 +16,16 @@ use naru_model::{
 use serde_json::{Map, Value, json};
 
 use super::{REMIND, binding::patch_claim, claim::wait, tell};
-use crate::framework::{Cache, ClusterView, Note, Plan};
+use crate::framework::{Cache, ClusterView, Event, Plan};
 
 /// Requests a volume of the class. The result is a new volume for this claim, which the binder then finds.
-pub fn ask(
+pub fn request_volume(
     claim: &PersistentVolumeClaim,
     class_name: &str,
     class: Option<&StorageClass>,
     view: &ClusterView<'_>,
 ) -> Plan {
-    let failed = |message: String| wait(claim, Note::warning("ProvisioningFailed", message));
+    let failed = |message: String| wait(claim, Event::warning("ProvisioningFailed", message));
     let Some(class) = class else {
         return failed(format!("storageclass.storage.k8s.io {class_name:?} not found"));
     };
@@ -63,8 +63,8 @@ pub fn ask(
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    plan.then([tell(claim, Note::normal("ExternalProvisioning", message))]);
-    plan.look_again(REMIND);
+    plan.then([tell(claim, Event::normal("ExternalProvisioning", message))]);
+    plan.requeue_after(REMIND);
     plan
 }
 

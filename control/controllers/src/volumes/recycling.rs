@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     common::until,
-    framework::{ClusterView, Errand, Note, Plan, Write},
+    framework::{ClusterView, Effect, Event, Plan, Write},
 };
 
 pub const NAMESPACE: &str = "kube-system";
@@ -35,8 +35,8 @@ const IMAGE: &str = "naru.dev/scrub:v1";
 const SCRUB: &[u8] = include_bytes!("scrub.wasm");
 /// The deadline of a recycler pod, after which it has failed.
 const DEADLINE_SECONDS: i64 = 300;
-const FIRST_PAUSE: SignedDuration = SignedDuration::from_secs(10);
-const LONGEST_PAUSE: SignedDuration = SignedDuration::from_mins(30);
+const INITIAL_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
+const MAX_BACKOFF: SignedDuration = SignedDuration::from_mins(30);
 
 /// The cluster's image store, to which the program is added when it is first needed.
 pub trait ImageStore: Send + Sync {
@@ -51,7 +51,7 @@ impl fmt::Debug for Import {
     }
 }
 
-impl Errand for Import {
+impl Effect for Import {
     fn run(&self) -> BoxFuture<'_, ()> {
         async {
             // Without the image the pod fails, and its volume says so.
@@ -89,7 +89,7 @@ pub fn recycle(
         return plan;
     }
     let Some(pod) = view.cache.get::<Pod>(NAMESPACE, &name) else {
-        plan.then(images.map(|images| Write::errand(Import(images.clone()))));
+        plan.then(images.map(|images| Write::effect(Import(images.clone()))));
         plan.then([Write::create(recycler(name, volume))]);
         return plan;
     };
@@ -99,7 +99,7 @@ pub fn recycle(
         // Delete the pod first: if this process exits in between, the volume is just emptied again.
         "Succeeded" => {
             plan.then([Write::delete(&*pod)]);
-            plan.then([tell(volume, Note::normal("VolumeRecycled", "Volume recycled"))]);
+            plan.then([tell(volume, Event::normal("VolumeRecycled", "Volume recycled"))]);
             plan.stages.extend(unbind(volume).stages);
         }
         "Failed" => {
@@ -108,9 +108,9 @@ pub fn recycle(
             let message = format!("Recycle failed: {message}");
             match next_try(volume, &pod) {
                 None => fail(volume, &message, &mut plan),
-                Some(due) if due > view.now => plan.look_again(until(due, view.now)),
+                Some(due) if due > view.now => plan.requeue_after(until(due, view.now)),
                 Some(_) => {
-                    plan.then([tell(volume, Note::warning(FAILED, message)), Write::delete(&*pod)]);
+                    plan.then([tell(volume, Event::warning(FAILED, message)), Write::delete(&*pod)]);
                 }
             }
         }
@@ -125,14 +125,14 @@ fn next_try(volume: &PersistentVolume, pod: &Pod) -> Option<Timestamp> {
     let status = volume.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))?;
     let failed = status.last_phase_transition_time.as_ref()?.0;
     let created = pod.metadata.creation_timestamp.as_ref()?.0;
-    Some(created + created.duration_since(failed).clamp(FIRST_PAUSE, LONGEST_PAUSE))
+    Some(created + created.duration_since(failed).clamp(INITIAL_BACKOFF, MAX_BACKOFF))
 }
 
 /// Marks the volume as failed, unless it already is.
 fn fail(volume: &PersistentVolume, why: &str, plan: &mut Plan) {
     if let Some(write) = set_volume_phase(volume, "Failed", why) {
         plan.then([write]);
-        plan.then([tell(volume, Note::warning(FAILED, why))]);
+        plan.then([tell(volume, Event::warning(FAILED, why))]);
     }
 }
 

@@ -55,7 +55,7 @@ impl Binding {
             let claims = self.0.list::<PersistentVolumeClaim>().into_iter();
             let claims = claims.map(|claim| key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name()));
             for key in volumes.chain(claims).collect::<Vec<_>>() {
-                self.0.look(&VolumeBinder::default(), &key);
+                self.0.reconcile(&VolumeBinder::default(), &key);
             }
         }
     }
@@ -104,7 +104,7 @@ fn a_half_written_binding_is_completed() {
     let mut cluster = Binding::default();
     cluster.volume("disk", json!({}));
     cluster.claim(json!({}));
-    cluster.0.look(&VolumeBinder::default(), &key_of::<PersistentVolume>("", "disk"));
+    cluster.0.reconcile(&VolumeBinder::default(), &key_of::<PersistentVolume>("", "disk"));
     let key = key_of::<PersistentVolumeClaim>("default", "data");
     // The process exits after each stage, and the next one sees what was written.
     for _ in 0..3 {
@@ -152,7 +152,7 @@ fn a_claim_that_waits_says_why() {
 }
 
 #[test]
-fn an_external_provisioner_is_asked_and_its_volume_bound() {
+fn an_external_provisioner_is_called_and_its_volume_bound() {
     let mut cluster = Binding::default();
     cluster.class("fast", "example.com/disk", "Immediate");
     cluster.claim(json!({"spec": {"storageClassName": "fast"}}));
@@ -267,8 +267,8 @@ fn provision(cluster: &mut Binding) {
     }
     for claim in cluster.0.list::<PersistentVolumeClaim>() {
         let name = format!("pvc-{}", claim.uid());
-        let is_asked = annotation(&claim.metadata, PROVISIONER).is_some() && !is_bound(&claim);
-        if is_asked && volumes.iter().all(|volume| volume.name() != name) {
+        let is_requested = annotation(&claim.metadata, PROVISIONER).is_some() && !is_bound(&claim);
+        if is_requested && volumes.iter().all(|volume| volume.name() != name) {
             let reference = json!({"namespace": "default", "name": claim.name(), "uid": claim.uid()});
             let spec = json!({"claimRef": reference, "storageClassName": "fast", "persistentVolumeReclaimPolicy": "Delete"});
             cluster.volume(
@@ -362,7 +362,7 @@ fn a_recycled_volume_is_emptied_by_a_pod_before_the_next_claim_gets_it() {
 }
 
 #[test]
-fn a_volume_that_cannot_be_emptied_is_tried_again_with_growing_pauses() {
+fn a_volume_that_cannot_be_emptied_is_tried_again_with_growing_backoff() {
     let mut cluster = Binding::default();
     cluster.volume(
         "disk",

@@ -14,7 +14,7 @@ use super::{
     recycling::{ImageStore, recycle},
     tell,
 };
-use crate::framework::{ClusterView, Note, Plan, decoded};
+use crate::framework::{ClusterView, Event, Plan, decoded};
 
 pub fn reconcile(
     volume: &PersistentVolume,
@@ -60,7 +60,7 @@ fn release(volume: &PersistentVolume, view: &ClusterView<'_>, images: Option<&Ar
             let why = "error getting deleter volume plugin for volume";
             let why = format!("{why} {:?}: no deletable volume plugin matched", volume.name());
             plan.then(set_volume_phase(volume, "Failed", &why));
-            plan.then([tell(volume, Note::warning("VolumeFailedDelete", why))]);
+            plan.then([tell(volume, Event::warning("VolumeFailedDelete", why))]);
         }
         "Recycle" => return recycle(volume, view, images),
         _ => (),

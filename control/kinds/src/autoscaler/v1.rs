@@ -4,7 +4,7 @@
 use k8s_openapi::api::autoscaling::v1::HorizontalPodAutoscaler;
 use naru_model::{
     ResourceInfo,
-    json::{DecodeError, from_value_noting},
+    json::{DecodeError, from_value_reporting},
 };
 use serde::de::Error as _;
 use serde_json::{Map, Value, json};
@@ -125,7 +125,7 @@ const STATUSES: Fields = &[
 ];
 
 fn to_stored(value: Value, unknown: OnUnknown<'_>) -> Result<Value, DecodeError> {
-    let object: HorizontalPodAutoscaler = from_value_noting(&value, unknown)?;
+    let object: HorizontalPodAutoscaler = from_value_reporting(&value, unknown)?;
     let mut value = serde_json::to_value(object)?;
     value["apiVersion"] = "autoscaling/v2".into();
     let mut annotation = |name: &str| -> Result<Option<Value>, DecodeError> {

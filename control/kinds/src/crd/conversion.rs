@@ -78,12 +78,12 @@ impl Conversion {
             path: service.path.or_empty(),
             port: service.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(443),
         });
-        let authority = client.ca_bundle.as_ref().map_or(&[][..], |bundle| &bundle.0);
+        let ca = client.ca_bundle.as_ref().map_or(&[][..], |bundle| &bundle.0);
         let version = webhook
             .conversion_review_versions
             .iter()
             .find(|version| matches!(version.as_str(), "v1" | "v1beta1"));
-        let address = WebhookAddress { url: client.url.as_deref(), service, authority };
+        let address = WebhookAddress { url: client.url.as_deref(), service, ca };
         match Webhook::new(&address, TIMEOUT, store.clone()) {
             Ok(webhook) => Self::Webhook(Box::new(Converter {
                 webhook,
@@ -193,8 +193,8 @@ impl Converter {
             "kind": "ConversionReview",
             "request": { "uid": uid, "desiredAPIVersion": to, "objects": objects },
         });
-        let mut answer = self.webhook.call(&review).await.map_err(&failed)?;
-        let response = answer["response"].take();
+        let mut reply = self.webhook.call(&review).await.map_err(&failed)?;
+        let response = reply["response"].take();
         if response["uid"] != uid.as_str() {
             return Err(failed(format!("expected response.uid={uid:?}, got {}", response["uid"])));
         }

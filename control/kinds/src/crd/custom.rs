@@ -15,7 +15,7 @@ use naru_model::{
     ResourceInfo,
     apply::ObjectType,
     duration,
-    json::{DecodeError, from_value_noting},
+    json::{DecodeError, from_value_reporting},
     validation::{FieldError, FieldErrorKind, FieldErrors, Path},
 };
 use serde::de::Error as _;
@@ -163,7 +163,7 @@ impl CustomKind {
         body.remove("kind");
         let metadata =
             body.remove("metadata").filter(|metadata| !metadata.is_null()).unwrap_or_else(|| json!({}));
-        let meta = from_value_noting(&metadata, &mut |path| unknown(format!("metadata.{path}")))?;
+        let meta = from_value_reporting(&metadata, &mut |path| unknown(format!("metadata.{path}")))?;
         self.schema.prune(&mut body, unknown);
         Ok(CustomObject { identity: self.identity.clone(), meta, body })
     }

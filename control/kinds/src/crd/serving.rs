@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The delay after an error, before definitions are watched again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves custom resources on this member of the control plane.
 pub struct CustomResources {
@@ -92,7 +92,7 @@ impl CustomResources {
             },
             Err(error) => {
                 tracing::warn!(%error, "cannot watch CustomResourceDefinitions; trying again");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }

@@ -135,7 +135,7 @@ fn the_status_of_a_resource_claim_is_validated() {
             "status.devices[0]: Invalid value: \"d.example/p/d1\": must be an allocated device in the claim",
             "status.allocation.devices.results[0].request: Invalid value: \"z\": must be the name of a request…",
         ],
-        "what was not asked for",
+        "what was not requested",
     );
     // The device's status is removed with its allocation.
     let (released, errors) =

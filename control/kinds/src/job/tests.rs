@@ -232,8 +232,8 @@ fn only_a_suspended_job_may_reset_its_start_time() {
     };
     let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-01T00:01:05Z");
     let started = report(&old, json!({ "startTime": early }), &[]);
-    let refusal = "status.startTime: Required value: startTime cannot be removed for unsuspended job";
-    report(&started, json!({ "startTime": late }), &[refusal]);
+    let rejection = "status.startTime: Required value: startTime cannot be removed for unsuspended job";
+    report(&started, json!({ "startTime": late }), &[rejection]);
     let suspended = json!([{ "type": "Suspended", "status": "True" }]);
     let paused = report(&started, json!({ "startTime": early, "conditions": suspended }), &[]);
     report(&paused, json!({ "startTime": late }), &[]);

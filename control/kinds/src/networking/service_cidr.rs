@@ -95,7 +95,7 @@ impl Kind for ServiceCidrs {
                 && !range.addr().is_loopback()
             {
                 warnings.push(format!(
-                    "spec.cidrs[{index}]: only pods reach Services in {cidr}, unless the machine has a route for it: \
+                    "spec.cidrs[{index}]: only pods reach Services in {cidr}, unless the host has a route for it: \
                      ip route add local {cidr} dev lo"
                 ));
             }

@@ -316,7 +316,7 @@ fn service_cidrs_that_need_a_host_route_are_warned_of() {
     assert_eq!(
         ServiceCidrs.warnings(&range, None),
         [
-            "spec.cidrs[1]: only pods reach Services in 10.0.0.0/24, unless the machine has a route for it: ip route \
+            "spec.cidrs[1]: only pods reach Services in 10.0.0.0/24, unless the host has a route for it: ip route \
              add local 10.0.0.0/24 dev lo"
         ]
     );

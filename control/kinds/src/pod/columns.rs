@@ -171,8 +171,8 @@ impl Summary {
                 self.last_sidecar_restart = self.last_sidecar_restart.max(last);
             }
             let state = init.state.as_ref();
-            let ended = state.and_then(|state| state.terminated.as_ref());
-            if ended.is_some_and(|ended| ended.exit_code == 0) {
+            let terminated = state.and_then(|state| state.terminated.as_ref());
+            if terminated.is_some_and(|terminated| terminated.exit_code == 0) {
                 continue;
             }
             if sidecar && init.started == Some(true) {
@@ -195,9 +195,9 @@ impl Summary {
             let waiting = state.waiting.as_ref().map(|waiting| waiting.reason.or_empty()).unwrap_or_default();
             if !waiting.is_empty() {
                 self.reason = waiting.into();
-            } else if let Some(ended) = &state.terminated {
-                self.reason = end_reason(ended);
-                if ended.exit_code != 0 {
+            } else if let Some(terminated) = &state.terminated {
+                self.reason = termination_reason(terminated);
+                if terminated.exit_code != 0 {
                     failure = Some(self.reason.clone());
                 }
             } else if container.ready && state.running.is_some() {
@@ -223,8 +223,8 @@ impl Summary {
 fn init_reason(index: usize, state: Option<&ContainerState>, containers: &[Container]) -> String {
     let waiting =
         state.and_then(|state| state.waiting.as_ref()).map(|it| it.reason.or_empty()).unwrap_or_default();
-    if let Some(ended) = state.and_then(|state| state.terminated.as_ref()) {
-        format!("Init:{}", end_reason(ended))
+    if let Some(terminated) = state.and_then(|state| state.terminated.as_ref()) {
+        format!("Init:{}", termination_reason(terminated))
     } else if !waiting.is_empty() && waiting != "PodInitializing" {
         format!("Init:{waiting}")
     } else {
@@ -233,15 +233,15 @@ fn init_reason(index: usize, state: Option<&ContainerState>, containers: &[Conta
 }
 
 /// The reason for the termination, or the signal or exit code.
-fn end_reason(ended: &ContainerStateTerminated) -> String {
-    match (ended.reason.or_empty(), ended.signal.unwrap_or_default()) {
-        ("", 0) => format!("ExitCode:{}", ended.exit_code),
+fn termination_reason(terminated: &ContainerStateTerminated) -> String {
+    match (terminated.reason.or_empty(), terminated.signal.unwrap_or_default()) {
+        ("", 0) => format!("ExitCode:{}", terminated.exit_code),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.into(),
     }
 }
 
 fn last_end(container: &ContainerStatus) -> Option<Timestamp> {
-    let ended = container.last_state.as_ref()?.terminated.as_ref()?;
-    ended.finished_at.as_ref().map(|Time(time)| *time)
+    let terminated = container.last_state.as_ref()?.terminated.as_ref()?;
+    terminated.finished_at.as_ref().map(|Time(time)| *time)
 }

@@ -19,17 +19,17 @@ const RESIZABLE: &[&str] = &["cpu", "memory"];
 
 /// Restores `old`, except for the fields that an update of `part` may change.
 pub(super) fn prepare(part: &str, new: &mut Pod, old: &Pod) {
-    let asked = new.spec.take().unwrap_or_default();
+    let requested = new.spec.take().unwrap_or_default();
     let mut spec = old.spec.clone().unwrap_or_default();
     match part {
-        EPHEMERAL_CONTAINERS => spec.ephemeral_containers = asked.ephemeral_containers,
+        EPHEMERAL_CONTAINERS => spec.ephemeral_containers = requested.ephemeral_containers,
         _ => {
-            resize_all(&mut spec.containers, asked.containers);
+            resize_all(&mut spec.containers, requested.containers);
             if let Some(containers) = &mut spec.init_containers {
-                resize_all(containers, asked.init_containers.unwrap_or_default());
+                resize_all(containers, requested.init_containers.unwrap_or_default());
             }
             // Old clients do not know this field, so its absence does not remove it.
-            spec.resources = asked.resources.or(spec.resources);
+            spec.resources = requested.resources.or(spec.resources);
             resources::default_pod_level(&mut spec);
         }
     }
@@ -41,15 +41,16 @@ pub(super) fn prepare(part: &str, new: &mut Pod, old: &Pod) {
 
 /// Copies the resources. If names or order of the containers differ, copies everything, so that validation
 /// refuses it.
-fn resize_all(containers: &mut Vec<Container>, asked: Vec<Container>) {
-    if containers.len() != asked.len() || containers.iter().zip(&asked).any(|(old, new)| old.name != new.name)
+fn resize_all(containers: &mut Vec<Container>, requested: Vec<Container>) {
+    if containers.len() != requested.len()
+        || containers.iter().zip(&requested).any(|(old, new)| old.name != new.name)
     {
-        *containers = asked;
+        *containers = requested;
         return;
     }
-    for (container, asked) in containers.iter_mut().zip(asked) {
-        container.resources = asked.resources;
-        container.resize_policy = asked.resize_policy;
+    for (container, requested) in containers.iter_mut().zip(requested) {
+        container.resources = requested.resources;
+        container.resize_policy = requested.resize_policy;
     }
 }
 

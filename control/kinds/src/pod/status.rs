@@ -151,9 +151,9 @@ fn transitions(new: &PodStatus, old: &PodStatus, spec: &PodSpec, path: &Path, er
     for ((name, new), (_, old)) in container_lists(new).into_iter().zip(container_lists(old)) {
         let runs_once = name == "ephemeralContainerStatuses";
         for (index, before) in old.iter().enumerate() {
-            let ended = before.state.as_ref().and_then(|state| state.terminated.as_ref());
-            let Some(ended) = ended else { continue };
-            if !runs_once && may_run_again(&before.name, ended.exit_code) {
+            let terminated = before.state.as_ref().and_then(|state| state.terminated.as_ref());
+            let Some(terminated) = terminated else { continue };
+            if !runs_once && may_run_again(&before.name, terminated.exit_code) {
                 continue;
             }
             let lives_again = new.iter().any(|now| {

@@ -256,10 +256,10 @@ fn check_status_of(container: &str, old: &str, new: &str, expected: &[&str]) {
 
 #[test]
 fn a_terminated_container_cannot_become_running_again() {
-    let ended = "{containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}";
-    check_status(ended, ended, &[]);
+    let terminated = "{containerStatuses: [{name: a, state: {terminated: {exitCode: 1}}}]}";
+    check_status(terminated, terminated, &[]);
     check_status(
-        ended,
+        terminated,
         "{containerStatuses: [{name: a, state: {running: {}}}]}",
         &["status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"],
     );
@@ -269,11 +269,11 @@ fn a_terminated_container_cannot_become_running_again() {
 fn a_terminated_container_may_run_again_if_a_restart_rule_matches() {
     let check = |rule: &str, exit_code: i32, expected: &[&str]| {
         let container = format!("{{name: a, image: i, restartPolicy: Never, restartPolicyRules: [{rule}]}}");
-        let ended =
+        let terminated =
             format!("{{containerStatuses: [{{name: a, state: {{terminated: {{exitCode: {exit_code}}}}}}}]}}");
         check_status_of(
             &container,
-            &ended,
+            &terminated,
             "{containerStatuses: [{name: a, state: {running: {}}}]}",
             expected,
         );

@@ -117,7 +117,7 @@ fn a_bind_with_unknown_outcome_keeps_its_resources_until_the_retry() {
 }
 
 #[test]
-fn the_watch_confirms_a_bind_before_or_after_its_answer() {
+fn the_watch_confirms_a_bind_before_or_after_its_response() {
     for watch_first in [true, false] {
         let mut simulation = Simulation::new(&[node("n", "1")]);
         simulation.put(pod_value("a", "1"));
@@ -366,16 +366,16 @@ fn a_pod_whose_volume_cannot_be_made_is_tried_again() {
     let mut simulation = Simulation::new(&[node("n", "1"), node("o", "1")]);
     simulation.objects = snapshot(&[class("example.com"), claim("a", json!({}))]);
     simulation.put(pod_with_claim("a"));
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for _ in 0..2 {
-        asked.push(simulation.step());
+        requested.push(simulation.step());
         // The provisioner gives up and removes the node from the claim.
         simulation.core.requested(&PodInfo::new(pod(pod_with_claim("a"))));
         assert_eq!(simulation.step(), "a: binding volumes: provisioning failed for PVC \"a\"");
         simulation.now += Duration::from_secs(10);
     }
-    asked.sort();
-    assert_eq!(asked, ["a on n needs a new one for a", "a on o needs a new one for a"]);
+    requested.sort();
+    assert_eq!(requested, ["a on n needs a new one for a", "a on o needs a new one for a"]);
     assert_eq!(simulation.step(), "a: 0/2 nodes are available: 2 node(s) did not have enough free storage.");
     simulation.put(pod_value("b", "1"));
     assert!(simulation.step().starts_with("b -> "), "the nodes are free again");
@@ -449,9 +449,9 @@ fn a_pod_that_keeps_apart_is_tried_again_when_the_others_change() {
     simulation.put(web.clone());
     assert!(simulation.step().starts_with("db -> "));
     // The first pod counts, though its bind is still in flight.
-    let refusal =
+    let rejection =
         "web: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) didn't match pod anti-affinity rules.";
-    assert_eq!(simulation.step(), refusal);
+    assert_eq!(simulation.step(), rejection);
     simulation.now += Duration::from_secs(10);
     let labels = |app: &str| BTreeMap::from([("app".to_owned(), app.to_owned())]);
     simulation.core.neighbor_changed(Some(&labels("other")));
@@ -468,9 +468,9 @@ fn a_pod_that_others_keep_away_is_tried_again_when_they_leave() {
     simulation.put(loner("db", "db", "web"));
     simulation.put(labelled("web", "web"));
     let (taken, free) = if simulation.step() == "db -> n" { ("n", "o") } else { ("o", "n") };
-    let refusal = "web: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) didn't satisfy existing pods \
+    let rejection = "web: 0/2 nodes are available: 1 Insufficient cpu, 1 node(s) didn't satisfy existing pods \
                    anti-affinity rules.";
-    assert_eq!(simulation.step(), refusal);
+    assert_eq!(simulation.step(), rejection);
     simulation.now += Duration::from_secs(10);
     simulation.core.pod_removed("d/db");
     simulation.put_bound("x", "1", taken);

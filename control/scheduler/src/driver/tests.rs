@@ -21,7 +21,7 @@ struct Bare {
     store: Store,
     events: Mutex<Vec<String>>,
     /// The number of binds that are refused first.
-    refusals: AtomicUsize,
+    rejections: AtomicUsize,
 }
 
 impl Bare {
@@ -66,7 +66,7 @@ impl Cluster for Bare {
 
     async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), BindFailure> {
         let refused =
-            self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            self.rejections.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         if refused.is_ok() {
             return Err(BindFailure::Refused("not now".into()));
         }
@@ -100,8 +100,11 @@ impl Cluster for Bare {
 }
 
 fn start() -> (Arc<Bare>, CancellationToken, tokio::task::JoinHandle<()>) {
-    let bare =
-        Arc::new(Bare { store: Store::in_memory(), events: Mutex::default(), refusals: AtomicUsize::new(0) });
+    let bare = Arc::new(Bare {
+        store: Store::in_memory(),
+        events: Mutex::default(),
+        rejections: AtomicUsize::new(0),
+    });
     let shutdown = CancellationToken::new();
     let task = tokio::spawn(run(bare.clone(), 1, shutdown.clone()));
     (bare, shutdown, task)
@@ -147,12 +150,12 @@ async fn an_unschedulable_pod_reports_the_reason_and_is_bound_to_a_new_node() {
     let (cluster, shutdown, task) = start();
     cluster.node("small", "1").await;
     cluster.pod("a", "2").await;
-    let refusal = "0/1 nodes are available: 1 Insufficient cpu.";
-    eventually("the event", || cluster.events() == [format!("FailedScheduling: {refusal}")]).await;
+    let rejection = "0/1 nodes are available: 1 Insufficient cpu.";
+    eventually("the event", || cluster.events() == [format!("FailedScheduling: {rejection}")]).await;
     eventually("the condition", || {
         let conditions = cluster.pods()[0].status.as_ref().and_then(|status| status.conditions.clone());
         let found = naru_model::condition::find(conditions.as_ref(), "PodScheduled").cloned();
-        found.is_some_and(|found| found.status == "False" && found.message.as_deref() == Some(refusal))
+        found.is_some_and(|found| found.status == "False" && found.message.as_deref() == Some(rejection))
     })
     .await;
     cluster.node("big", "2").await;
@@ -186,7 +189,7 @@ async fn many_pods_are_bound_at_once_within_the_nodes_limits() {
 #[tokio::test]
 async fn a_refused_bind_is_tried_again_after_its_backoff() {
     let (cluster, shutdown, task) = start();
-    cluster.refusals.store(1, Ordering::SeqCst);
+    cluster.rejections.store(1, Ordering::SeqCst);
     cluster.node("n", "4").await;
     cluster.pod("a", "1").await;
     let started = std::time::Instant::now();
@@ -212,8 +215,9 @@ async fn a_pod_is_bound_when_the_one_that_it_avoids_is_relabelled() {
     let terms = json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}}]);
     let rules = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
     cluster.put("pods", "d", pod("web-0", "web", json!({"containers": [], "affinity": rules}))).await;
-    let refusal = "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules.";
-    eventually("it is refused", || cluster.events().contains(&format!("FailedScheduling: {refusal}"))).await;
+    let rejection = "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules.";
+    eventually("it is refused", || cluster.events().contains(&format!("FailedScheduling: {rejection}")))
+        .await;
     cluster.put("pods", "d", pod("db-0", "other", bound)).await;
     eventually("it is bound", || cluster.bound() == 2).await;
     shutdown.cancel();
@@ -223,8 +227,8 @@ async fn a_pod_is_bound_when_the_one_that_it_avoids_is_relabelled() {
 #[tokio::test]
 async fn through_the_api_conditions_and_events_are_written() {
     let client = naru_testing::client();
-    let parts = naru_tasks::Supervisor::default();
-    crate::spawn(client.acting_as("system:kube-scheduler"), &parts);
+    let supervisor = naru_tasks::Supervisor::default();
+    crate::spawn(client.acting_as("system:kube-scheduler"), &supervisor);
     let namespace: k8s_openapi::api::core::v1::Namespace = typed(json!({"metadata": {"name": "shop"}}));
     client.create(&namespace).await.expect("the namespace is created");
     let account = json!({"metadata": {"name": "default", "namespace": "shop"}});
@@ -252,8 +256,8 @@ async fn through_the_api_conditions_and_events_are_written() {
         events.iter().any(|event| event.reason.as_deref() == Some(reason))
     };
     eventually("both are told", || told("FailedScheduling") && told("Scheduled")).await;
-    parts.shutdown().cancel();
-    parts.ended().await;
+    supervisor.shutdown().cancel();
+    supervisor.stopped().await;
 }
 
 fn typed<T: serde::de::DeserializeOwned>(value: Value) -> T {

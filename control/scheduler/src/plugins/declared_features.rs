@@ -23,7 +23,7 @@ impl Filter for NodeDeclaredFeatures {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, refusal};
+    use super::super::testing::{node, pod, rejection};
     use super::*;
     use naru_model::node_features::RESTART_ALL;
     use serde_json::{Value, json};
@@ -40,8 +40,8 @@ mod tests {
             [(json!(null), REFUSED), (json!(["Other"]), REFUSED), (json!(["Other", RESTART_ALL]), "")]
         {
             let node = declaring(features);
-            assert_eq!(refusal(&NodeDeclaredFeatures, &picky, &node), expected);
-            assert_eq!(refusal(&NodeDeclaredFeatures, &plain, &node), "");
+            assert_eq!(rejection(&NodeDeclaredFeatures, &picky, &node), expected);
+            assert_eq!(rejection(&NodeDeclaredFeatures, &plain, &node), "");
         }
     }
 }

@@ -109,13 +109,13 @@ pub(super) mod testing {
         }
 
         /// Why the filter refuses the pod on each node; "" where the pod fits.
-        pub fn refusals(&self, filter: &dyn Filter, pod: &PodInfo) -> Vec<String> {
+        pub fn rejections(&self, filter: &dyn Filter, pod: &PodInfo) -> Vec<String> {
             let check = filter.prepare(pod, self.view());
-            let refusal = |node: &NodeInfo| match check.as_ref().map(|check| check(node)) {
+            let rejection = |node: &NodeInfo| match check.as_ref().map(|check| check(node)) {
                 None | Some(FilterResult::Fits) => String::new(),
                 Some(FilterResult::Refused(reasons)) => reasons.join("; "),
             };
-            self.cache.nodes().iter().map(refusal).collect()
+            self.cache.nodes().iter().map(rejection).collect()
         }
 
         /// The points of each node before conversion to 0–100; 0 if the rule does not concern the pod.
@@ -176,15 +176,15 @@ pub(super) mod testing {
     }
 
     /// The reasons why the filter rejects the node, joined; "" if the node fits.
-    pub fn refusal(filter: &dyn Filter, pod: &PodInfo, node: &NodeInfo) -> String {
-        refusal_among(&[], filter, pod, node)
+    pub fn rejection(filter: &dyn Filter, pod: &PodInfo, node: &NodeInfo) -> String {
+        rejection_among(&[], filter, pod, node)
     }
 
-    /// As [`refusal`], in a cluster with these objects.
-    pub fn refusal_among(objects: &[Value], filter: &dyn Filter, pod: &PodInfo, node: &NodeInfo) -> String {
+    /// As [`rejection`], in a cluster with these objects.
+    pub fn rejection_among(objects: &[Value], filter: &dyn Filter, pod: &PodInfo, node: &NodeInfo) -> String {
         let cluster = Cluster { objects: snapshot(objects), ..Cluster::of(std::slice::from_ref(node)) };
-        let refusal = filter.refuse(pod, cluster.view());
-        refusal.unwrap_or_else(|| cluster.refusals(filter, pod).concat())
+        let rejection = filter.refuse(pod, cluster.view());
+        rejection.unwrap_or_else(|| cluster.rejections(filter, pod).concat())
     }
 
     /// A view of these objects, which need a `kind`.

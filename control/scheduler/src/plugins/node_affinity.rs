@@ -47,7 +47,7 @@ fn affinity(pod: &PodInfo) -> Option<&Affinity> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, points, refusal};
+    use super::super::testing::{node, pod, points, rejection};
     use super::*;
     use crate::NodeInfo;
     use serde_json::{Value, json};
@@ -59,7 +59,7 @@ mod tests {
     fn check(spec: Value, fits: bool) {
         let mut with_containers = spec.clone();
         with_containers["containers"] = json!([]);
-        let found = refusal(&NodeAffinity, &pod(with_containers), &labelled());
+        let found = rejection(&NodeAffinity, &pod(with_containers), &labelled());
         assert_eq!(found, if fits { "" } else { REFUSED }, "{spec}");
     }
 

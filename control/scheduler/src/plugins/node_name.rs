@@ -21,16 +21,16 @@ impl Filter for NodeName {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, refusal};
+    use super::super::testing::{node, pod, rejection};
     use super::*;
     use serde_json::json;
 
     #[test]
     fn only_the_named_node_fits() {
         let named = pod(json!({"containers": [], "nodeName": "a"}));
-        assert_eq!(refusal(&NodeName, &named, &node(json!({"metadata": {"name": "a"}}))), "");
+        assert_eq!(rejection(&NodeName, &named, &node(json!({"metadata": {"name": "a"}}))), "");
         let other = node(json!({"metadata": {"name": "b"}}));
-        assert_eq!(refusal(&NodeName, &named, &other), "node(s) didn't match the requested node name");
-        assert_eq!(refusal(&NodeName, &pod(json!({"containers": []})), &other), "");
+        assert_eq!(rejection(&NodeName, &named, &other), "node(s) didn't match the requested node name");
+        assert_eq!(rejection(&NodeName, &pod(json!({"containers": []})), &other), "");
     }
 }

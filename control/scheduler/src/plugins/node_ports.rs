@@ -24,7 +24,7 @@ impl Filter for NodePorts {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, refusal};
+    use super::super::testing::{node, pod, rejection};
     use super::*;
     use serde_json::{Value, json};
 
@@ -48,11 +48,11 @@ mod tests {
             (json!({"containerPort": 80, "hostPort": 8080, "hostIP": "10.0.0.1"}), true),
             (json!({"containerPort": 80, "hostPort": 8080, "protocol": "UDP"}), true),
         ] {
-            assert_eq!(refusal(&NodePorts, &with_port(port.clone()), &busy).is_empty(), fits, "{port}");
+            assert_eq!(rejection(&NodePorts, &with_port(port.clone()), &busy).is_empty(), fits, "{port}");
         }
         busy.remove_pod("default/p");
         assert_eq!(
-            refusal(&NodePorts, &with_port(json!({"containerPort": 80, "hostPort": 8080})), &busy),
+            rejection(&NodePorts, &with_port(json!({"containerPort": 80, "hostPort": 8080})), &busy),
             ""
         );
     }

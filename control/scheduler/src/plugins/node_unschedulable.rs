@@ -26,7 +26,7 @@ impl Filter for NodeUnschedulable {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, refusal};
+    use super::super::testing::{node, pod, rejection};
     use super::*;
     use serde_json::json;
 
@@ -34,10 +34,10 @@ mod tests {
     fn only_pods_with_a_toleration_fit_a_cordoned_node() {
         let cordoned = node(json!({"metadata": {"name": "a"}, "spec": {"unschedulable": true}}));
         let plain = pod(json!({"containers": []}));
-        assert_eq!(refusal(&NodeUnschedulable, &plain, &cordoned), "node(s) were unschedulable");
-        assert_eq!(refusal(&NodeUnschedulable, &plain, &node(json!({"metadata": {"name": "a"}}))), "");
+        assert_eq!(rejection(&NodeUnschedulable, &plain, &cordoned), "node(s) were unschedulable");
+        assert_eq!(rejection(&NodeUnschedulable, &plain, &node(json!({"metadata": {"name": "a"}}))), "");
         let tolerant = pod(json!({"containers": [], "tolerations": [
             {"key": "node.kubernetes.io/unschedulable", "operator": "Exists", "effect": "NoSchedule"}]}));
-        assert_eq!(refusal(&NodeUnschedulable, &tolerant, &cordoned), "");
+        assert_eq!(rejection(&NodeUnschedulable, &tolerant, &cordoned), "");
     }
 }

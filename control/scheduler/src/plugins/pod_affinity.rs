@@ -217,7 +217,7 @@ mod tests {
     /// Where the pod `web-9` with these rules may run, beside other `pods`.
     fn check(rules: &Value, pods: &[&str], expected: [&str; 4]) {
         let found =
-            Cluster::with(&zones(pods)).refusals(&InterPodAffinity, &info(&labelled_pod("web-9", rules)));
+            Cluster::with(&zones(pods)).rejections(&InterPodAffinity, &info(&labelled_pod("web-9", rules)));
         assert_eq!(found, expected, "{rules} with {pods:?}");
     }
 
@@ -256,10 +256,10 @@ mod tests {
         loner["spec"]["nodeName"] = "amber".into();
         objects.push(loner);
         let cluster = Cluster::with(&objects);
-        let refusals =
-            |name: &str| cluster.refusals(&InterPodAffinity, &info(&labelled_pod(name, &json!({}))));
-        assert_eq!(refusals("web-1"), [REPELLED, REPELLED, FITS, FITS]);
-        assert_eq!(refusals("other-1"), [FITS; 4]);
+        let rejections =
+            |name: &str| cluster.rejections(&InterPodAffinity, &info(&labelled_pod(name, &json!({}))));
+        assert_eq!(rejections("web-1"), [REPELLED, REPELLED, FITS, FITS]);
+        assert_eq!(rejections("other-1"), [FITS; 4]);
     }
 
     #[test]
@@ -280,8 +280,9 @@ mod tests {
         ] {
             let mut term = term("host", "db");
             json_patch::merge(&mut term, &namespaces);
-            let refusals = cluster.refusals(&InterPodAffinity, &info(&labelled_pod("web-1", &apart(term))));
-            assert_eq!(refusals[0] == NOT_APART, is_selected, "{namespaces}");
+            let rejections =
+                cluster.rejections(&InterPodAffinity, &info(&labelled_pod("web-1", &apart(term))));
+            assert_eq!(rejections[0] == NOT_APART, is_selected, "{namespaces}");
         }
     }
 

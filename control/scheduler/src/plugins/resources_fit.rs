@@ -11,12 +11,12 @@ impl Filter for ResourcesFit {
     fn prepare<'a>(&self, pod: &'a PodInfo, _cluster: ClusterView<'a>) -> Option<NodeFilter<'a>> {
         if pod.requests.is_zero() {
             return Some(Box::new(|node| {
-                FilterResult::fits_if(has_room_for_one_more(node), "Too many pods")
+                FilterResult::fits_if(has_capacity_for_one_more(node), "Too many pods")
             }));
         }
         Some(Box::new(|node| {
             let mut reasons = Vec::new(); // Allocates nothing while it is empty.
-            if !has_room_for_one_more(node) {
+            if !has_capacity_for_one_more(node) {
                 reasons.push("Too many pods".into());
             }
             missing(pod, node, &mut reasons);
@@ -25,7 +25,7 @@ impl Filter for ResourcesFit {
     }
 }
 
-fn has_room_for_one_more(node: &NodeInfo) -> bool {
+fn has_capacity_for_one_more(node: &NodeInfo) -> bool {
     (node.pods.len() as i64) < node.allowed_pods
 }
 
@@ -79,7 +79,7 @@ fn free_share(allocatable: i64, used: i64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, points, refusal};
+    use super::super::testing::{node, pod, points, rejection};
     use super::*;
     use serde_json::{Value, json};
 
@@ -104,7 +104,11 @@ mod tests {
             (json!({"example.com/gpu": "2"}), "Insufficient example.com/gpu"),
             (json!({"example.com/tpu": "1"}), "Insufficient example.com/tpu"),
         ] {
-            assert_eq!(refusal(&ResourcesFit, &requesting(requests.clone()), &empty), expected, "{requests}");
+            assert_eq!(
+                rejection(&ResourcesFit, &requesting(requests.clone()), &empty),
+                expected,
+                "{requests}"
+            );
         }
     }
 
@@ -112,19 +116,19 @@ mod tests {
     fn requests_of_running_pods_reduce_the_free_resources() {
         let mut used = sized();
         used.add_pod(requesting(json!({"cpu": "1500m"})).footprint.clone());
-        assert_eq!(refusal(&ResourcesFit, &requesting(json!({"cpu": "500m"})), &used), "");
-        assert_eq!(refusal(&ResourcesFit, &requesting(json!({"cpu": "501m"})), &used), "Insufficient cpu");
+        assert_eq!(rejection(&ResourcesFit, &requesting(json!({"cpu": "500m"})), &used), "");
+        assert_eq!(rejection(&ResourcesFit, &requesting(json!({"cpu": "501m"})), &used), "Insufficient cpu");
         used.remove_pod("default/p");
-        assert_eq!(refusal(&ResourcesFit, &requesting(json!({"cpu": "2"})), &used), "");
+        assert_eq!(rejection(&ResourcesFit, &requesting(json!({"cpu": "2"})), &used), "");
     }
 
     #[test]
     fn the_number_of_pods_is_limited() {
         let full =
             node(json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "1", "pods": "0"}}}));
-        assert_eq!(refusal(&ResourcesFit, &requesting(json!({})), &full), "Too many pods");
+        assert_eq!(rejection(&ResourcesFit, &requesting(json!({})), &full), "Too many pods");
         assert_eq!(
-            refusal(&ResourcesFit, &requesting(json!({"cpu": "2"})), &full),
+            rejection(&ResourcesFit, &requesting(json!({"cpu": "2"})), &full),
             "Too many pods; Insufficient cpu"
         );
     }

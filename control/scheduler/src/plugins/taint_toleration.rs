@@ -55,7 +55,7 @@ pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod, points, refusal};
+    use super::super::testing::{node, pod, points, rejection};
     use super::*;
     use serde_json::{Value, json};
 
@@ -63,7 +63,7 @@ mod tests {
         let pod = pod(json!({"containers": [], "tolerations": tolerations}));
         let tainted = node(json!({"metadata": {"name": "n"}, "spec": {"taints": [
             {"key": "soft", "effect": "PreferNoSchedule"}, {"key": "team", "value": "a", "effect": "NoSchedule"}]}}));
-        assert_eq!(refusal(&TaintToleration, &pod, &tainted), expected, "{tolerations}");
+        assert_eq!(rejection(&TaintToleration, &pod, &tainted), expected, "{tolerations}");
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
         let soft = node(json!({"metadata": {"name": "n"}, "spec": {"taints": [
             {"key": "a", "effect": "PreferNoSchedule"}, {"key": "b", "effect": "PreferNoSchedule"}]}}));
         let one = pod(json!({"containers": [], "tolerations": [{"key": "a", "operator": "Exists"}]}));
-        assert_eq!(refusal(&TaintToleration, &one, &soft), "");
+        assert_eq!(rejection(&TaintToleration, &one, &soft), "");
         assert_eq!(points(&TaintToleration, &one, &soft), 1);
     }
 
@@ -97,7 +97,7 @@ mod tests {
         let fresh = node(json!({"metadata": {"name": "n"}, "spec": {"taints": [
             {"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}}));
         assert_eq!(
-            refusal(&TaintToleration, &pod(json!({"containers": []})), &fresh),
+            rejection(&TaintToleration, &pod(json!({"containers": []})), &fresh),
             "node(s) had untolerated taint {node.kubernetes.io/not-ready: }"
         );
     }

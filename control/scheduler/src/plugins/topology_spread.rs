@@ -165,7 +165,7 @@ mod tests {
     /// Where the pod `web-9` may run, beside other `pods`.
     fn check(change: &Value, pods: &[&str], expected: [&str; 4]) {
         let pod = info(&labelled_pod("web-9", &rule(change)));
-        let found = Cluster::with(&zones(pods)).refusals(&PodTopologySpread, &pod);
+        let found = Cluster::with(&zones(pods)).rejections(&PodTopologySpread, &pod);
         assert_eq!(found, expected, "{change} with {pods:?}");
     }
 
@@ -197,8 +197,8 @@ mod tests {
         for change in [json!({"namespace": "other"}), json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})] {
             let mut objects = zones(&["amber web-1"]);
             json_patch::merge(&mut objects[4]["metadata"], &change);
-            let refusals = Cluster::with(&objects).refusals(&PodTopologySpread, &pod);
-            assert_eq!(refusals, [FITS, FITS, FITS, WITHOUT_LABEL], "{change}");
+            let rejections = Cluster::with(&objects).rejections(&PodTopologySpread, &pod);
+            assert_eq!(rejections, [FITS, FITS, FITS, WITHOUT_LABEL], "{change}");
         }
     }
 
@@ -216,8 +216,8 @@ mod tests {
         ] {
             let mut rules = rule(&policies);
             rules["nodeSelector"] = selector;
-            let refusals = cluster.refusals(&PodTopologySpread, &info(&labelled_pod("web-9", &rules)));
-            assert_eq!(refusals[0] == FITS, fits, "{rules}");
+            let rejections = cluster.rejections(&PodTopologySpread, &info(&labelled_pod("web-9", &rules)));
+            assert_eq!(rejections[0] == FITS, fits, "{rules}");
         }
     }
 

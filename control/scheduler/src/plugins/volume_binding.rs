@@ -27,7 +27,7 @@ impl Filter for VolumeBinding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod_with_claim, refusal_among};
+    use super::super::testing::{node, pod_with_claim, rejection_among};
     use super::*;
     use serde_json::{Value, json};
 
@@ -53,8 +53,8 @@ mod tests {
 
     fn check(objects: &[Value], expected: &str) {
         let amber = node(json!({"metadata": {"name": "amber", "labels": {"host": "amber"}}}));
-        let refusal = refusal_among(objects, &VolumeBinding, &pod_with_claim("data"), &amber);
-        assert_eq!(refusal, expected, "{objects:?}");
+        let rejection = rejection_among(objects, &VolumeBinding, &pod_with_claim("data"), &amber);
+        assert_eq!(rejection, expected, "{objects:?}");
     }
 
     #[test]

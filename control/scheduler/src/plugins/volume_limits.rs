@@ -93,7 +93,7 @@ fn attachable(key: &str, objects: &Snapshot) -> Option<Attachable> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod_with_claim, refusal_among};
+    use super::super::testing::{node, pod_with_claim, rejection_among};
     use super::*;
     use serde_json::json;
 
@@ -113,7 +113,7 @@ mod tests {
         ];
         let mut amber = node(json!({"metadata": {"name": "amber"}}));
         let is_refused = |objects: &[serde_json::Value], claim: &str, node: &NodeInfo| {
-            !refusal_among(objects, &NodeVolumeLimits, &pod_with_claim(claim), node).is_empty()
+            !rejection_among(objects, &NodeVolumeLimits, &pod_with_claim(claim), node).is_empty()
         };
         assert!(!is_refused(&objects, "a", &amber));
         amber.add_pod(pod_with_claim("a").footprint.clone());

@@ -29,7 +29,7 @@ impl Filter for VolumeRestrictions {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod_with_claim, refusal_among};
+    use super::super::testing::{node, pod_with_claim, rejection_among};
     use super::*;
     use serde_json::json;
 
@@ -39,11 +39,11 @@ mod tests {
         let mut amber = node(json!({"metadata": {"name": "amber"}}));
         let claim = |mode: &str| json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "default"}, "spec": {"accessModes": [mode]}});
         let exclusive = [claim("ReadWriteOncePod")];
-        assert_eq!(refusal_among(&exclusive, &VolumeRestrictions, &user, &amber), "");
+        assert_eq!(rejection_among(&exclusive, &VolumeRestrictions, &user, &amber), "");
         amber.add_pod(user.footprint.clone());
-        assert_eq!(refusal_among(&exclusive, &VolumeRestrictions, &user, &amber), IN_USE);
-        assert_eq!(refusal_among(&[claim("ReadWriteOnce")], &VolumeRestrictions, &user, &amber), "");
+        assert_eq!(rejection_among(&exclusive, &VolumeRestrictions, &user, &amber), IN_USE);
+        assert_eq!(rejection_among(&[claim("ReadWriteOnce")], &VolumeRestrictions, &user, &amber), "");
         amber.remove_pod("default/p");
-        assert_eq!(refusal_among(&exclusive, &VolumeRestrictions, &user, &amber), "");
+        assert_eq!(rejection_among(&exclusive, &VolumeRestrictions, &user, &amber), "");
     }
 }

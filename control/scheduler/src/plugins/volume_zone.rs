@@ -53,7 +53,7 @@ fn places(volume: &Arc<PersistentVolume>) -> Vec<(&'static str, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{node, pod_with_claim, refusal_among};
+    use super::super::testing::{node, pod_with_claim, rejection_among};
     use super::*;
     use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ mod tests {
         ];
         let refused = |labels: Value| {
             let node = node(json!({"metadata": {"name": "n", "labels": labels}}));
-            !refusal_among(&objects, &VolumeZone, &user, &node).is_empty()
+            !rejection_among(&objects, &VolumeZone, &user, &node).is_empty()
         };
         assert!(!refused(json!({"topology.kubernetes.io/zone": "b"})));
         assert!(refused(json!({"topology.kubernetes.io/zone": "c"})));

@@ -6,7 +6,7 @@ use super::Encryptor;
 use crate::raft::Member;
 
 /// The interval between checks of the file. A check is one system call.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed attempt to encrypt everything again.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -26,7 +26,7 @@ pub async fn reencrypt_on_key_change(member: &Member, encryptor: &Encryptor) {
             }
         }
         while encryptor.stamp() == seen {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         seen = encryptor.stamp();
         if let Err(error) = encryptor.reload() {

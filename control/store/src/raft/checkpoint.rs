@@ -130,7 +130,9 @@ impl Checkpoint {
             let record = {
                 let table = transaction.open_table(POSITION).map_err(redb::Error::from)?;
                 let row = table.get(ROW).map_err(redb::Error::from)?;
-                decode_record(row.ok_or_else(|| Failure::Damage("it has no position".into()))?.value())?
+                decode_record(
+                    row.ok_or_else(|| CheckpointFailure::Damage("it has no position".into()))?.value(),
+                )?
             };
             let mut loading = Loading::new(&self.encryptor, record.position.revision);
             match record.format {
@@ -138,7 +140,7 @@ impl Checkpoint {
                 _ => loading.take_chunks(&transaction)?,
             }
             if (loading.count, loading.sum) != (record.count, record.sum) {
-                return Err(Failure::Damage(format!(
+                return Err(CheckpointFailure::Damage(format!(
                     "it should hold {} rows with checksum {:x}, but holds {} with {:x}",
                     record.count, record.sum, loading.count, loading.sum
                 )));
@@ -220,7 +222,7 @@ impl Checkpoint {
         view: &Snapshot,
         changed: &HashSet<Key>,
         position: &Position,
-    ) -> Result<Option<usize>, Failure> {
+    ) -> Result<Option<usize>, CheckpointFailure> {
         let database = open_to_write(&self.path, false)?;
         let record = {
             let transaction = database.begin_read().map_err(redb::Error::from)?;
@@ -234,7 +236,7 @@ impl Checkpoint {
     }
 
     /// Writes a new file under a temporary name, so that the checkpoint file is always complete.
-    fn create(&self, view: &Snapshot, position: &Position) -> Result<(), Failure> {
+    fn create(&self, view: &Snapshot, position: &Position) -> Result<(), CheckpointFailure> {
         self.discard_draft()?;
         let created = self.create_by_draft(view, position);
         if created.is_err() {
@@ -244,7 +246,7 @@ impl Checkpoint {
         created
     }
 
-    fn create_by_draft(&self, view: &Snapshot, position: &Position) -> Result<(), Failure> {
+    fn create_by_draft(&self, view: &Snapshot, position: &Position) -> Result<(), CheckpointFailure> {
         let database = open_to_write(&self.draft(), true)?;
         let rows = view.entries().map(|entry| (&entry.key, Some(entry.clone())));
         write(&database, Record::default(), rows, position, &self.encryptor)?;
@@ -256,7 +258,7 @@ impl Checkpoint {
 
     /// Opens the file without changing it. If a crash interrupted a checkpoint, redb first restores the
     /// previous one.
-    fn open_to_read(&self) -> Result<ReadOnlyDatabase, Failure> {
+    fn open_to_read(&self) -> Result<ReadOnlyDatabase, CheckpointFailure> {
         match builder().open_read_only(&self.path) {
             Err(DatabaseError::RepairAborted) => {
                 builder().set_check_integrity_on_open(true).open(&self.path)?.close()?;
@@ -267,13 +269,13 @@ impl Checkpoint {
     }
 
     /// Runs `work`, and reports panics as damage, since redb panics on some damaged files.
-    fn guarded<T>(&self, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, CheckpointError> {
+    fn guarded<T>(&self, work: impl FnOnce() -> Result<T, CheckpointFailure>) -> Result<T, CheckpointError> {
         let damaged = |reason: String| CheckpointError::Corrupted { path: self.path.clone(), reason };
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(Ok(done)) => Ok(done),
-            Ok(Err(Failure::Io(error))) => Err(self.io(error)),
-            Ok(Err(Failure::Damage(reason))) => Err(damaged(reason)),
-            Ok(Err(Failure::Undecryptable(error))) => Err(CheckpointError::Undecryptable(error)),
+            Ok(Err(CheckpointFailure::Io(error))) => Err(self.io(error)),
+            Ok(Err(CheckpointFailure::Damage(reason))) => Err(damaged(reason)),
+            Ok(Err(CheckpointFailure::Undecryptable(error))) => Err(CheckpointError::Undecryptable(error)),
             Err(_) => Err(damaged("the database is inconsistent".into())),
         }
     }
@@ -284,13 +286,13 @@ impl Checkpoint {
 }
 
 /// Why reading or writing failed, by what the caller has to do about it.
-enum Failure {
+enum CheckpointFailure {
     Io(io::Error),
     Damage(String),
     Undecryptable(DecryptionError),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CheckpointFailure {
     fn from(error: io::Error) -> Self {
         // redb only reads data that it has written, so if some is missing, the file was truncated.
         if error.kind() == io::ErrorKind::UnexpectedEof || error.kind() == io::ErrorKind::InvalidData {
@@ -300,7 +302,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-impl From<redb::Error> for Failure {
+impl From<redb::Error> for CheckpointFailure {
     fn from(error: redb::Error) -> Self {
         match error {
             redb::Error::Io(error) => error.into(),
@@ -309,7 +311,7 @@ impl From<redb::Error> for Failure {
     }
 }
 
-impl From<DatabaseError> for Failure {
+impl From<DatabaseError> for CheckpointFailure {
     fn from(error: DatabaseError) -> Self {
         redb::Error::from(error).into()
     }
@@ -322,7 +324,7 @@ fn builder() -> Builder {
 }
 
 /// Opens the database at `path`, or creates it if `is_new`.
-fn open_to_write(path: &Path, is_new: bool) -> Result<Database, Failure> {
+fn open_to_write(path: &Path, is_new: bool) -> Result<Database, CheckpointFailure> {
     let file = OpenOptions::new().read(true).write(true).create_new(is_new).open(path)?;
     Ok(builder().create_with_backend(RegularlyFlushedFile::new(file)?)?)
 }
@@ -335,7 +337,7 @@ fn write<'a>(
     rows: impl Iterator<Item = (&'a Key, Option<Arc<Entry>>)>,
     position: &Position,
     encryptor: &Encryptor,
-) -> Result<usize, Failure> {
+) -> Result<usize, CheckpointFailure> {
     let transaction = database.begin_write().map_err(redb::Error::from)?;
     {
         let mut chunks = Chunks::new(transaction.open_table(CHUNKS).map_err(redb::Error::from)?)?;
@@ -411,7 +413,7 @@ impl<'a> Loading<'a> {
         Self { encryptor, view, deleted: HashSet::new(), count: 0, sum: 0 }
     }
 
-    fn take_entries(&mut self, transaction: &ReadTransaction) -> Result<(), Failure> {
+    fn take_entries(&mut self, transaction: &ReadTransaction) -> Result<(), CheckpointFailure> {
         let table = transaction.open_table(ENTRIES).map_err(redb::Error::from)?;
         for row in table.iter().map_err(redb::Error::from)? {
             let (key, row) = row.map_err(redb::Error::from)?;
@@ -420,21 +422,22 @@ impl<'a> Loading<'a> {
         Ok(())
     }
 
-    fn take_chunks(&mut self, transaction: &ReadTransaction) -> Result<(), Failure> {
+    fn take_chunks(&mut self, transaction: &ReadTransaction) -> Result<(), CheckpointFailure> {
         let table = transaction.open_table(CHUNKS).map_err(redb::Error::from)?;
         for chunk in table.iter().map_err(redb::Error::from)?.rev() {
             let (number, chunk) = chunk.map_err(redb::Error::from)?;
             let mut rest = chunk.value();
             while !rest.is_empty() {
-                let (key, row) = next_row(&mut rest)
-                    .ok_or_else(|| Failure::Damage(format!("chunk {} ends too early", number.value())))?;
+                let (key, row) = next_row(&mut rest).ok_or_else(|| {
+                    CheckpointFailure::Damage(format!("chunk {} ends too early", number.value()))
+                })?;
                 self.take(key, row)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, name: &str, row: &[u8]) -> Result<(), Failure> {
+    fn take(&mut self, name: &str, row: &[u8]) -> Result<(), CheckpointFailure> {
         self.sum = self.sum.wrapping_add(u64::from(checksum(name, row)));
         self.count += 1;
         let key = Key::from_arc(name.into());
@@ -462,11 +465,11 @@ fn next_row<'a>(chunk: &mut &'a [u8]) -> Option<(&'a str, &'a [u8])> {
     Some((std::str::from_utf8(part(key)?).ok()?, part(row)?))
 }
 
-fn decode_record(row: &[u8]) -> Result<Record, Failure> {
-    let record: Record =
-        serde_json::from_slice(row).map_err(|error| Failure::Damage(format!("its position: {error}")))?;
+fn decode_record(row: &[u8]) -> Result<Record, CheckpointFailure> {
+    let record: Record = serde_json::from_slice(row)
+        .map_err(|error| CheckpointFailure::Damage(format!("its position: {error}")))?;
     if ![FORMAT_OF_ENTRIES, FORMAT].contains(&record.format) {
-        return Err(Failure::Damage(format!("it has format {}, not {FORMAT}", record.format)));
+        return Err(CheckpointFailure::Damage(format!("it has format {}, not {FORMAT}", record.format)));
     }
     Ok(record)
 }
@@ -490,9 +493,9 @@ fn checksum(key: &str, row: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn decode_row(key: Key, row: &[u8], encryptor: &Encryptor) -> Result<Entry, Failure> {
+fn decode_row(key: Key, row: &[u8], encryptor: &Encryptor) -> Result<Entry, CheckpointFailure> {
     let name = key.clone();
-    let damage = || Failure::Damage(format!("object {:?} fails its checksum", name.as_str()));
+    let damage = || CheckpointFailure::Damage(format!("object {:?} fails its checksum", name.as_str()));
     let header: &[u8; ROW_HEADER] = row.first_chunk().ok_or_else(damage)?;
     let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     if checksum(name.as_str(), row) != word(12) {
@@ -500,7 +503,7 @@ fn decode_row(key: Key, row: &[u8], encryptor: &Encryptor) -> Result<Entry, Fail
     }
     let revision = Revision(u64::from(word(0)) | u64::from(word(4)) << 32);
     let stored = &row[ROW_HEADER..];
-    let opened = encryptor.decrypt(&key, stored).map_err(Failure::Undecryptable)?;
+    let opened = encryptor.decrypt(&key, stored).map_err(CheckpointFailure::Undecryptable)?;
     let json = opened.map_or_else(|| Bytes::copy_from_slice(stored), Bytes::from);
     Entry::stored(key, revision, word(8), json).map_err(|_| damage())
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Command, Reply};
 use crate::{
     Change, Draft, Entry, Fingerprint, Key, Op, Precondition, Revision, Snapshot,
-    cache::Refusal,
+    cache::Conflict,
     encryption::{DecryptionError, Encryptor},
 };
 
@@ -247,17 +247,17 @@ pub fn write_reply(writer: &mut Writer, reply: &Reply) {
     writer.u32(reply.0.len());
     for outcome in &reply.0 {
         match outcome {
-            Ok(answers) => {
+            Ok(results) => {
                 writer.u8(0);
-                writer.u32(answers.len());
-                for entry in answers {
+                writer.u32(results.len());
+                for entry in results {
                     write_optional(writer, entry.as_deref());
                 }
             }
-            Err(refusal) => {
+            Err(conflict) => {
                 writer.u8(1);
-                writer.u32(refusal.index);
-                write_optional(writer, refusal.current.as_deref());
+                writer.u32(conflict.index);
+                write_optional(writer, conflict.current.as_deref());
             }
         }
     }
@@ -291,7 +291,7 @@ pub fn read_reply(reader: &mut Reader, view: &Snapshot) -> Result<Reply, Malform
                 let entries = (0..reader.u32()?).map(|_| read_optional(reader, view));
                 Ok(Ok(entries.collect::<Result<_, _>>()?))
             }
-            1 => Ok(Err(Refusal { index: reader.u32()?, current: read_optional(reader, view)? })),
+            1 => Ok(Err(Conflict { index: reader.u32()?, current: read_optional(reader, view)? })),
             _ => Err(Malformed::default()),
         })
         .collect::<Result<_, Malformed>>()?;

@@ -92,8 +92,8 @@ mod tests {
     async fn a_reply_round_trips_through_its_encoding() {
         let store = Store::in_memory();
         let written = store.transact(vec![put("a", "1", Precondition::Any)]).await.unwrap();
-        let refusal = crate::cache::Refusal { index: 3, current: written[0].clone() };
-        let reply = Reply(vec![Ok(vec![None, written[0].clone()]), Err(refusal), Ok(vec![])]);
+        let conflict = crate::cache::Conflict { index: 3, current: written[0].clone() };
+        let reply = Reply(vec![Ok(vec![None, written[0].clone()]), Err(conflict), Ok(vec![])]);
         let decoded = again(&reply);
         assert_eq!(format!("{decoded:?}"), format!("{reply:?}"));
         let entry = decoded.0[0].as_ref().unwrap()[1].as_ref().unwrap();

@@ -34,13 +34,13 @@ pub async fn replace(handover: Handover) {
         if last_heard(raft).await != Some(heard_at) {
             continue;
         }
-        if handover.is_under_way() || !handover.peers.is_gone(&address).await {
+        if handover.is_in_flight() || !handover.peers.is_gone(&address).await {
             sleep(MISSED).await;
             continue;
         }
         sleep_until(heard_at + VOTES_ARE_FREE + delay).await;
         if last_heard(raft).await == Some(heard_at) {
-            tracing::info!(address, "the leader's process has ended, so this member asks for votes");
+            tracing::info!(address, "the leader's process has exited, so this member requests votes");
             let _ = raft.trigger().elect().await; // Fails if the store is closed.
         }
     }

@@ -26,15 +26,15 @@ pub struct Handover {
     pub peers: Peers,
     /// The term in which this member leads.
     pub leading: watch::Receiver<Option<Term>>,
-    pub is_under_way: Arc<AtomicBool>,
+    pub is_in_flight: Arc<AtomicBool>,
     /// Set for good by [`Handover::before_stop`].
     pub is_stopping: Arc<AtomicBool>,
 }
 
 impl Handover {
     /// Whether writes wait for another leader.
-    pub fn is_under_way(&self) -> bool {
-        self.is_under_way.load(Ordering::Relaxed)
+    pub fn is_in_flight(&self) -> bool {
+        self.is_in_flight.load(Ordering::Relaxed)
     }
 
     /// Transfers leadership to another member, if there is one. This member never leads again.
@@ -45,7 +45,7 @@ impl Handover {
         self.is_stopping.store(true, Ordering::Relaxed);
         self.resign(true);
         // Should the request fail, the others elect a leader some time after they last heard from this one.
-        let replaced = async { tokio::join!(self.ask(|_| true), self.replaced()) };
+        let replaced = async { tokio::join!(self.request_handover(|_| true), self.replaced()) };
         if timeout(DEADLINE, replaced).await.is_err() {
             tracing::warn!("no other member has taken over in time");
         }
@@ -53,16 +53,16 @@ impl Handover {
 
     /// Transfers leadership to a member with free disk space. Returns whether one took over. While most disks are full,
     /// this member stays the leader, as it can still delete.
-    pub async fn to_one_with_room(&self) -> bool {
+    pub async fn to_one_with_space(&self) -> bool {
         let others = self.other_voters();
-        let have_room = others.iter().map(async |(id, address)| {
-            let answer = self.peers.call(*id, address, Request::Room).await;
-            matches!(answer, Ok(Ok(_))).then_some(*id)
+        let have_space = others.iter().map(async |(id, address)| {
+            let reply = self.peers.call(*id, address, Request::CheckSpace).await;
+            matches!(reply, Ok(Ok(_))).then_some(*id)
         });
-        let have_room = timeout(DEADLINE, join_all(have_room)).await.unwrap_or_default();
-        let have_room: Vec<u64> = have_room.into_iter().flatten().collect();
-        if have_room.len() * 2 <= others.len() + 1
-            || timeout(DEADLINE, self.ask(|id| have_room.contains(&id))).await.is_err()
+        let have_space = timeout(DEADLINE, join_all(have_space)).await.unwrap_or_default();
+        let have_space: Vec<u64> = have_space.into_iter().flatten().collect();
+        if have_space.len() * 2 <= others.len() + 1
+            || timeout(DEADLINE, self.request_handover(|id| have_space.contains(&id))).await.is_err()
         {
             return false;
         }
@@ -85,14 +85,14 @@ impl Handover {
     }
 
     fn resign(&self, resigns: bool) {
-        self.is_under_way.store(resigns, Ordering::Relaxed);
+        self.is_in_flight.store(resigns, Ordering::Relaxed);
         let config = self.raft.runtime_config();
         config.elect(!resigns);
         config.heartbeat(!resigns);
     }
 
     /// Requests a takeover by a member that `may_lead`, as soon as one has replicated this leader's whole log.
-    async fn ask(&self, may_lead: impl Fn(u64) -> bool) {
+    async fn request_handover(&self, may_lead: impl Fn(u64) -> bool) {
         let mut successor = None;
         let mut metrics = self.metrics.clone();
         // Returns early if the store is closed.

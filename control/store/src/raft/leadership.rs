@@ -84,7 +84,7 @@ pub async fn follow(
             (current, is_nearly, is_alone(&metrics), current.and_then(|_| promotion(&metrics, &peers)))
         };
         // While a leader's snapshot is written, this member hears nothing, which is no reason for an election.
-        let is_deaf = *installed.borrow_and_update() == Installed::UnderWay;
+        let is_deaf = *installed.borrow_and_update() == Installed::InFlight;
         // Elections and heartbeats are only needed with other members.
         raft.runtime_config().tick(!is_alone && !is_deaf);
         state.send_if_modified(|known| std::mem::replace(known, current) != current);
@@ -99,11 +99,11 @@ pub async fn follow(
                 }
             })));
         }
-        let pause = if is_nearly { NEARLY } else { CHECK_EVERY };
+        let delay = if is_nearly { NEARLY } else { CHECK_EVERY };
         tokio::select! {
             changed = server.changed() => if changed.is_err() { return },
             Ok(()) = installed.changed() => (),
-            () = sleep(pause), if is_nearly || !is_alone => (),
+            () = sleep(delay), if is_nearly || !is_alone => (),
         }
     }
 }

@@ -61,10 +61,10 @@ const ENTRIES: u8 = 3;
 /// A handle on the log. Clones share it.
 #[derive(Clone)]
 pub struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<LogInner>,
 }
 
-struct Shared {
+struct LogInner {
     /// Locked during writes, so async code must not wait for it. Must be locked before `index`.
     files: Mutex<Segments>,
     /// Locked for look-ups only.
@@ -136,7 +136,7 @@ impl Log {
                 files
             }
         };
-        let shared = Shared {
+        let shared = LogInner {
             files: Mutex::new(files),
             index: Mutex::new(index),
             written: AtomicU64::new(written),
@@ -234,12 +234,12 @@ impl Log {
     }
 
     /// Allocates disk space for `len` more bytes. On a full disk, this succeeds for writes that free space
-    /// (`makes_room`), and for a few others after each start.
-    pub async fn reserve(&self, len: usize, makes_room: bool) -> io::Result<()> {
-        let is_privileged = makes_room || self.written() < self.shared.opened_with + FIRST_BYTES;
+    /// (`frees_space`), and for a few others after each start.
+    pub async fn reserve(&self, len: usize, frees_space: bool) -> io::Result<()> {
+        let is_privileged = frees_space || self.written() < self.shared.opened_with + FIRST_BYTES;
         // There is almost always enough space, and checking that here is faster than on another thread.
         if (is_privileged || self.shared.reserve.is_whole())
-            && self.shared.files.try_lock().is_ok_and(|files| !files.is_full() && files.has_room(len))
+            && self.shared.files.try_lock().is_ok_and(|files| !files.is_full() && files.has_space(len))
         {
             return Ok(());
         }
@@ -249,12 +249,12 @@ impl Log {
 
 impl Log {
     /// Whether the disk is too full for an ordinary write of `len` bytes.
-    pub async fn lacks_room(&self, len: usize) -> bool {
+    pub async fn lacks_space(&self, len: usize) -> bool {
         self.reserve(len, false).await.is_err_and(|error| is_full(&error))
     }
 }
 
-impl Shared {
+impl LogInner {
     fn index(&self) -> MutexGuard<'_, Index> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -289,7 +289,7 @@ impl Shared {
         };
         claimed.map_err(|error| {
             if is_full(&error) {
-                self.reserve.call_for_room();
+                self.reserve.call_for_space();
             }
             io::Error::new(error.kind(), format!("cannot write to {}: {error}", path.display()))
         })
@@ -312,7 +312,7 @@ impl Shared {
         Ok(())
     }
 
-    /// As [`Shared::roll`], also on a full disk.
+    /// As [`LogInner::roll`], also on a full disk.
     fn roll_anyway(&self, files: &mut Segments, before: Option<LogId>) -> io::Result<()> {
         self.reserve.help(STEP_BYTES, is_full, || self.roll(files, before))
     }
@@ -326,7 +326,7 @@ impl Shared {
             places.push(writer.nested(|writer| write_entry(writer, entry, &self.encryptor))?);
         }
         // Use up this file's allocated space first: on a full disk, there may be none for another file.
-        if files.is_full() && !files.has_room(writer.0.len()) {
+        if files.is_full() && !files.has_space(writer.0.len()) {
             let last = self.index().last();
             self.roll(files, last)?;
         }
@@ -428,7 +428,7 @@ impl Index {
     }
 
     /// Finds the entries of `range`. Those that are kept decoded are returned directly.
-    fn find(&self, range: impl RangeBounds<u64>) -> Found {
+    fn find(&self, range: impl RangeBounds<u64>) -> FoundEntries {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -446,11 +446,11 @@ impl Index {
             && start >= oldest.log_id.index
         {
             let skip = (start - oldest.log_id.index) as usize;
-            return Found::Decoded(
+            return FoundEntries::Decoded(
                 self.recent.iter().skip(skip).take(take).map(|(entry, _)| entry.clone()).collect(),
             );
         }
-        Found::OnDisk(self.slots.iter().skip(skip).take(take).map(|slot| slot.location).collect())
+        FoundEntries::OnDisk(self.slots.iter().skip(skip).take(take).map(|slot| slot.location).collect())
     }
 
     /// Removes all entries up to `upto`, and returns the number of the oldest file that is still needed.
@@ -471,7 +471,7 @@ impl Index {
     }
 }
 
-enum Found {
+enum FoundEntries {
     Decoded(Vec<Entry<Types>>),
     OnDisk(Vec<Location>),
 }
@@ -483,9 +483,9 @@ impl RaftLogReader<Types> for Log {
     ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
         let found = self.shared.index().find(range);
         match found {
-            Found::Decoded(entries) => Ok(entries),
-            Found::OnDisk(locations) if locations.is_empty() => Ok(Vec::new()),
-            Found::OnDisk(locations) => self
+            FoundEntries::Decoded(entries) => Ok(entries),
+            FoundEntries::OnDisk(locations) if locations.is_empty() => Ok(Vec::new()),
+            FoundEntries::OnDisk(locations) => self
                 .shared
                 .clone()
                 .write(move |files, shared| {
@@ -517,7 +517,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
         let vote = *vote;
-        let save = move |files: &mut Segments, shared: &Shared| {
+        let save = move |files: &mut Segments, shared: &LogInner| {
             shared.claim(files, VOTE_BYTES, true)?;
             shared.save_vote(files, vote)
         };
@@ -546,7 +546,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
-        let truncate = move |files: &mut Segments, shared: &Shared| {
+        let truncate = move |files: &mut Segments, shared: &LogInner| {
             let index = shared.index();
             let kept = from.index.checked_sub(index.first_index() + 1);
             let before =
@@ -566,7 +566,7 @@ impl RaftLogStorage<Types> for Log {
             let mut snapshots = snapshots.clone();
             let saved = snapshots.wait_for(|installed| match installed {
                 Installed::UpTo(index) => *index >= upto.index,
-                Installed::UnderWay => false,
+                Installed::InFlight => false,
                 Installed::Failed => true,
             });
             if !matches!(saved.await.as_deref(), Ok(Installed::UpTo(_))) {
@@ -574,7 +574,7 @@ impl RaftLogStorage<Types> for Log {
                 return Err(StorageIOError::write_logs(error).into());
             }
         }
-        let purge = move |files: &mut Segments, shared: &Shared| {
+        let purge = move |files: &mut Segments, shared: &LogInner| {
             if shared.index().last().is_none_or(|last| last.index < upto.index) {
                 shared.roll_anyway(files, Some(upto))?;
             }

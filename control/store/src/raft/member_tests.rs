@@ -188,7 +188,7 @@ async fn writes_go_on_without_the_leader_and_none_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_process_has_ended_is_replaced_before_the_timeouts() {
+async fn a_leader_whose_process_has_exited_is_replaced_before_the_timeouts() {
     let cluster = Cluster::of_three().await;
     let member = |at: usize| cluster.stores[at].member.as_ref().unwrap();
     let use_timeouts = |is_so| (0..3).for_each(|at| member(at).raft.runtime_config().elect(is_so));
@@ -267,7 +267,7 @@ async fn members_are_removed_only_while_a_majority_stays() {
     cluster.stores[2].close().await;
     for name in ["amber", "birch"] {
         let refused = cluster.stores[0].remove_member(name).await.unwrap_err();
-        assert!(refused.to_string().ends_with("do not answer: cedar"), "{refused}");
+        assert!(refused.to_string().ends_with("do not respond: cedar"), "{refused}");
     }
     cluster.stores[0].remove_member("cedar").await.unwrap();
 

@@ -37,7 +37,7 @@ pub enum Request {
     /// The leader requests that this member take over.
     Lead,
     /// Checks for free disk space. Rejected by a member whose disk is full.
-    Room,
+    CheckSpace,
     /// Requests the sender's entry in the current member list.
     Record,
     /// Requests a check of whether the sender is reachable at this address.
@@ -116,7 +116,7 @@ impl Request {
             }
             Self::Members => writer.u8(6),
             Self::Lead => writer.u8(7),
-            Self::Room => writer.u8(8),
+            Self::CheckSpace => writer.u8(8),
             Self::Record => writer.u8(9),
             Self::Reach(address) => {
                 writer.u8(10);
@@ -147,7 +147,7 @@ impl Request {
             5 => Self::Change(read_json(&mut reader)?),
             6 => Self::Members,
             7 => Self::Lead,
-            8 => Self::Room,
+            8 => Self::CheckSpace,
             9 => Self::Record,
             10 => Self::Reach(read_json(&mut reader)?),
             _ => return Err(Malformed::default()),

@@ -63,7 +63,7 @@ use self::{
     handover::Handover,
     log::{Expectation, Log},
     peers::Peers,
-    proposer::{Proposal, Proposer, UnderWay},
+    proposer::{InFlight, Proposal, Proposer},
     reads::Reads,
     reserve::Reserve,
     segments::SegmentError,
@@ -124,15 +124,15 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 /// Bytes that the log grows between checkpoints. This limits the time of a restart.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// On a full disk, the time to wait for further deletes before the space of deleted objects is freed.
-const PAUSE_IN_NEED: Duration = Duration::from_secs(1);
+const FULL_DISK_DELAY: Duration = Duration::from_secs(1);
 /// Applied entries that stay in the log, for members that lag slightly.
 const KEPT_ENTRIES: u64 = 256;
 
 /// Why the member stopped writing, if it did. Clones share it.
 #[derive(Clone, Default)]
-struct Failure(Arc<OnceLock<String>>);
+struct FailureCell(Arc<OnceLock<String>>);
 
-impl Failure {
+impl FailureCell {
     fn get(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }
@@ -173,7 +173,7 @@ pub struct Member {
     changing: tokio::sync::Mutex<()>,
     state_machine: StateMachine,
     proposals: mpsc::Sender<Proposal>,
-    failure: Failure,
+    failure: FailureCell,
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
@@ -241,7 +241,7 @@ impl Member {
         lead_if_alone(&raft, identity, last).await?;
 
         let (proposals, queue) = mpsc::channel(proposer::QUEUE);
-        let failure = Failure::default();
+        let failure = FailureCell::default();
         let metrics = raft.metrics();
         let (leadership, leading) = watch::channel(leadership::leading(&metrics.borrow()));
         let handover = Handover {
@@ -249,7 +249,7 @@ impl Member {
             metrics: metrics.clone(),
             peers: peers.clone(),
             leading: leading.clone(),
-            is_under_way: Arc::default(),
+            is_in_flight: Arc::default(),
             is_stopping: Arc::default(),
         };
         let proposer = Proposer {
@@ -259,7 +259,7 @@ impl Member {
             handover: handover.clone(),
             next_handover: None,
             again: proposals.downgrade(),
-            under_way: UnderWay::default(),
+            in_flight: InFlight::default(),
             state_machine: state_machine.clone(),
             log: log.clone(),
             queue,
@@ -344,9 +344,9 @@ impl Member {
         if let Some(reason) = self.failure.get() {
             return Err(StoreError::Unusable(reason.into()));
         }
-        let (answer, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
-        match tokio::time::timeout_at(deadline, self.proposals.send(Proposal { ops, writer, answer })).await {
+        match tokio::time::timeout_at(deadline, self.proposals.send(Proposal { ops, writer, reply })).await {
             Ok(Ok(())) => Ok(Pending { outcome, deadline }),
             Ok(Err(_)) => Err(StoreError::Unusable("the store is closed".into())),
             // The transaction never entered the queue, so it was not proposed.
@@ -389,7 +389,7 @@ impl Member {
         if tokio::time::timeout_at(deadline, self.state_machine.has_applied(point)).await.is_ok() {
             return Ok(());
         }
-        Err(if self.log.lacks_room(1).await { StoreError::LagsBehind } else { StoreError::NoLeader })
+        Err(if self.log.lacks_space(1).await { StoreError::LagsBehind } else { StoreError::NoLeader })
     }
 
     /// As [`Member::read_index`], but a leader with a valid lease need not contact the others. That relies on clocks of
@@ -397,7 +397,7 @@ impl Member {
     pub async fn catch_up(&self) -> Result<(), StoreError> {
         // The member that takes over requests votes at once, so the others do not wait for the lease to expire.
         let has_lease =
-            !self.handover.is_under_way() && leadership::has_lease(&self.metrics.borrow(), &self.peers);
+            !self.handover.is_in_flight() && leadership::has_lease(&self.metrics.borrow(), &self.peers);
         if has_lease { Ok(()) } else { self.read_latest(&self.reads_for_writes).await }
     }
 
@@ -644,7 +644,7 @@ async fn keep_checkpoints(raft: Raft<Types>, log: Log, state_machine: StateMachi
             continue;
         }
         // More deletes are likely to follow, so handle them together.
-        tokio::time::sleep(PAUSE_IN_NEED).await;
+        tokio::time::sleep(FULL_DISK_DELAY).await;
         if log.written() == done {
             reserve.settle();
             continue; // Nothing has changed since the last attempt.

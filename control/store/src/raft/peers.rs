@@ -36,7 +36,7 @@ use crate::{MemberStatus, MemberStream, Transport};
 /// The timeout for connecting.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// The timeout for a response, except when a snapshot is sent.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout for the response when a snapshot is sent.
 const INSTALL_DEADLINE: Duration = Duration::from_mins(10);
 /// The maximum number of idle connections per member.
@@ -57,7 +57,7 @@ pub enum CallError {
     #[error("cannot reach the member at {address}: {source}")]
     Unreachable { address: String, source: io::Error },
     /// The member may have received the request.
-    #[error("the member at {address} did not answer: {source}")]
+    #[error("the member at {address} did not respond: {source}")]
     Lost { address: String, source: io::Error },
     #[error("{0}")]
     Refused(String),
@@ -65,24 +65,24 @@ pub enum CallError {
 
 /// The connections to all other members. Clones share them.
 #[derive(Clone)]
-pub struct Peers(Arc<Shared>);
+pub struct Peers(Arc<PeersInner>);
 
-struct Shared {
+struct PeersInner {
     /// This member's id.
     own: u64,
     /// `None` for a member that will always be alone.
     transport: Option<Arc<dyn Transport>>,
     /// The connection state for each address.
-    ways: Mutex<HashMap<String, Way>>,
+    links: Mutex<HashMap<String, PeerLink>>,
     /// For each member, the last term in which it has acknowledged this leader, and when that request was sent.
     followed: Mutex<HashMap<u64, (u64, Instant)>>,
 }
 
 #[derive(Default)]
-struct Way {
+struct PeerLink {
     free: Vec<Box<dyn MemberStream>>,
     /// The id of the member that last responded at this address, and when.
-    answered: Option<(u64, Instant)>,
+    responded: Option<(u64, Instant)>,
     /// Whether the last connection failed.
     is_lost: bool,
     /// The time of the last warning that the peer continues without this member.
@@ -93,14 +93,15 @@ struct Way {
 
 impl Peers {
     pub fn new(own: u64, transport: Option<Arc<dyn Transport>>) -> Self {
-        Self(Arc::new(Shared { own, transport, ways: Mutex::default(), followed: Mutex::default() }))
+        Self(Arc::new(PeersInner { own, transport, links: Mutex::default(), followed: Mutex::default() }))
     }
 
     /// Whether the member with this id has responded recently at `address`.
     pub fn is_reachable(&self, id: u64, address: &str) -> bool {
-        let ways = self.0.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        ways.get(address)
-            .and_then(|way| way.answered)
+        let links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links
+            .get(address)
+            .and_then(|link| link.responded)
             .is_some_and(|(by, at)| by == id && at.elapsed() < SILENCE)
     }
 
@@ -112,7 +113,7 @@ impl Peers {
     /// Whether a member followed this one in `term` at some moment within the last `time`.
     pub fn has_followed(&self, id: u64, term: u64, time: Duration) -> bool {
         let followed = self.0.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        followed.get(&id).is_some_and(|(of, asked_at)| *of == term && asked_at.elapsed() < time)
+        followed.get(&id).is_some_and(|(of, requested_at)| *of == term && requested_at.elapsed() < time)
     }
 
     /// Sends a request, which continues even if the response is no longer awaited.
@@ -123,34 +124,34 @@ impl Peers {
                 let source = io::Error::other("too many requests wait for it");
                 return Err(CallError::Unreachable { address, source });
             }
-            let answer = shared.call(to, address.clone(), request).await;
-            shared.way(&address, |way| way.calls -= 1);
-            answer
+            let response = shared.call(to, address.clone(), request).await;
+            shared.link(&address, |link| link.calls -= 1);
+            response
         })
     }
 }
 
-impl Shared {
-    fn way<T>(&self, address: &str, change: impl FnOnce(&mut Way) -> T) -> T {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        if !ways.contains_key(address) {
-            ways.insert(address.to_owned(), Way::default());
+impl PeersInner {
+    fn link<T>(&self, address: &str, change: impl FnOnce(&mut PeerLink) -> T) -> T {
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        if !links.contains_key(address) {
+            links.insert(address.to_owned(), PeerLink::default());
         }
-        change(ways.get_mut(address).expect("it was just inserted"))
+        change(links.get_mut(address).expect("it was just inserted"))
     }
 
     /// Counts a request as in flight, unless the limit is reached.
     fn begin(&self, address: &str) -> bool {
-        self.way(address, |way| {
-            let is_free = way.calls < MAX_CALLS;
-            way.calls += usize::from(is_free);
+        self.link(address, |link| {
+            let is_free = link.calls < MAX_CALLS;
+            link.calls += usize::from(is_free);
             is_free
         })
     }
 
     async fn call(&self, to: u64, address: String, request: Request) -> Result<Reader, CallError> {
         let deadline =
-            if matches!(request, Request::Install { .. }) { INSTALL_DEADLINE } else { ANSWER_DEADLINE };
+            if matches!(request, Request::Install { .. }) { INSTALL_DEADLINE } else { RESPONSE_DEADLINE };
         let message = request.encode(Envelope { from: self.own, to });
         drop(request);
         let mut stream = match self.free(&address).await {
@@ -161,31 +162,31 @@ impl Shared {
             messages::send(&mut stream, &message?).await?;
             messages::receive(&mut stream).await?.ok_or_else(|| io::ErrorKind::ConnectionReset.into())
         };
-        let answer =
+        let response =
             timeout(deadline, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let answer = answer.map_err(|source| CallError::Lost { address: address.clone(), source })?;
+        let response = response.map_err(|source| CallError::Lost { address: address.clone(), source })?;
         self.keep(&address, stream);
-        let mut answer = Reader::new(answer);
-        let refusal: Option<String> = match answer.u8() {
+        let mut response = Reader::new(response);
+        let rejection: Option<String> = match response.u8() {
             Ok(0) => None,
-            _ => Some(answer.text().map_or_else(|_| "malformed answer".into(), |text| text.to_string())),
+            _ => Some(response.text().map_or_else(|_| "malformed response".into(), |text| text.to_string())),
         };
-        match refusal.as_deref() {
+        match rejection.as_deref() {
             Some(messages::LEFT_BEHIND) => self.left_behind(&address),
             Some(messages::WRONG_MEMBER) => (),
-            _ => self.way(&address, |way| way.answered = Some((to, Instant::now()))),
+            _ => self.link(&address, |link| link.responded = Some((to, Instant::now()))),
         }
-        refusal.map_or(Ok(answer), |reason| Err(CallError::Refused(reason)))
+        rejection.map_or(Ok(response), |reason| Err(CallError::Refused(reason)))
     }
 
     /// Warns that the member at `address` belongs to another control plane. This member may still serve clients, with
     /// its own data.
     fn left_behind(&self, address: &str) {
-        let is_due = self.way(address, |way| {
-            way.answered = None; // The response was not from the expected member.
-            let is_due = way.warned_at.is_none_or(|at| at.elapsed() >= REMIND_EVERY);
+        let is_due = self.link(address, |link| {
+            link.responded = None; // The response was not from the expected member.
+            let is_due = link.warned_at.is_none_or(|at| at.elapsed() >= REMIND_EVERY);
             if is_due {
-                way.warned_at = Some(Instant::now());
+                link.warned_at = Some(Instant::now());
             }
             is_due
         });
@@ -201,7 +202,7 @@ impl Shared {
     /// An idle connection that the other member has not closed.
     async fn free(&self, address: &str) -> Option<Box<dyn MemberStream>> {
         loop {
-            let mut stream = self.way(address, |way| way.free.pop())?;
+            let mut stream = self.link(address, |link| link.free.pop())?;
             // A connection is only readable between requests if it was closed.
             if stream.read_u8().now_or_never().is_none() {
                 return Some(stream);
@@ -216,21 +217,21 @@ impl Shared {
     }
 
     fn lost(&self, address: String, source: io::Error) -> CallError {
-        if !self.way(&address, |way| std::mem::replace(&mut way.is_lost, true)) {
-            tracing::warn!(address, error = %source, "another member of the control plane does not answer");
+        if !self.link(&address, |link| std::mem::replace(&mut link.is_lost, true)) {
+            tracing::warn!(address, error = %source, "another member of the control plane does not respond");
         }
         CallError::Unreachable { address, source }
     }
 
     fn keep(&self, address: &str, stream: Box<dyn MemberStream>) {
-        let was_lost = self.way(address, |way| {
-            if way.free.len() < MAX_FREE {
-                way.free.push(stream);
+        let was_lost = self.link(address, |link| {
+            if link.free.len() < MAX_FREE {
+                link.free.push(stream);
             }
-            std::mem::take(&mut way.is_lost)
+            std::mem::take(&mut link.is_lost)
         });
         if was_lost {
-            tracing::warn!(address, "the other member of the control plane answers again");
+            tracing::warn!(address, "the other member of the control plane responds again");
         }
     }
 }
@@ -239,7 +240,7 @@ impl RaftNetworkFactory<Types> for Peers {
     type Network = Line;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Line {
-        Line { peers: self.clone(), target, address: node.address.clone(), unanswered: None }
+        Line { peers: self.clone(), target, address: node.address.clone(), pending_append: None }
     }
 }
 
@@ -248,32 +249,32 @@ pub struct Line {
     peers: Peers,
     target: u64,
     address: String,
-    unanswered: Option<Unanswered>,
+    pending_append: Option<PendingAppend>,
 }
 
 /// An append request that is in flight.
-struct Unanswered {
+struct PendingAppend {
     vote: Vote,
     before: Option<LogId>,
     last: Option<LogId>,
     sent_at: Instant,
-    answer: JoinHandle<Result<Reader, CallError>>,
+    response: JoinHandle<Result<Reader, CallError>>,
 }
 
 impl Line {
-    async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, NetworkError> {
+    async fn send_request<T: DeserializeOwned>(&self, request: Request) -> Result<T, NetworkError> {
         read(self.peers.call(self.target, &self.address, request).await)
     }
 
     /// Records that the member followed this one in `term` after `sent_at`. Returns an error if Raft must not see the
     /// response.
-    fn note(
+    fn record(
         &self,
-        answer: &AppendEntriesResponse<u64>,
+        response: &AppendEntriesResponse<u64>,
         term: u64,
         sent_at: Instant,
     ) -> Result<(), NetworkError> {
-        if let AppendEntriesResponse::HigherVote(vote) = answer {
+        if let AppendEntriesResponse::HigherVote(vote) = response {
             return self.check_is_for_another(vote);
         }
         let mut followed = self.peers.0.followed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -292,11 +293,11 @@ impl Line {
 }
 
 fn read<T: DeserializeOwned>(
-    answer: Result<Result<Reader, CallError>, tokio::task::JoinError>,
+    response: Result<Result<Reader, CallError>, tokio::task::JoinError>,
 ) -> Result<T, NetworkError> {
-    let mut answer =
-        answer.map_err(|error| NetworkError::new(&error))?.map_err(|error| NetworkError::new(&error))?;
-    messages::read_json(&mut answer).map_err(|error: Malformed| NetworkError::new(&error))
+    let mut response =
+        response.map_err(|error| NetworkError::new(&error))?.map_err(|error| NetworkError::new(&error))?;
+    messages::read_json(&mut response).map_err(|error: Malformed| NetworkError::new(&error))
 }
 
 fn unreachable<E: std::error::Error>(error: &NetworkError) -> RPCError<u64, Peer, E> {
@@ -313,27 +314,30 @@ impl RaftNetwork<Types> for Line {
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, Peer, RaftError<u64>>> {
         let (term, now) = (request.vote.leader_id().term, Instant::now());
         let Some(last) = request.entries.last().map(|entry| entry.log_id) else {
-            let answer = self.ask(Request::Append(request)).await.map_err(|error| unreachable(&error))?;
-            self.note(&answer, term, now).map_err(|error| unreachable(&error))?;
-            return Ok(answer);
+            let response =
+                self.send_request(Request::Append(request)).await.map_err(|error| unreachable(&error))?;
+            self.record(&response, term, now).map_err(|error| unreachable(&error))?;
+            return Ok(response);
         };
         let is_same =
-            |earlier: &Unanswered| earlier.vote == request.vote && earlier.before == request.prev_log_id;
-        if !self.unanswered.as_ref().is_some_and(is_same) {
+            |earlier: &PendingAppend| earlier.vote == request.vote && earlier.before == request.prev_log_id;
+        if !self.pending_append.as_ref().is_some_and(is_same) {
             let (vote, before) = (request.vote, request.prev_log_id);
-            let answer = self.peers.call(self.target, &self.address, Request::Append(request));
-            self.unanswered = Some(Unanswered { vote, before, last: Some(last), sent_at: now, answer });
+            let response = self.peers.call(self.target, &self.address, Request::Append(request));
+            self.pending_append =
+                Some(PendingAppend { vote, before, last: Some(last), sent_at: now, response });
         }
-        let unanswered = self.unanswered.as_mut().expect("it was just set");
-        let (answer, sent, sent_at) = ((&mut unanswered.answer).await, unanswered.last, unanswered.sent_at);
-        self.unanswered = None;
-        let answer = read(answer).map_err(|error| unreachable(&error))?;
-        self.note(&answer, term, sent_at).map_err(|error| unreachable(&error))?;
-        match answer {
+        let pending_append = self.pending_append.as_mut().expect("it was just set");
+        let (response, sent, sent_at) =
+            ((&mut pending_append.response).await, pending_append.last, pending_append.sent_at);
+        self.pending_append = None;
+        let response = read(response).map_err(|error| unreachable(&error))?;
+        self.record(&response, term, sent_at).map_err(|error| unreachable(&error))?;
+        match response {
             AppendEntriesResponse::Success if sent < Some(last) => {
                 Ok(AppendEntriesResponse::PartialSuccess(sent))
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
@@ -356,7 +360,7 @@ impl RaftNetwork<Types> for Line {
         let send = async {
             // The snapshot is only read for a member that responds.
             let _: Vec<MemberStatus> = self
-                .ask(Request::Members)
+                .send_request(Request::Members)
                 .await
                 .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
             let (meta, stream) = (snapshot.meta, snapshot.snapshot);
@@ -370,11 +374,12 @@ impl RaftNetwork<Types> for Line {
                 bytes = state.len(),
                 "sending the whole state to another member"
             );
-            let answer = self.ask::<Vote>(Request::Install { vote, meta, state: state.into() }).await;
+            let response =
+                self.send_request::<Vote>(Request::Install { vote, meta, state: state.into() }).await;
             let checked = |theirs: Vote| {
                 if theirs == vote { Ok(theirs) } else { self.check_is_for_another(&theirs).map(|()| theirs) }
             };
-            answer.and_then(checked).map_err(StreamingError::Network)
+            response.and_then(checked).map_err(StreamingError::Network)
         };
         tokio::select! {
             closed = cancel => Err(closed.into()),
@@ -387,7 +392,7 @@ impl RaftNetwork<Types> for Line {
         request: VoteRequest<u64>,
         _option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, Peer, RaftError<u64>>> {
-        self.ask(Request::Vote(request)).await.map_err(|error| unreachable(&error))
+        self.send_request(Request::Vote(request)).await.map_err(|error| unreachable(&error))
     }
 
     fn backoff(&self) -> Backoff {

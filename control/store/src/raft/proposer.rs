@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    Command, Failure, Log, MetricsReceiver, StateMachine, Types, WRITE_TIMEOUT,
+    Command, FailureCell, Log, MetricsReceiver, StateMachine, Types, WRITE_TIMEOUT,
     handover::Handover,
     leadership::{Leader, leader},
     messages::{self, Request},
@@ -41,15 +41,15 @@ pub const QUEUE: usize = 4096;
 const BATCH_TRANSACTIONS: usize = 1024;
 pub const BATCH_BYTES: usize = 4 << 20;
 /// The time that a batch waits for a leader.
-const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(5);
 /// The time without a majority after which a leader reports a batch's outcome as unknown.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(3);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a former leader has, after a handover, to report which transactions it did not write.
 const FAREWELL: Duration = Duration::from_millis(300);
 /// The delay before a leader with a full disk tries again to hand over to a member with free space. If other disks are
 /// almost full, too, leadership must not rotate all the time.
-const HANDOVER_PAUSE: Duration = Duration::from_secs(5);
+const HANDOVER_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Which member may write a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub enum AllowedWriter {
 pub struct Proposal {
     pub ops: Vec<Op>,
     pub writer: AllowedWriter,
-    pub answer: oneshot::Sender<Result<Outcome, StoreError>>,
+    pub reply: oneshot::Sender<Result<Outcome, StoreError>>,
 }
 
 /// Writes the queued transactions in batches. Stops when all senders of the queue are dropped.
@@ -79,16 +79,16 @@ pub struct Proposer {
     pub next_handover: Option<Instant>,
     /// Requeues the transactions that another leader has to write.
     pub again: mpsc::WeakSender<Proposal>,
-    pub under_way: UnderWay,
+    pub in_flight: InFlight,
     pub state_machine: StateMachine,
     pub log: Log,
     pub queue: mpsc::Receiver<Proposal>,
-    pub failure: Failure,
+    pub failure: FailureCell,
 }
 
 /// The batches that this leader has begun and that are not committed yet, if there are several voters. Clones share them.
 #[derive(Clone, Default)]
-pub struct UnderWay(watch::Sender<Load>);
+pub struct InFlight(watch::Sender<Load>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Load {
@@ -108,7 +108,7 @@ impl Load {
     }
 }
 
-impl UnderWay {
+impl InFlight {
     /// Adds a batch until the returned value is dropped.
     fn begin(&self, transactions: usize, bytes: usize) -> Turn {
         self.0.send_modify(|load| {
@@ -116,7 +116,7 @@ impl UnderWay {
             load.transactions += transactions;
             load.bytes += bytes;
         });
-        Turn { under_way: self.clone(), transactions, bytes }
+        Turn { in_flight: self.clone(), transactions, bytes }
     }
 
     /// Bytes that may not be in the log yet.
@@ -126,14 +126,14 @@ impl UnderWay {
 }
 
 struct Turn {
-    under_way: UnderWay,
+    in_flight: InFlight,
     transactions: usize,
     bytes: usize,
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.under_way.0.send_modify(|load| {
+        self.in_flight.0.send_modify(|load| {
             load.batches -= 1;
             load.transactions -= self.transactions;
             load.bytes -= self.bytes;
@@ -154,7 +154,7 @@ impl Proposer {
     /// Collects a batch from `first` and the waiting transactions, within the limits, until it may begin. Those whose callers
     /// gave up are left out: they have been told that the outcome is unknown.
     async fn fill(&mut self, first: Proposal) -> Vec<Proposal> {
-        let mut under_way = self.under_way.0.subscribe();
+        let mut in_flight = self.in_flight.0.subscribe();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut next = Some(first);
         loop {
@@ -167,18 +167,18 @@ impl Proposer {
             if next.is_some() {
                 continue;
             }
-            let may_begin = under_way.borrow_and_update().lets_begin(batch.len(), is_full);
+            let may_begin = in_flight.borrow_and_update().lets_begin(batch.len(), is_full);
             // If another member is the leader, it decides when the batch begins.
             if may_begin || !matches!(leader(&self.metrics.borrow()), Leader::Here(_)) {
                 break;
             }
             next = tokio::select! {
                 Some(next) = self.queue.recv(), if !is_full => Some(next),
-                _ = under_way.changed() => None,
+                _ = in_flight.changed() => None,
                 () = sleep(LEADER_POLL) => None, // Another member may lead by now.
             };
         }
-        batch.retain(|proposal| !proposal.answer.is_closed());
+        batch.retain(|proposal| !proposal.reply.is_closed());
         batch
     }
 
@@ -186,10 +186,10 @@ impl Proposer {
         if let Some(reason) = self.failure.get() {
             return refuse(batch, || StoreError::Unusable(reason.into()));
         }
-        let deadline = Instant::now() + LEADER_PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let leader = match leader(&self.metrics.borrow()) {
-                Leader::Here(_) if self.handover.is_under_way() => Leader::Unknown,
+                Leader::Here(_) if self.handover.is_in_flight() => Leader::Unknown,
                 leader => leader,
             };
             let is_possible = |writer| match (writer, &leader) {
@@ -229,13 +229,13 @@ impl Proposer {
                 return Vec::new();
             }
             if self.next_handover.is_none_or(|next| next < Instant::now()) {
-                let is_done = self.handover.to_one_with_room().await;
-                self.next_handover = Some(Instant::now() + HANDOVER_PAUSE);
+                let is_done = self.handover.to_one_with_space().await;
+                self.next_handover = Some(Instant::now() + HANDOVER_BACKOFF);
                 if is_done {
                     return batch;
                 }
             }
-            let refused = batch.extract_if(.., |proposal| !makes_room(&proposal.ops)).collect();
+            let refused = batch.extract_if(.., |proposal| !frees_space(&proposal.ops)).collect();
             refuse(refused, || StoreError::Full(reason.clone()));
             if batch.is_empty() {
                 return batch;
@@ -246,19 +246,19 @@ impl Proposer {
             }
         }
         let len = batch_size(&batch);
-        let (command, answers) = split(batch);
+        let (command, replies) = split(batch);
         let written = match self.raft.client_write_ff(command.clone()).await {
             Ok(written) => written,
             Err(fatal) => {
                 self.failure.set(&fatal);
-                tell(answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
         let batch = Batch {
             raft: self.raft.clone(),
             command,
-            answers,
+            replies,
             metrics: self.metrics.clone(),
             failure: self.failure.clone(),
             again: self.again.clone(),
@@ -268,7 +268,7 @@ impl Proposer {
             batch.finish(written).await;
             return Vec::new();
         }
-        let turn = self.under_way.begin(batch.answers.len(), len);
+        let turn = self.in_flight.begin(batch.replies.len(), len);
         tokio::spawn(async move {
             // After this timeout, the batch's callers have given up. Later batches must not wait any longer.
             let _ = timeout(WRITE_TIMEOUT, batch.finish(written)).await;
@@ -279,54 +279,53 @@ impl Proposer {
 
     /// Forwards a batch to the leader. Returns the transactions that were not written because there was no leader.
     async fn forward(&self, leader: u64, address: &str, mut batch: Vec<Proposal>) -> Vec<Proposal> {
-        if self.log.lacks_room(batch_size(&batch)).await {
+        if self.log.lacks_space(batch_size(&batch)).await {
             // The batch could not be replicated to this member, so clients would not see their own writes.
-            refuse(batch.extract_if(.., |proposal| !makes_room(&proposal.ops)).collect(), || {
+            refuse(batch.extract_if(.., |proposal| !frees_space(&proposal.ops)).collect(), || {
                 StoreError::LagsBehind
             });
             if batch.is_empty() {
                 return batch;
             }
         }
-        let (command, answers) = split(batch);
+        let (command, replies) = split(batch);
         let call = self.peers.call(leader, address, Request::Write(command.clone()));
         let mut server = self.raft.server_metrics();
         let is_replaced = async {
             let _ = server.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)).await;
             sleep(FAREWELL).await;
         };
-        let answer = tokio::select! {
-            answer = call => answer,
+        let reply = tokio::select! {
+            reply = call => reply,
             // A host without power never responds. Whether it has replicated the batch is unknown.
             () = is_replaced => {
-                tell(answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
-        let mut answer = match answer {
-            Ok(Ok(answer)) => answer,
+        let mut reply = match reply {
+            Ok(Ok(reply)) => reply,
             Ok(Err(error @ (CallError::Unreachable { .. } | CallError::Refused(_)))) => {
                 tracing::debug!(%error, "the leader did not take a write");
-                return join(&command, answers);
+                return join(&command, replies);
             }
             lost => {
                 let error = lost.err().map(|error| error.to_string());
                 tracing::debug!(error, "nobody knows whether a write was done");
-                tell(answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
-        let Ok((applied, outcomes)) = messages::read_outcomes(&mut answer) else {
-            tell(answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+        let Ok((applied, outcomes)) = messages::read_outcomes(&mut reply) else {
+            tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
             return Vec::new();
         };
         let (mut again, mut done) = (Vec::new(), Vec::new());
-        for (((writer, answer), outcome), ops) in
-            answers.into_iter().zip(outcomes).zip(command.transactions())
+        for (((writer, reply), outcome), ops) in replies.into_iter().zip(outcomes).zip(command.transactions())
         {
             match outcome {
-                Err(StoreError::NoLeader) => again.push(Proposal { ops: ops.clone(), writer, answer }),
-                outcome => done.push((answer, outcome)),
+                Err(StoreError::NoLeader) => again.push(Proposal { ops: ops.clone(), writer, reply }),
+                outcome => done.push((reply, outcome)),
             }
         }
         // Clients must be able to read their own writes on this member, too.
@@ -334,15 +333,15 @@ impl Proposer {
         tokio::spawn(async move {
             let _ = timeout(WRITE_TIMEOUT, state_machine.has_applied(applied)).await;
             let view = state_machine.view();
-            for (answer, outcome) in done {
-                let _ = answer.send(outcome.and_then(|outcome| outcome.read(&view)));
+            for (reply, outcome) in done {
+                let _ = reply.send(outcome.and_then(|outcome| outcome.read(&view)));
             }
         });
         again
     }
 
-    async fn reserve(&self, batch: &[Proposal], makes_room: bool) -> io::Result<()> {
-        self.log.reserve(batch_size(batch) + self.under_way.bytes(), makes_room).await
+    async fn reserve(&self, batch: &[Proposal], frees_space: bool) -> io::Result<()> {
+        self.log.reserve(batch_size(batch) + self.in_flight.bytes(), frees_space).await
     }
 }
 
@@ -350,9 +349,9 @@ impl Proposer {
 struct Batch {
     raft: Raft<Types>,
     command: Command,
-    answers: Vec<(AllowedWriter, Answer)>,
+    replies: Vec<(AllowedWriter, OutcomeSender)>,
     metrics: MetricsReceiver,
-    failure: Failure,
+    failure: FailureCell,
     again: mpsc::WeakSender<Proposal>,
     /// The number of members that vote.
     voters: usize,
@@ -363,14 +362,14 @@ impl Batch {
         let written = tokio::select! {
             written = written => written,
             () = majority_lost(&self.metrics) => {
-                return tell(self.answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+                return tell(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
             }
         };
         match written {
             Ok(Ok(response)) => {
-                for ((_, answer), outcome) in self.answers.into_iter().zip(response.data.0) {
+                for ((_, reply), outcome) in self.replies.into_iter().zip(response.data.0) {
                     // Fails if the caller gave up. It has been told that the outcome is unknown.
-                    let _ = answer.send(Ok(outcome));
+                    let _ = reply.send(Ok(outcome));
                 }
                 return;
             }
@@ -378,7 +377,7 @@ impl Batch {
             // have it then: that would have been a majority, which elects no leader without the entry.
             Ok(Err(ClientWriteError::ForwardToLeader(_))) if self.voters <= 3 => {
                 let queue = self.again.upgrade();
-                for proposal in join(&self.command, self.answers) {
+                for proposal in join(&self.command, self.replies) {
                     let refused = match &queue {
                         Some(queue) => queue.try_send(proposal).err().map(TrySendError::into_inner),
                         None => Some(proposal),
@@ -398,7 +397,7 @@ impl Batch {
                 self.failure.set(&fatal);
             }
         }
-        tell(self.answers.into_iter().map(|(_, answer)| answer), || StoreError::OutcomeUnknown);
+        tell(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
     }
 }
 
@@ -407,17 +406,17 @@ impl Batch {
 async fn majority_lost(metrics: &MetricsReceiver) {
     let mut lost_at = None;
     loop {
-        sleep(MAJORITY_PATIENCE / 8).await;
+        sleep(MAJORITY_TIMEOUT / 8).await;
         if matches!(leader(&metrics.borrow()), Leader::Here(_)) {
             lost_at = None;
-        } else if lost_at.get_or_insert_with(Instant::now).elapsed() > MAJORITY_PATIENCE {
+        } else if lost_at.get_or_insert_with(Instant::now).elapsed() > MAJORITY_TIMEOUT {
             return;
         }
     }
 }
 
 /// Whether the transaction deletes an object or sets its deletion timestamp.
-pub fn makes_room(ops: &[Op]) -> bool {
+pub fn frees_space(ops: &[Op]) -> bool {
     ops.iter().any(|op| match &op.change {
         Change::Delete => true,
         Change::Put(draft) => draft.is_of_deletion(),
@@ -425,28 +424,28 @@ pub fn makes_room(ops: &[Op]) -> bool {
     })
 }
 
-type Answer = oneshot::Sender<Result<Outcome, StoreError>>;
+type OutcomeSender = oneshot::Sender<Result<Outcome, StoreError>>;
 
 /// A batch as a command, and the rest of its proposals.
-fn split(batch: Vec<Proposal>) -> (Command, Vec<(AllowedWriter, Answer)>) {
-    let (transactions, answers) =
-        batch.into_iter().map(|proposal| (proposal.ops, (proposal.writer, proposal.answer))).unzip();
-    (Command::new(transactions), answers)
+fn split(batch: Vec<Proposal>) -> (Command, Vec<(AllowedWriter, OutcomeSender)>) {
+    let (transactions, replies) =
+        batch.into_iter().map(|proposal| (proposal.ops, (proposal.writer, proposal.reply))).unzip();
+    (Command::new(transactions), replies)
 }
 
 /// Undoes [`split`].
-fn join(command: &Command, answers: Vec<(AllowedWriter, Answer)>) -> Vec<Proposal> {
-    let transactions = command.transactions().iter().zip(answers);
-    transactions.map(|(ops, (writer, answer))| Proposal { ops: ops.clone(), writer, answer }).collect()
+fn join(command: &Command, replies: Vec<(AllowedWriter, OutcomeSender)>) -> Vec<Proposal> {
+    let transactions = command.transactions().iter().zip(replies);
+    transactions.map(|(ops, (writer, reply))| Proposal { ops: ops.clone(), writer, reply }).collect()
 }
 
 fn refuse(batch: Vec<Proposal>, error: impl Fn() -> StoreError) {
-    tell(batch.into_iter().map(|proposal| proposal.answer), error);
+    tell(batch.into_iter().map(|proposal| proposal.reply), error);
 }
 
-fn tell(answers: impl Iterator<Item = Answer>, error: impl Fn() -> StoreError) {
-    for answer in answers {
-        let _ = answer.send(Err(error()));
+fn tell(replies: impl Iterator<Item = OutcomeSender>, error: impl Fn() -> StoreError) {
+    for reply in replies {
+        let _ = reply.send(Err(error()));
     }
 }
 
@@ -469,17 +468,17 @@ mod tests {
 
     #[test]
     fn a_second_batch_must_be_as_large_as_the_first_and_there_is_no_third() {
-        let under_way = UnderWay::default();
-        let lets_begin = |transactions, is_full| under_way.0.borrow().lets_begin(transactions, is_full);
+        let in_flight = InFlight::default();
+        let lets_begin = |transactions, is_full| in_flight.0.borrow().lets_begin(transactions, is_full);
         assert!(lets_begin(1, false));
-        let first = under_way.begin(10, 1000);
+        let first = in_flight.begin(10, 1000);
         assert!(!lets_begin(9, false) && lets_begin(10, false) && lets_begin(9, true));
-        let second = under_way.begin(12, 200);
+        let second = in_flight.begin(12, 200);
         assert!(!lets_begin(1000, false) && !lets_begin(1000, true));
-        assert_eq!(under_way.bytes(), 1200);
+        assert_eq!(in_flight.bytes(), 1200);
         drop(first);
         assert!(!lets_begin(11, false) && lets_begin(12, false));
         drop(second);
-        assert!(lets_begin(1, false) && under_way.bytes() == 0);
+        assert!(lets_begin(1, false) && in_flight.bytes() == 0);
     }
 }

@@ -29,7 +29,7 @@ struct Questions {
     /// The number of queries started.
     begun: u64,
     /// The number of the last completed query, and its result.
-    answered: (u64, u64),
+    responded: (u64, u64),
 }
 
 impl Reads {
@@ -46,17 +46,17 @@ impl Reads {
         loop {
             {
                 let mut questions = self.questions();
-                if questions.answered.0 >= needed {
-                    return questions.answered.1;
+                if questions.responded.0 >= needed {
+                    return questions.responded.1;
                 }
                 questions.begun += 1;
             }
             let mut metrics = member.metrics.clone();
-            let asked = leader(&metrics.borrow());
+            let queried = leader(&metrics.borrow());
             match member.read_point(self.are_for_writes).await {
                 Ok(point) => {
                     let mut questions = self.questions();
-                    questions.answered = (questions.begun, point);
+                    questions.responded = (questions.begun, point);
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_told, true) {
@@ -64,7 +64,7 @@ impl Reads {
                     }
                     tokio::select! {
                         () = sleep(RETRY) => (),
-                        Ok(_) = metrics.wait_for(|now| leader(now) != asked) => (),
+                        Ok(_) = metrics.wait_for(|now| leader(now) != queried) => (),
                     }
                 }
             }

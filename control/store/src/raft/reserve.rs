@@ -124,12 +124,12 @@ impl Reserve {
         }
         *len = left;
         self.is_short.store(true, Ordering::Relaxed);
-        self.call_for_room();
+        self.call_for_space();
         true
     }
 
     /// Reports that the disk is full, so that the log and the state are made smaller.
-    pub fn call_for_room(&self) {
+    pub fn call_for_space(&self) {
         self.is_needed.store(true, Ordering::Relaxed);
         self.needed.notify_one();
     }
@@ -176,7 +176,7 @@ mod tests {
             attempts += 1;
             if attempts == 1 { full() } else { Ok(()) }
         };
-        reserve.help(1 << 20, is_full, attempt).expect("the second attempt has room");
+        reserve.help(1 << 20, is_full, attempt).expect("the second attempt has space");
         assert!(!reserve.is_whole() && claimed() < reserve.size);
         reserve.help(u64::MAX, is_full, full).expect_err("even all of it does not help");
         assert_eq!(claimed(), 0);
@@ -184,7 +184,7 @@ mod tests {
         // A new process finds the reserve in the same state.
         let next = Reserve::new(dir.path());
         assert!(!next.is_whole());
-        next.refill().expect("there is room");
+        next.refill().expect("there is space");
         assert!(Reserve::new(dir.path()).is_whole());
     }
 }

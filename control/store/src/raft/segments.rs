@@ -164,7 +164,7 @@ impl Segments {
     }
 
     /// Whether the allocated disk space is enough for a frame with `len` bytes of payload.
-    pub fn has_room(&self, len: usize) -> bool {
+    pub fn has_space(&self, len: usize) -> bool {
         self.end_after(len) <= self.reserved
     }
 
@@ -175,7 +175,7 @@ impl Segments {
     /// Allocates disk space for a frame with `len` bytes of payload, so that a full disk is noticed before
     /// anything is written. Does nothing if the file system does not support it.
     pub fn reserve(&mut self, len: usize) -> io::Result<()> {
-        if self.has_room(len) {
+        if self.has_space(len) {
             return Ok(());
         }
         let target = self.end_after(len).next_multiple_of(RESERVE_BYTES);
@@ -434,9 +434,9 @@ mod tests {
         let (dir, payloads) = sample();
         let mut log = Segments::open(dir.path(), false, |_, _| Ok(())).unwrap().unwrap();
         let len = fs::metadata(file(&dir)).unwrap().len();
-        assert!(!log.has_room(3 << 20));
+        assert!(!log.has_space(3 << 20));
         log.reserve(3 << 20).unwrap();
-        assert!(log.has_room(3 << 20));
+        assert!(log.has_space(3 << 20));
         assert_eq!(fs::metadata(file(&dir)).unwrap().len(), len);
         assert_eq!(open(dir.path()).unwrap(), payloads);
         log.roll(b"next").unwrap();

@@ -35,7 +35,7 @@ impl Member {
         while let Some(message) = messages::receive(&mut stream).await? {
             let mut writer = Writer::default();
             writer.u8(0);
-            if let Err(reason) = Box::pin(self.answer(message, &mut writer)).await {
+            if let Err(reason) = Box::pin(self.handle(message, &mut writer)).await {
                 writer = Writer::default();
                 writer.u8(1);
                 writer.bytes(reason.to_string().as_bytes());
@@ -46,13 +46,13 @@ impl Member {
     }
 
     /// Handles a request and writes the response. An error means that nothing was done.
-    async fn answer(&self, message: Bytes, writer: &mut Writer) -> anyhow::Result<()> {
+    async fn handle(&self, message: Bytes, writer: &mut Writer) -> anyhow::Result<()> {
         let size = message.len();
         let (envelope, request) = Request::decode(message)?;
         let is_member =
             |id: u64| self.metrics.borrow().membership_config.membership().get_node(&id).is_some();
         if envelope.to == ANYONE {
-            return self.answer_newcomer(envelope.from, request, writer).await;
+            return self.handle_newcomer(envelope.from, request, writer).await;
         }
         if envelope.to != self.id {
             // A new member's list is still empty, and lacks even the member itself.
@@ -83,13 +83,13 @@ impl Member {
                         anyhow::bail!("this member lacks log entries: remove it and let it join anew");
                     }
                     // A full disk must not stop this member for good.
-                    let makes_room = |entry: &Entry<Types>| match &entry.payload {
+                    let frees_space = |entry: &Entry<Types>| match &entry.payload {
                         EntryPayload::Normal(command) => {
-                            command.transactions().iter().all(|ops| proposer::makes_room(ops))
+                            command.transactions().iter().all(|ops| proposer::frees_space(ops))
                         }
                         _ => true,
                     };
-                    let reserved = self.log.reserve(size, request.entries.iter().all(makes_room)).await;
+                    let reserved = self.log.reserve(size, request.entries.iter().all(frees_space)).await;
                     if let Err(error) = reserved {
                         if request.leader_commit < Some(first.log_id) {
                             return Err(error.into());
@@ -97,11 +97,11 @@ impl Member {
                         // The entries are committed, so this member follows the leader without them, and does not start
                         // an election.
                         request.entries.clear();
-                        let answer = self.raft.append_entries(request).await?;
-                        if matches!(answer, AppendEntriesResponse::Success) {
+                        let reply = self.raft.append_entries(request).await?;
+                        if matches!(reply, AppendEntriesResponse::Success) {
                             return Err(error.into());
                         }
-                        return Ok(messages::write_json(writer, &answer)?);
+                        return Ok(messages::write_json(writer, &reply)?);
                     }
                 }
                 messages::write_json(writer, &self.raft.append_entries(request).await?)?;
@@ -120,7 +120,7 @@ impl Member {
             Request::Members => messages::write_json(writer, &self.members())?,
             Request::ReadPoint { is_for_write } => writer.u64(self.read_point_here(is_for_write).await?),
             Request::Lead => self.raft.trigger().elect().await?,
-            Request::Room => self.log.reserve(proposer::BATCH_BYTES, false).await?,
+            Request::CheckSpace => self.log.reserve(proposer::BATCH_BYTES, false).await?,
             Request::Change(change) => {
                 let Leader::Here(_) = leader(&self.metrics.borrow()) else {
                     return Err(StoreError::NoLeader.into());
@@ -128,14 +128,14 @@ impl Member {
                 writer.u64(self.change_here(change).await?);
             }
             Request::Record | Request::Reach(_) => {
-                self.answer_newcomer(envelope.from, request, writer).await?;
+                self.handle_newcomer(envelope.from, request, writer).await?;
             }
         }
         Ok(())
     }
 
     /// Handles the requests for which the sender need not be in this member's list, nor know the leader.
-    async fn answer_newcomer(&self, from: u64, request: Request, writer: &mut Writer) -> anyhow::Result<()> {
+    async fn handle_newcomer(&self, from: u64, request: Request, writer: &mut Writer) -> anyhow::Result<()> {
         match request {
             Request::Record => {
                 let record = self.record_of(from).await?;
@@ -157,10 +157,10 @@ impl Member {
     async fn write_for_another(&self, command: &Command) -> Vec<Result<crate::cache::Outcome, StoreError>> {
         let mut pending = Vec::new();
         for ops in command.transactions() {
-            let (answer, outcome) = oneshot::channel();
+            let (reply, outcome) = oneshot::channel();
             let sent = self
                 .proposals
-                .send(Proposal { ops: ops.clone(), writer: AllowedWriter::ThisMember, answer })
+                .send(Proposal { ops: ops.clone(), writer: AllowedWriter::ThisMember, reply })
                 .await;
             pending.push(sent.map(|()| outcome));
         }
@@ -179,8 +179,8 @@ impl Member {
     pub async fn all_members(&self) -> Vec<MemberStatus> {
         let leader = leader(&self.metrics.borrow());
         let Leader::At { id, address } = leader else { return self.members() };
-        if let Ok(Ok(mut answer)) = self.peers.call(id, &address, Request::Members).await
-            && let Ok(members) = messages::read_json(&mut answer)
+        if let Ok(Ok(mut reply)) = self.peers.call(id, &address, Request::Members).await
+            && let Ok(members) = messages::read_json(&mut reply)
         {
             return members;
         }
@@ -229,8 +229,8 @@ impl Member {
                 Leader::Here(_) => return self.change_here(change).await,
                 Leader::At { id, address } => {
                     match self.peers.call(id, &address, Request::Change(change.clone())).await {
-                        Ok(Ok(mut answer)) => {
-                            return answer.u64().map_err(|error| StoreError::Internal(error.into()));
+                        Ok(Ok(mut reply)) => {
+                            return reply.u64().map_err(|error| StoreError::Internal(error.into()));
                         }
                         // A member that is not the leader also rejects the change, but the leader may accept it.
                         Ok(Err(CallError::Refused(reason)))
@@ -274,7 +274,7 @@ impl Member {
                 let own = self.own_peer();
                 if own.address.is_empty() {
                     return Err(StoreError::Refused(
-                        "the first member has an address that no other machine reaches; start it with --listen ADDRESS:PORT"
+                        "the first member has an address that no other host reaches; start it with --listen ADDRESS:PORT"
                             .into(),
                     ));
                 }
@@ -357,7 +357,7 @@ impl Member {
         }
         Err(StoreError::Refused(format!(
             "without {name}, the control plane would have no majority; first start or remove the members that do not \
-             answer: {}",
+             respond: {}",
             silent.join(", ")
         )))
     }
@@ -379,7 +379,7 @@ impl Member {
             return Ok(());
         }
         Err(StoreError::Refused(format!(
-            "this data directory is a copy of that of the member {}, which runs at {}; let this machine join with an \
+            "this data directory is a copy of that of the member {}, which runs at {}; let this host join with an \
              empty --data-dir",
             old.name, old.address
         )))
@@ -387,9 +387,9 @@ impl Member {
 
     /// The member list according to the member with this id. `None` if it does not respond in time.
     pub(super) async fn probe(&self, id: u64, address: &str) -> Option<Vec<MemberStatus>> {
-        let answer = timeout(PROBE_DEADLINE, self.peers.call(id, address, Request::Members)).await;
-        let Ok(Ok(Ok(mut answer))) = answer else { return None };
-        messages::read_json(&mut answer).ok()
+        let reply = timeout(PROBE_DEADLINE, self.peers.call(id, address, Request::Members)).await;
+        let Ok(Ok(Ok(mut reply))) = reply else { return None };
+        messages::read_json(&mut reply).ok()
     }
 
     /// Records name and address of a member, if they are new.
@@ -425,7 +425,7 @@ impl Member {
 
     /// The log index that covers all writes so far, if this member is the leader.
     async fn read_point_here(&self, is_for_write: bool) -> anyhow::Result<u64> {
-        if self.handover.is_under_way() {
+        if self.handover.is_in_flight() {
             // The others would hear from this member, and elect nobody.
             return Err(StoreError::NoLeader.into());
         }
@@ -448,7 +448,7 @@ impl Member {
                     server.wait_for(|now| now.current_leader.is_some_and(|current| current != id));
                 let question = Request::ReadPoint { is_for_write };
                 tokio::select! {
-                    answer = self.peers.call(id, &address, question) => Ok(answer??.u64()?),
+                    reply = self.peers.call(id, &address, question) => Ok(reply??.u64()?),
                     _ = is_replaced => Err(StoreError::NoLeader.into()),
                 }
             }

@@ -20,7 +20,7 @@ use super::{
 use crate::StoreError;
 
 /// The time without a heartbeat after which a member queries the others, and the interval between its queries.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts to reach a member at its new address.
 const ATTEMPTS: usize = 3;
 
@@ -41,7 +41,7 @@ impl Member {
             !now.membership_config.membership().nodes().map(|(id, _)| *id).eq([self.id])
         };
         while server.wait_for(may_have_others).await.is_ok() {
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             if !self.hears_leader().await
                 && let Err(StoreError::Refused(reason)) = self.check_standing().await
             {
@@ -55,7 +55,7 @@ impl Member {
         let leader = leader(&self.metrics.borrow());
         let Leader::At { .. } = leader else { return leader != Leader::Unknown };
         let heard_at = self.raft.with_raft_state(|state| state.vote_last_modified()).await;
-        heard_at.ok().flatten().is_some_and(|at| at.elapsed() < ASK_EVERY)
+        heard_at.ok().flatten().is_some_and(|at| at.elapsed() < POLL_INTERVAL)
     }
 
     /// Compares this member with its entry in the current list. A member that has no list yet corrects its entry.
@@ -66,7 +66,7 @@ impl Member {
         if known_as.is_none() {
             contacts.extend(self.introducer.clone().map(|address| (ANYONE, address)));
         }
-        let (record, contact) = self.ask_for_record(contacts).await.ok_or(StoreError::NoLeader)?;
+        let (record, contact) = self.request_record(contacts).await.ok_or(StoreError::NoLeader)?;
         let recorded = record.peer.ok_or_else(|| StoreError::Refused(REMOVED.into()))?;
         let own = self.own_peer();
         let Some(known_as) = known_as else { return self.correct_entry(contact, own).await };
@@ -76,7 +76,7 @@ impl Member {
             && record.as_of > *known.log_id()
         {
             return Err(StoreError::Refused(format!(
-                "the member {} has moved to {} with a copy of this data directory; let this machine join with an empty \
+                "the member {} has moved to {} with a copy of this data directory; let this host join with an empty \
                  --data-dir",
                 recorded.name, recorded.address
             )));
@@ -85,15 +85,15 @@ impl Member {
     }
 
     /// Requests this member's entry. Returns the first response, and the address that it came from.
-    async fn ask_for_record(&self, contacts: Vec<(u64, String)>) -> Option<(Record, String)> {
-        let mut answers = FuturesUnordered::new();
+    async fn request_record(&self, contacts: Vec<(u64, String)>) -> Option<(Record, String)> {
+        let mut responses = FuturesUnordered::new();
         for (id, address) in contacts {
-            let answer = self.peers.call(id, &address, Request::Record);
-            answers.push(async move { (answer.await, address) });
+            let reply = self.peers.call(id, &address, Request::Record);
+            responses.push(async move { (reply.await, address) });
         }
-        while let Some((answer, address)) = answers.next().await {
-            if let Ok(Ok(mut answer)) = answer
-                && let Ok(record) = messages::read_json(&mut answer)
+        while let Some((reply, address)) = responses.next().await {
+            if let Ok(Ok(mut reply)) = reply
+                && let Ok(record) = messages::read_json(&mut reply)
             {
                 return Some((record, address));
             }
@@ -127,14 +127,14 @@ impl Member {
 
     /// Has `contacts` probe this member at `address`. [`StoreError::NoLeader`] if none of them responds.
     async fn check_is_reached(&self, contacts: Vec<(u64, String)>, address: &str) -> Result<(), StoreError> {
-        let mut answers = FuturesUnordered::new();
+        let mut responses = FuturesUnordered::new();
         for (id, contact) in contacts {
-            answers.push(self.peers.call(id, &contact, Request::Reach(address.into())));
+            responses.push(self.peers.call(id, &contact, Request::Reach(address.into())));
         }
         let mut error = StoreError::NoLeader;
-        while let Some(answer) = answers.next().await {
-            let is_reached = match answer {
-                Ok(Ok(mut answer)) => messages::read_json(&mut answer).unwrap_or(false),
+        while let Some(reply) = responses.next().await {
+            let is_reached = match reply {
+                Ok(Ok(mut reply)) => messages::read_json(&mut reply).unwrap_or(false),
                 // An earlier version, which does not know the request.
                 Ok(Err(CallError::Refused(reason))) if reason != WRONG_MEMBER && reason != LEFT_BEHIND => {
                     true

@@ -27,7 +27,7 @@ const RETRY: Duration = Duration::from_secs(5);
 /// A handle on the state machine. Clones share it.
 #[derive(Clone)]
 pub struct StateMachine {
-    shared: Arc<Shared>,
+    shared: Arc<StateMachineInner>,
 }
 
 /// The progress of installing a leader's snapshot, with the last log entry of the state on disk.
@@ -35,12 +35,12 @@ pub struct StateMachine {
 pub enum Installed {
     UpTo(u64),
     /// A snapshot is being written.
-    UnderWay,
+    InFlight,
     /// The last snapshot could not be written, so the store stops.
     Failed,
 }
 
-struct Shared {
+struct StateMachineInner {
     cache: Arc<Cache>,
     /// The index of the last applied log entry. Raft's metrics have it, too, but change several times for each entry, which would
     /// wake all who wait.
@@ -48,7 +48,7 @@ struct Shared {
     installed: watch::Sender<Installed>,
     checkpoint: Checkpoint,
     /// Locked while entries are applied, so that position and cache always match.
-    state: Mutex<State>,
+    state: Mutex<AppliedState>,
     /// The state of the checkpoint file. Locked while a checkpoint is written.
     saved: Mutex<Saved>,
 }
@@ -62,7 +62,7 @@ struct Saved {
 }
 
 #[derive(Default)]
-struct State {
+struct AppliedState {
     position: Position,
     /// The keys written since the last checkpoint, or since the start if there is none.
     changed: HashSet<Key>,
@@ -74,9 +74,9 @@ impl StateMachine {
         let position = saved.clone().unwrap_or_default();
         let index = position.applied.map_or(0, |id| id.index);
         let (applied, installed) = (watch::Sender::new(index), watch::Sender::new(Installed::UpTo(index)));
-        let state = Mutex::new(State { position, changed: HashSet::new() });
+        let state = Mutex::new(AppliedState { position, changed: HashSet::new() });
         let saved = Mutex::new(Saved { position: saved, is_doubtful: false, is_closed: false });
-        Self { shared: Arc::new(Shared { cache, applied, installed, checkpoint, state, saved }) }
+        Self { shared: Arc::new(StateMachineInner { cache, applied, installed, checkpoint, state, saved }) }
     }
 
     /// A receiver that reports when snapshots are on disk.
@@ -149,7 +149,7 @@ impl StateMachine {
         Some(openraft::Snapshot { meta: meta(&position), snapshot })
     }
 
-    fn apply_one(&self, state: &mut State, entry: Entry<Types>) -> Reply {
+    fn apply_one(&self, state: &mut AppliedState, entry: Entry<Types>) -> Reply {
         state.position.applied = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Blank => Reply::default(),
@@ -188,7 +188,7 @@ impl StateMachine {
         shared.cache.replace(view);
         saved.position = Some(position.clone());
         saved.is_doubtful = false;
-        *state = State { position, changed: HashSet::new() };
+        *state = AppliedState { position, changed: HashSet::new() };
         shared.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));
         Ok(())
     }
@@ -199,8 +199,8 @@ impl StateMachine {
     }
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl StateMachineInner {
+    fn state(&self) -> MutexGuard<'_, AppliedState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
     fn saved(&self) -> MutexGuard<'_, Saved> {
@@ -249,7 +249,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let (state_machine, meta) = (self.clone(), meta.clone());
         let signature = meta.signature();
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        self.shared.installed.send_replace(Installed::UnderWay);
+        self.shared.installed.send_replace(Installed::InFlight);
         let installed = tokio::task::spawn_blocking(move || state_machine.install(&meta, *snapshot)).await;
         let installed = installed.map_err(|error| AnyError::new(&error)).flatten();
         let outcome = if installed.is_ok() { Installed::UpTo(index) } else { Installed::Failed };
@@ -274,7 +274,7 @@ async fn run_with_low_priority<T: Send + 'static>(
         let _ = rustix::process::setpriority_process(None, NICENESS);
         let _ = done.send(work());
     })?;
-    outcome.await.map_err(|_| io::Error::other("the thread that wrote it ended early"))
+    outcome.await.map_err(|_| io::Error::other("the thread that wrote it exited early"))
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {

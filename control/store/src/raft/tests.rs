@@ -19,7 +19,7 @@ async fn open(dir: &Path) -> Store {
 }
 
 /// Opens the store, which must fail, and returns the error text.
-async fn refusal(dir: &Path) -> String {
+async fn rejection(dir: &Path) -> String {
     match Store::open(dir).await {
         Err(StoreError::Unusable(reason)) => reason,
         Err(other) => panic!("{other:?}"),
@@ -157,7 +157,7 @@ async fn concurrent_increments_are_linearizable_and_leave_no_gap() {
                     let value: u64 = object.data.as_ref().unwrap()["value"].parse().unwrap();
                     let op = put("counter", &(value + 1).to_string(), Precondition::At(current.revision));
                     match store.transact(vec![op]).await {
-                        Ok(answers) => seen.push(answers[0].as_ref().unwrap().revision),
+                        Ok(results) => seen.push(results[0].as_ref().unwrap().revision),
                         Err(StoreError::Precondition { current: Some(found), .. }) => {
                             assert!(found.revision > current.revision);
                         }
@@ -199,7 +199,7 @@ async fn concurrent_writes_share_log_entries() {
 async fn a_directory_is_used_by_one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
-    let reason = refusal(dir.path()).await;
+    let reason = rejection(dir.path()).await;
     let expected = format!("{} is in use by process {}", dir.path().display(), std::process::id());
     assert!(reason.contains(&expected), "{reason}");
     store.close().await;
@@ -212,7 +212,7 @@ async fn a_directory_that_cannot_be_written_to_is_refused() {
     let path = dir.path().join("file");
     fs::write(&path, "mine").unwrap();
     for path in [path.clone(), path.join("below")] {
-        let reason = refusal(&path).await;
+        let reason = rejection(&path).await;
         let expected = format!("cannot write to the data directory {}: ", path.display());
         assert!(reason.starts_with(&expected), "{reason}");
     }
@@ -236,7 +236,7 @@ async fn a_directory_of_an_older_build_opens_and_one_of_a_newer_build_is_refused
 
     fs::write(&format, "3\n").unwrap();
     let before = files(dir.path());
-    let reason = refusal(dir.path()).await;
+    let reason = rejection(dir.path()).await;
     let expected =
         "was made by a newer Naru (format 3, this one reads up to 1): start the newer version, or restore";
     assert!(reason.contains(expected), "{reason}");
@@ -245,7 +245,7 @@ async fn a_directory_of_an_older_build_opens_and_one_of_a_newer_build_is_refused
 
 #[tokio::test]
 async fn a_corrupted_format_version_is_refused() {
-    expect_refusals("format is corrupted: ", |dir| {
+    expect_rejections("format is corrupted: ", |dir| {
         let damaged = [&b""[..], b"0\n", b"one", b"\xff1"];
         damaged.map(|bytes| (dir.join("format"), Some(bytes.to_vec()))).into()
     })
@@ -337,7 +337,7 @@ async fn a_torn_last_record_is_cut_off_silently() {
 
 /// Damages a store with a checkpoint and a log in all ways that `damage` returns. Each time, the error must
 /// be one sentence that contains `named` and says what to do, and no file may change.
-async fn expect_refusals(named: &str, damage: impl Fn(&Path) -> Vec<(PathBuf, Option<Vec<u8>>)>) {
+async fn expect_rejections(named: &str, damage: impl Fn(&Path) -> Vec<(PathBuf, Option<Vec<u8>>)>) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     fill(&store, 200, "1").await;
@@ -351,7 +351,7 @@ async fn expect_refusals(named: &str, damage: impl Fn(&Path) -> Vec<(PathBuf, Op
             None => fs::remove_file(&path).unwrap(),
         }
         let before = files(dir.path());
-        let reason = refusal(dir.path()).await;
+        let reason = rejection(dir.path()).await;
         assert!(reason.contains(named) && reason.contains("restore the data directory"), "{reason}");
         assert!(
             !reason.contains('\n') && reason.matches(&*dir.path().to_string_lossy()).count() >= 1,
@@ -368,7 +368,7 @@ async fn expect_refusals(named: &str, damage: impl Fn(&Path) -> Vec<(PathBuf, Op
 
 #[tokio::test]
 async fn a_corrupted_log_is_refused() {
-    expect_refusals("0000000001.log is corrupted at byte", |dir| {
+    expect_rejections("0000000001.log is corrupted at byte", |dir| {
         let path = newest_log(dir);
         let text = fs::read(&path).unwrap();
         let mut damaged = Vec::new();
@@ -393,7 +393,7 @@ fn cut_log(dir: &Path) -> (PathBuf, Vec<u8>) {
 
 #[tokio::test]
 async fn a_log_that_lost_its_latest_writes_is_refused() {
-    expect_refusals("the latest writes are missing", |dir| {
+    expect_rejections("the latest writes are missing", |dir| {
         let (path, cut) = cut_log(dir);
         vec![(path.clone(), Some(cut)), (path, None)]
     })
@@ -422,7 +422,7 @@ async fn the_operator_can_accept_the_loss_of_the_latest_writes() {
                 let (path, cut) = cut_log(dir.path());
                 fs::write(path, cut).unwrap();
             }
-            let reason = refusal(dir.path()).await;
+            let reason = rejection(dir.path()).await;
             let accept = dir.path().join("accept-loss");
             assert!(reason.contains("missing") && reason.contains(&*accept.to_string_lossy()), "{reason}");
             fs::write(&accept, "").unwrap();
@@ -460,13 +460,13 @@ async fn a_directory_of_an_earlier_build_opens() {
     let (path, cut) = cut_log(dir.path());
     fs::write(path, cut).unwrap();
     fs::remove_file(dir.path().join("log/end")).unwrap();
-    let reason = refusal(dir.path()).await;
+    let reason = rejection(dir.path()).await;
     assert!(reason.contains("log ends before what state.redb holds"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_corrupted_or_truncated_state_is_refused() {
-    expect_refusals("state.redb is corrupted", |dir| {
+    expect_rejections("state.redb is corrupted", |dir| {
         let path = dir.join("state.redb");
         let text = fs::read(&path).unwrap();
         let mut damaged: Vec<_> = [0, 1, 100, 4096, text.len() / 2, text.len() - 1]

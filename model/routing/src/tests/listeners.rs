@@ -24,7 +24,7 @@ fn status(routing: &Routing) -> &GatewayStatus {
 }
 
 #[test]
-fn listeners_without_a_valid_authority_for_their_clients_serve_nobody() {
+fn listeners_without_a_valid_ca_for_their_clients_serve_nobody() {
     for (reference, expected) in [
         (json!({ "kind": "ConfigMap", "name": "gone" }), "InvalidCACertificateRef"),
         (json!({ "kind": "Secret", "name": "fine" }), "InvalidCACertificateKind"),
@@ -70,7 +70,7 @@ fn listeners_with_tls_and_common_hostnames_have_a_warning_while_that_lasts() {
 }
 
 #[test]
-fn a_gateway_is_programmed_only_with_all_addresses_that_it_asks_for() {
+fn a_gateway_is_programmed_only_with_all_addresses_that_it_requests() {
     for (addresses, expected) in [
         (json!([{ "value": "127.64.0.9" }]), "Programmed"),
         (json!([{ "type": "IPAddress" }]), "Programmed"),

@@ -130,10 +130,10 @@ impl Cluster for KubeClient {
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
         let json = serde_json::to_vec(&request).expect("a request is plain data");
         let accounts = requests::<ServiceAccount>(Some(&pod.namespace));
-        let answer =
+        let response =
             self.send(accounts.create_subresource("token", account, &PostParams::default(), json)).await?;
-        let token = decode::<TokenRequest>(&answer)?.status.and_then(|status| status.token);
-        token.ok_or_else(|| ClusterError::Refused("the API answered without a token".into()))
+        let token = decode::<TokenRequest>(&response)?.status.and_then(|status| status.token);
+        token.ok_or_else(|| ClusterError::Refused("the API responded without a token".into()))
     }
 
     async fn account_uid(&self, namespace: &str, name: &str) -> ClusterResult<String> {
@@ -209,7 +209,7 @@ async fn check(response: http::Response<Body>) -> ClusterResult<http::Response<B
     let message = serde_json::from_slice::<Value>(&bytes)
         .ok()
         .and_then(|status| status["message"].as_str().map(str::to_owned))
-        .unwrap_or_else(|| format!("the API server answered {code}"));
+        .unwrap_or_else(|| format!("the API server responded with {code}"));
     Err(match code.as_u16() {
         404 => ClusterError::NotFound(message),
         409 => ClusterError::Conflict(message),

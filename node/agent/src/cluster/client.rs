@@ -162,7 +162,7 @@ pub fn requests<K: Kind>(namespace: Option<&str>) -> Request {
 
 pub fn decode<T: DeserializeOwned>(text: &str) -> ClusterResult<T> {
     json::from_slice(text.as_bytes())
-        .map_err(|error| ClusterError::Unavailable(format!("the API's answer cannot be read: {error}")))
+        .map_err(|error| ClusterError::Unavailable(format!("the API's response cannot be read: {error}")))
 }
 
 fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {

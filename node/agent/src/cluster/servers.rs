@@ -30,7 +30,7 @@ use super::KubeClient;
 /// The name that the certificate of every server has.
 pub const SERVER_NAME: &str = "kubernetes";
 /// The time that a server has to accept a connection before the next one is tried.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of connections that are tracked so that they can be closed. A node has one or two.
 const MAX_CONNECTIONS: usize = 8;
 /// The delay before a watch that has ended is restarted.
@@ -38,10 +38,10 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// The servers' addresses. Clones share them.
 #[derive(Debug, Clone)]
-pub struct ApiServers(Arc<Shared>);
+pub struct ApiServers(Arc<ApiServersInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct ApiServersInner {
     /// The server that responded last comes first.
     addresses: Mutex<Vec<SocketAddr>>,
     /// The server that the user specified, which may be a load balancer.
@@ -58,7 +58,7 @@ impl ApiServers {
         let mut addresses: Vec<SocketAddr> = first.into_iter().collect();
         addresses
             .extend(known.lines().filter_map(|line| line.parse().ok()).filter(|known| Some(*known) != first));
-        Self(Arc::new(Shared {
+        Self(Arc::new(ApiServersInner {
             addresses: Mutex::new(addresses),
             first,
             file,
@@ -75,7 +75,7 @@ impl ApiServers {
         let addresses = self.addresses().clone();
         let mut last = io::Error::other("no API server is known");
         for address in addresses {
-            match timeout(PATIENCE, TcpStream::connect(address)).await {
+            match timeout(TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     self.prefer(address);
                     // Otherwise the kernel holds back the second half of a request for up to 40 ms.
@@ -114,7 +114,7 @@ impl ApiServers {
     }
 
     /// The server that currently responds.
-    pub async fn answering(&self) -> Option<SocketAddr> {
+    pub async fn responding(&self) -> Option<SocketAddr> {
         self.connect().await.ok()?.peer_addr().ok()
     }
 
@@ -212,16 +212,16 @@ mod tests {
         let addresses = [first.local_addr().unwrap(), second.local_addr().unwrap()];
         std::fs::write(&file, format!("{}\n{}\n", addresses[1], addresses[0])).unwrap();
         let servers = ApiServers::open(Some(addresses[0]), file.clone());
-        assert_eq!(servers.answering().await, Some(addresses[0]));
+        assert_eq!(servers.responding().await, Some(addresses[0]));
         let mut client = servers.connect_client().await.unwrap();
         servers.leave();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "the connection has ended");
-        assert_eq!(servers.answering().await, Some(addresses[1]));
+        assert_eq!(servers.responding().await, Some(addresses[1]));
         servers.leave();
-        assert_eq!(servers.answering().await, Some(addresses[0]));
+        assert_eq!(servers.responding().await, Some(addresses[0]));
         drop(first);
-        assert_eq!(servers.answering().await, Some(addresses[1]));
-        assert_eq!(*servers.addresses(), [addresses[1], addresses[0]], "the one that answers comes first");
+        assert_eq!(servers.responding().await, Some(addresses[1]));
+        assert_eq!(*servers.addresses(), [addresses[1], addresses[0]], "the one that responds comes first");
 
         let slice = json!({
             "addressType": "IPv4",

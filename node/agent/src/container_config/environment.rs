@@ -47,7 +47,7 @@ impl Environment {
     }
 
     /// The number of bytes left for further variables or arguments.
-    fn room(&self) -> usize {
+    fn remaining(&self) -> usize {
         expansion::MAX_BYTES.saturating_sub(self.bytes)
     }
 
@@ -56,10 +56,10 @@ impl Environment {
     /// # Errors
     /// A text for `CreateContainerConfigError`, where it is too long.
     pub fn expand_all(&self, texts: Option<&Vec<String>>) -> Result<Vec<String>, String> {
-        let mut room = self.room();
+        let mut remaining = self.remaining();
         let expanded = texts.into_iter().flatten().map(|text| {
-            let text = expand(text, room, |name| self.get(name))?;
-            room -= text.len();
+            let text = expand(text, remaining, |name| self.get(name))?;
+            remaining -= text.len();
             Ok(text)
         });
         expanded.collect()
@@ -126,7 +126,7 @@ impl Sources<'_> {
             let text = variable.value.as_deref().unwrap_or_default();
             let lookup =
                 |name: &str| environment.get(name).or_else(|| self.services.get(name).map(String::as_str));
-            return expand(text, environment.room(), lookup).map(Some);
+            return expand(text, environment.remaining(), lookup).map(Some);
         };
         self.referenced(source, container).await
     }

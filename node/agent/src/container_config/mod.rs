@@ -286,13 +286,13 @@ fn target(pod: &PodView, container: &Container) -> Option<String> {
     Some(id.to_owned())
 }
 
-fn seccomp(profile: &SeccompProfile, folder: &Path) -> cri::SecurityProfile {
+fn seccomp(profile: &SeccompProfile, dir: &Path) -> cri::SecurityProfile {
     let profile_type = match profile.type_.as_str() {
         "RuntimeDefault" => ProfileType::RuntimeDefault,
         "Localhost" => ProfileType::Localhost,
         _ => ProfileType::Unconfined,
     };
-    let file = profile.localhost_profile.as_ref().map(|path| format!("{}/{path}", folder.display()));
+    let file = profile.localhost_profile.as_ref().map(|path| format!("{}/{path}", dir.display()));
     cri::SecurityProfile { profile_type: profile_type.into(), localhost_ref: file.unwrap_or_default() }
 }
 

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_room_for_its_sidecars_and_its_largest_init_container() {
+    fn a_pod_has_capacity_for_its_sidecars_and_its_largest_init_container() {
         let sized = |cpu: &str, memory: &str| {
             let amounts = json!({ "cpu": cpu, "memory": memory });
             json!({ "name": "c", "resources": { "requests": amounts, "limits": amounts } })
@@ -269,17 +269,18 @@ mod tests {
 
     #[test]
     fn burstable_containers_are_killed_later_the_more_memory_they_request() {
-        let asking = |memory: &str| json!({ "name": "c", "resources": { "requests": { "memory": memory } } });
+        let requesting =
+            |memory: &str| json!({ "name": "c", "resources": { "requests": { "memory": memory } } });
         let scores = |spec| {
             let spec: PodSpec = serde_json::from_value(spec).unwrap();
             containers(&spec).map(|container| oom_score(&spec, container, 10_000)).collect::<Vec<_>>()
         };
         assert_eq!(
-            scores(json!({ "containers": [asking("1"), asking("2500"), asking("10000")] })),
+            scores(json!({ "containers": [requesting("1"), requesting("2500"), requesting("10000")] })),
             [999, 750, 3]
         );
         let sidecar = json!({ "name": "s", "restartPolicy": "Always" });
-        let mut spec = json!({ "initContainers": [sidecar], "containers": [asking("1000")] });
+        let mut spec = json!({ "initContainers": [sidecar], "containers": [requesting("1000")] });
         assert_eq!(scores(spec.clone()), [900, 900]);
         spec["resources"] = json!({ "requests": { "memory": "3000" } });
         assert_eq!(scores(spec.clone()), [800, 800]);

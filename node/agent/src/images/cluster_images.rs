@@ -18,13 +18,13 @@ use tokio::sync::watch;
 use crate::cluster::{Cluster, ClusterError, ClusterImage, ClusterResult};
 
 /// The longest time that a pod waits for a response. After that, the cached names are used.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a failed request, during which no other is sent.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The timeout of a long-polling request for changes.
 const LONGEST_SILENCE: Duration = Duration::from_mins(5);
 /// The time until a cluster without an image store is queried again.
-const LOOK_AGAIN: Duration = Duration::from_mins(5);
+const RECHECK_INTERVAL: Duration = Duration::from_mins(5);
 /// The time for which an import counts as new.
 const RECENT: SignedDuration = SignedDuration::from_mins(5);
 
@@ -60,8 +60,8 @@ impl ImageList {
         !self.is_absent && self.revision < revision.max(1)
     }
 
-    fn may_ask(&self) -> bool {
-        self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= PAUSE)
+    fn may_query(&self) -> bool {
+        self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRY_DELAY)
     }
 }
 
@@ -87,12 +87,12 @@ impl ClusterImages {
     pub async fn catch_up(&self, revision: u64) {
         if self.known.borrow().is_behind(revision) {
             let _turn = self.turn.lock().await;
-            let is_to_ask = {
+            let should_query = {
                 let known = self.known.borrow();
-                known.is_behind(revision) && known.may_ask()
+                known.is_behind(revision) && known.may_query()
             };
-            if is_to_ask {
-                self.ask(false, PATIENCE).await;
+            if should_query {
+                self.query(false, TIMEOUT).await;
             }
         }
     }
@@ -127,30 +127,30 @@ impl ClusterImages {
                 changed();
             }
         };
-        let asking = async {
+        let querying = async {
             loop {
-                self.ask(true, LONGEST_SILENCE).await;
+                self.query(true, LONGEST_SILENCE).await;
                 let (is_absent, has_failed) = {
                     let known = self.known.borrow();
                     (known.is_absent, known.failure.is_some())
                 };
                 if is_absent {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(RECHECK_INTERVAL).await;
                 } else if has_failed {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         };
-        tokio::join!(telling, asking);
+        tokio::join!(telling, querying);
     }
 
-    async fn ask(&self, waits: bool, patience: Duration) {
+    async fn query(&self, waits: bool, timeout: Duration) {
         let since = self.known.borrow().revision;
-        let answer = tokio::time::timeout(patience, self.cluster.images(since, waits)).await;
-        let late = || Err(ClusterError::Unavailable("the API does not answer in time".into()));
-        let answer = answer.unwrap_or_else(|_| late());
+        let response = tokio::time::timeout(timeout, self.cluster.images(since, waits)).await;
+        let late = || Err(ClusterError::Unavailable("the API does not respond in time".into()));
+        let response = response.unwrap_or_else(|_| late());
         self.known.send_if_modified(|known| {
-            let listing = match answer {
+            let listing = match response {
                 Ok(listing) => listing,
                 Err(error) => {
                     known.failure = Some((Instant::now(), error));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_that_was_asked_for_in_advance_causes_no_request() {
+    async fn an_image_that_was_requested_in_advance_causes_no_request() {
         let (cluster, images) = images();
         let revision = cluster.offer_image("web", "sha256:aa");
         images.catch_up(revision).await;
@@ -219,8 +219,8 @@ mod tests {
     async fn a_thousand_new_pods_share_one_image_list_request() {
         let (cluster, images) = images();
         let revision = cluster.offer_image("web", "sha256:aa");
-        let asked = (0..1000).map(|_| digest(&images, "web", revision));
-        assert!(futures::future::join_all(asked).await.iter().all(Option::is_some));
+        let pending = (0..1000).map(|_| digest(&images, "web", revision));
+        assert!(futures::future::join_all(pending).await.iter().all(Option::is_some));
         assert_eq!(cluster.image_questions.load(Ordering::Relaxed), 1);
     }
 

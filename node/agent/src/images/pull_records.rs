@@ -38,13 +38,13 @@ pub struct PullSecrets {
 pub struct PullRecords {
     file: PathBuf,
     /// Held for a few lines.
-    state: Mutex<State>,
+    state: Mutex<PullRecordsState>,
     /// Held while the file is written. `true` if the last attempt has failed.
     is_unsaved: tokio::sync::Mutex<bool>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct State {
+struct PullRecordsState {
     /// By image id: hashes of credentials, names of Secrets, or [`ANYBODY`].
     keys: BTreeMap<String, Vec<String>>,
     /// The repositories from which a pull with credentials has begun.
@@ -60,9 +60,9 @@ impl PullRecords {
         let state = read.unwrap_or_else(|error| {
             let is_incomplete = error.kind() != io::ErrorKind::NotFound;
             if is_incomplete {
-                tracing::error!(file = %file.display(), %error, "registries are asked again for the images of this node");
+                tracing::error!(file = %file.display(), %error, "registries are queried again for the images of this node");
             }
-            State { is_incomplete, ..State::default() }
+            PullRecordsState { is_incomplete, ..PullRecordsState::default() }
         });
         Self { file, state: Mutex::new(state), is_unsaved: tokio::sync::Mutex::default() }
     }
@@ -118,7 +118,7 @@ impl PullRecords {
         secrets: &PullSecrets,
         gone: &[String],
     ) {
-        let add = |state: &mut State| {
+        let add = |state: &mut PullRecordsState| {
             state.keys.retain(|known, _| !gone.contains(known));
             let keys = state.keys.entry(id.to_owned()).or_default();
             let Some(auth) = auth.filter(|_| *keys != [ANYBODY]) else {
@@ -133,11 +133,11 @@ impl PullRecords {
             keys.drain(..keys.len().saturating_sub(MAX_KEYS));
         };
         if let Err(error) = self.change(add).await {
-            tracing::warn!(image = id, %error, "the next agent may have to ask the registry for an image again");
+            tracing::warn!(image = id, %error, "the next agent may have to query the registry for an image again");
         }
     }
 
-    async fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
+    async fn change(&self, change: impl FnOnce(&mut PullRecordsState)) -> io::Result<()> {
         let mut is_unsaved = self.is_unsaved.lock().await;
         let bytes = {
             let mut state = self.state();
@@ -160,7 +160,7 @@ impl PullRecords {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PullRecordsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -43,7 +43,7 @@ pub struct ImagePuller {
     /// Held briefly; callers wait on each flight's own lock.
     flights: Mutex<HashMap<FlightKey, Flight>>,
     /// By pod uid and image. Held for a few lines.
-    failures: Mutex<HashMap<(String, String), Failure>>,
+    failures: Mutex<HashMap<(String, String), FailedPull>>,
 }
 
 /// The image that the cluster's store has under a name, if any.
@@ -76,7 +76,7 @@ enum PullFailure {
     Pull(String),
 }
 
-struct Failure {
+struct FailedPull {
     /// The image that the cluster's store had at the time of the failure. Once it has another one, the failure no
     /// longer counts.
     offer: Option<ClusterImage>,
@@ -130,7 +130,7 @@ impl ImagePuller {
     pub async fn follow(&self, retry: impl Fn(&str)) {
         let retry_all = || {
             let failures = self.failures.lock().expect("no one panics holding it");
-            let is_history = |image: &str, failure: &Failure| self.images.newest(image) != failure.offer;
+            let is_history = |image: &str, failure: &FailedPull| self.images.newest(image) != failure.offer;
             let waiting = failures.iter().filter(|((_, image), failure)| is_history(image, failure));
             waiting.for_each(|((uid, _), _)| retry(uid));
         };
@@ -246,7 +246,7 @@ impl ImagePuller {
         let previous = failures.get(&key).and_then(|failure| failure.backoff);
         let backoff =
             (*failure != PullFailure::NeverPull).then(|| Backoff::next(previous, CONTAINER_DELAYS, now, now));
-        failures.insert(key, Failure { offer: offer.unwrap_or_default(), backoff, at: now, message });
+        failures.insert(key, FailedPull { offer: offer.unwrap_or_default(), backoff, at: now, message });
         // Soon, so that the reason turns into ImagePullBackOff; the pull itself waits for the back-off.
         backoff
             .map_or(CONTAINER_DELAYS.initial, |backoff| SignedDuration::from_millis(1500).min(backoff.delay))
@@ -331,7 +331,7 @@ impl ImagePuller {
             return Ok(Arrival::present(present));
         }
         if let Err(error) = offer {
-            let message = format!("the cluster's image store cannot be asked for it: {error}");
+            let message = format!("the cluster's image store cannot be queried for it: {error}");
             return Err(PullFailure::Pull(message));
         }
         if policy == Policy::Never {
@@ -339,8 +339,9 @@ impl ImagePuller {
         }
         announce();
         if !secrets.credentials.is_empty() {
-            let noted = self.records.begin_private_pull(image).await;
-            noted.map_err(|error| PullFailure::Pull(format!("the node cannot record the pull: {error}")))?;
+            let recorded = self.records.begin_private_pull(image).await;
+            recorded
+                .map_err(|error| PullFailure::Pull(format!("the node cannot record the pull: {error}")))?;
         }
         let pulled = self.pull(image, &secrets.credentials).await;
         let (image_ref, auth) = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;

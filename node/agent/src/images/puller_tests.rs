@@ -100,7 +100,7 @@ async fn a_present_image_is_used_while_the_api_server_is_unreachable() {
     fixture.cluster.is_away.store(true, std::sync::atomic::Ordering::Relaxed);
     fixture.runtime.add_image("hello", "sha256:00");
     assert_eq!(fixture.ensure("hello", "IfNotPresent").await.as_deref(), Ok("sha256:00"));
-    let message = "ErrImagePull: the cluster's image store cannot be asked for it: connection refused";
+    let message = "ErrImagePull: the cluster's image store cannot be queried for it: connection refused";
     assert_eq!(fixture.ensure("other", "IfNotPresent").await, Err(message.into()));
 }
 

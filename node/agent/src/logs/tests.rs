@@ -63,7 +63,7 @@ async fn malformed_log_lines_are_skipped() {
 }
 
 #[tokio::test]
-async fn following_a_log_reads_new_and_rotated_files_until_the_container_ends() {
+async fn following_a_log_reads_new_and_rotated_files_until_the_container_exits() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("0.log");
     let running = Arc::new(AtomicBool::new(true));
@@ -105,15 +105,16 @@ fn status(state: serde_json::Value, last: serde_json::Value) -> PodStatus {
 
 #[test]
 fn the_current_or_previous_log_is_chosen_or_refused_as_by_the_kubelet() {
-    let ended = |id: &str| json!({ "terminated": { "exitCode": 1, "containerID": format!("naru://{id}") } });
+    let terminated =
+        |id: &str| json!({ "terminated": { "exitCode": 1, "containerID": format!("naru://{id}") } });
     let running = json!({ "running": {} });
     let waiting = |reason: &str| json!({ "waiting": { "reason": reason } });
     for (state, last, previous, expected) in [
         (running.clone(), json!({}), false, Ok("now")),
-        (running.clone(), ended("old"), true, Ok("old")),
+        (running.clone(), terminated("old"), true, Ok("old")),
         (running, json!({}), true, Err("previous terminated container \"web\" in pod \"p\" not found")),
-        (ended("end"), json!({}), false, Ok("end")),
-        (waiting("CrashLoopBackOff"), ended("old"), false, Ok("old")),
+        (terminated("end"), json!({}), false, Ok("end")),
+        (waiting("CrashLoopBackOff"), terminated("old"), false, Ok("old")),
         (
             waiting("ContainerCreating"),
             json!({}),

@@ -38,15 +38,15 @@ pub async fn call(drivers: &Drivers, target: &Target, body: Incoming) -> Respons
     let Ok(request) = Limited::new(body, MAX_REQUEST).collect().await else {
         return text(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    let answer = match drivers.get(&target.driver) {
+    let reply = match drivers.get(&target.driver) {
         Some(driver) => driver.client.forward(target.method, request.to_bytes(), target.timeout).await,
         None => {
             let message = format!("driver {} is not registered on this node", target.driver);
             Err(CallError::new(Code::Unavailable, &message))
         }
     };
-    match answer {
-        Ok(answer) => Response::new(Full::new(answer).boxed_unsync()),
+    match reply {
+        Ok(reply) => Response::new(Full::new(reply).boxed_unsync()),
         Err(error) => {
             let mut response = text(StatusCode::BAD_GATEWAY, error.message);
             response.headers_mut().insert("grpc-status", (error.code as i32).into());

@@ -5,7 +5,7 @@
 //! Not here: the protocols of exec, attach and port-forward (`naru_streaming`).
 
 mod drivers; // Calls of the control plane to storage drivers.
-mod machine_usage; // CPU and memory usage of the host.
+mod host_usage; // CPU and memory usage of the host.
 mod node_usage; // CPU and memory that count as used by this node.
 mod stats; // `/metrics` and `/stats`.
 mod streams; // `/exec`, `/attach` and `/portForward`.
@@ -159,7 +159,7 @@ async fn serve(
                 Some(target) if client == Client::Master => {
                     drivers::call(&context.shared.drivers, &target, request.into_body()).await
                 }
-                _ => context.answer(client, &request).await,
+                _ => context.handle(client, &request).await,
             })
         }
     });
@@ -197,7 +197,7 @@ pub(super) fn json_body(value: &Value) -> Response<Body> {
 }
 
 impl Context {
-    async fn answer(&self, client: Client, request: &Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, client: Client, request: &Request<Incoming>) -> Response<Body> {
         let path = percent_decode_str(request.uri().path()).decode_utf8_lossy().into_owned();
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         if parts == ["healthz"] {
@@ -211,7 +211,7 @@ impl Context {
         if let ["portForward", namespace, pod] | ["portForward", namespace, pod, _] = parts.as_slice() {
             let (runtime, shutdown) = (&*self.shared.runtime, self.streams.clone());
             let call = streams::Call { workers: &self.workers, runtime, request, shutdown };
-            return streams::answer(streams::port_forward(call, (*namespace, *pod)).await);
+            return streams::handle(streams::port_forward(call, (*namespace, *pod)).await);
         }
         if let [action @ ("exec" | "attach"), namespace, pod, container]
         | [action @ ("exec" | "attach"), namespace, pod, _, container] = parts.as_slice()
@@ -219,7 +219,7 @@ impl Context {
             let (runtime, streams) = (&*self.shared.runtime, self.streams.clone());
             let place = (*namespace, *pod, *container);
             let call = streams::Call { workers: &self.workers, runtime, request, shutdown: streams };
-            return streams::answer(streams::remote_command(call, action, place).await);
+            return streams::handle(streams::remote_command(call, action, place).await);
         }
         if request.method() != Method::GET {
             return text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed\n");

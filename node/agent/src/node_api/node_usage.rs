@@ -7,18 +7,18 @@ use std::{collections::HashMap, time::Duration};
 
 use tokio::sync::Mutex;
 
-use super::machine_usage::Usage;
+use super::host_usage::Usage;
 
 /// The source of a node's figures.
 pub enum NodeUsage {
-    Machine,
+    Host,
     /// Held during a request to the runtime, so that responses are counted in order.
     Containers(Mutex<ContainersUsage>),
 }
 
 impl NodeUsage {
-    pub fn new(is_machine_shared: bool) -> Self {
-        if is_machine_shared { Self::Containers(Mutex::default()) } else { Self::Machine }
+    pub fn new(is_host_shared: bool) -> Self {
+        if is_host_shared { Self::Containers(Mutex::default()) } else { Self::Host }
     }
 }
 
@@ -28,7 +28,7 @@ pub struct ContainersUsage {
     /// CPU nanoseconds of the containers that were running at the last sample, by id.
     running: HashMap<String, u64>,
     /// CPU nanoseconds of exited containers, as last sampled.
-    ended: u64,
+    exited: u64,
 }
 
 impl ContainersUsage {
@@ -41,8 +41,8 @@ impl ContainersUsage {
             self.running.insert(id.to_owned(), nanos);
             (cpu, memory) = (cpu.saturating_add(nanos), memory.saturating_add(bytes));
         }
-        self.ended = before.into_values().fold(self.ended, u64::saturating_add);
-        Usage { cpu: Duration::from_nanos(self.ended.saturating_add(cpu)), working_set_bytes: memory }
+        self.exited = before.into_values().fold(self.exited, u64::saturating_add);
+        Usage { cpu: Duration::from_nanos(self.exited.saturating_add(cpu)), working_set_bytes: memory }
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_usage_includes_cpu_but_not_memory_of_ended_containers() {
+    fn node_usage_includes_cpu_but_not_memory_of_exited_containers() {
         let mut usage = ContainersUsage::default();
         let mut with = |running: &[(&str, u64, u64)]| {
             let usage = usage.with(running.iter().copied());

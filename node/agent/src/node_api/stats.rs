@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Body, json_body, machine_usage::Usage, node_usage::NodeUsage, text, traffic};
+use super::{Body, host_usage::Usage, json_body, node_usage::NodeUsage, text, traffic};
 use crate::{
     identity::{LABEL_CONTAINER_NAME, PodIdentity},
     pod::Workers,
@@ -58,7 +58,7 @@ async fn samples(shared: &Shared, workers: &Workers) -> Result<Vec<Sample>, Stri
 /// All containers that run, and what the node has used, if that is known.
 async fn read(shared: &Shared, workers: &Workers) -> Result<(Vec<Sample>, Option<Usage>), String> {
     match &shared.usage {
-        NodeUsage::Machine => Ok((samples(shared, workers).await?, Usage::of_machine())),
+        NodeUsage::Host => Ok((samples(shared, workers).await?, Usage::of_host())),
         NodeUsage::Containers(usage) => {
             let mut usage = usage.lock().await;
             let samples = samples(shared, workers).await?;
@@ -265,14 +265,14 @@ pub(super) async fn metrics(shared: &Shared, workers: &Workers) -> Response<Body
     };
     gauge("kubelet_running_pods", "Number of pods that have a worker.", pods.len());
     gauge("kubelet_running_containers", "Number of containers that run.", running.count());
-    let name = "naru_part_failures_total";
-    let help = "Panics and early ends of long-running parts, which were started again.";
+    let name = "naru_task_failures_total";
+    let help = "Panics and early exits of long-running tasks, which were started again.";
     let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} counter"); // Writing to a String cannot fail.
     // If the runtime does not respond, its failures are left out.
-    let of_runtime = shared.runtime.part_failures().await.unwrap_or_default();
-    for (process, failures) in [("agent", shared.parts.failures()), ("runtime", of_runtime)] {
-        for (part, count) in failures {
-            let _ = writeln!(output, "{name}{{part=\"{part}\",process=\"{process}\"}} {count}");
+    let of_runtime = shared.runtime.task_failures().await.unwrap_or_default();
+    for (process, failures) in [("agent", shared.supervisor.failures()), ("runtime", of_runtime)] {
+        for (task, count) in failures {
+            let _ = writeln!(output, "{name}{{part=\"{task}\",process=\"{process}\"}} {count}");
         }
     }
     claims(&mut output, &shared.volumes.space().await);

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::{body::Incoming, client::conn::http1, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_protocol::dataplane::{AttachStart, ExecStart, stream_request};
-use naru_streaming::{Options, Program, Refusal, Upgrade};
+use naru_streaming::{Options, Program, Upgrade, UpgradeError};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -27,15 +27,15 @@ pub struct Call<'a> {
 }
 
 /// Converts an upgrade or its rejection into a response of the node API.
-pub fn answer(answer: Result<Response<String>, Refusal>) -> Response<Body> {
-    answer.unwrap_or_else(Response::from).map(BodyExt::boxed_unsync)
+pub fn into_response(response: Result<Response<String>, UpgradeError>) -> Response<Body> {
+    response.unwrap_or_else(Response::from).map(BodyExt::boxed_unsync)
 }
 
 /// `/portForward/NAMESPACE/POD?port=N…`
 pub async fn port_forward(
     call: Call<'_>,
     (namespace, pod): (&str, &str),
-) -> Result<Response<String>, Refusal> {
+) -> Result<Response<String>, UpgradeError> {
     let Call { workers, runtime, request, shutdown } = call;
     let report = workers.find(namespace, pod).ok_or_else(|| no_pod(pod))?;
     let sandbox = report.observed.ready_sandbox();
@@ -51,7 +51,7 @@ pub async fn port_forward(
     let relayed = relay(request, &url, shutdown).await;
     relayed.map_err(|error| {
         let text = format!("the container runtime cannot forward ports: {error}\n");
-        Refusal::new(StatusCode::BAD_GATEWAY, text)
+        UpgradeError::new(StatusCode::BAD_GATEWAY, text)
     })
 }
 
@@ -92,7 +92,7 @@ pub async fn remote_command(
     call: Call<'_>,
     action: &str,
     (namespace, pod, container): (&str, &str, &str),
-) -> Result<Response<String>, Refusal> {
+) -> Result<Response<String>, UpgradeError> {
     let Call { workers, runtime, request, shutdown } = call;
     let report = workers.find(namespace, pod).ok_or_else(|| no_pod(pod))?;
     let running = report.observed.latest(container).filter(|record| record.is_running());
@@ -126,12 +126,12 @@ pub async fn remote_command(
     Ok(upgrade.run(options, program, shutdown))
 }
 
-fn no_pod(pod: &str) -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, format!("pod {pod:?} does not exist\n"))
+fn no_pod(pod: &str) -> UpgradeError {
+    UpgradeError::new(StatusCode::NOT_FOUND, format!("pod {pod:?} does not exist\n"))
 }
 
-fn bad_request(message: impl Into<String>) -> Refusal {
-    Refusal::new(StatusCode::BAD_REQUEST, message)
+fn bad_request(message: impl Into<String>) -> UpgradeError {
+    UpgradeError::new(StatusCode::BAD_REQUEST, message)
 }
 
 /// The query's pairs, decoded.

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::{
     container_config::resources::Allocatable,
-    csi::KubeletFolder,
+    csi::KubeletDir,
     fakes::{FakeCluster, FakeRuntime, TempDir},
     identity::Directories,
     pod::{ContainerRecord, Inbox, ObservedPod, PodView, Report, RunState},
@@ -24,7 +24,7 @@ fn params(organization: &str) -> CertificateParams {
 
 struct Fixture {
     address: SocketAddr,
-    authority: CertifiedIssuer<'static, KeyPair>,
+    ca: CertifiedIssuer<'static, KeyPair>,
     directory: TempDir,
     shutdown: CancellationToken,
 }
@@ -37,12 +37,12 @@ impl Drop for Fixture {
 
 /// A node API with one pod, `web` in `shop`, whose container `c` has exited.
 async fn fixture() -> Fixture {
-    let mut ca = params("ca");
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+    let mut ca_params = params("ca");
+    ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(ca_params, KeyPair::generate().unwrap()).unwrap();
     let directory = TempDir::new().unwrap();
     let mut config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
-    config.root_cert = Some(vec![authority.der().to_vec()]);
+    config.root_cert = Some(vec![ca.der().to_vec()]);
     let settings =
         AgentSettings::new(config, "n1", directory.path().into(), directory.path().join("cri.sock"));
     let shutdown = CancellationToken::new();
@@ -51,10 +51,10 @@ async fn fixture() -> Fixture {
         node_addresses: vec!["127.0.0.1".into()],
         cluster_domain: "cluster.local".into(),
         directories: Directories::new(directory.path()),
-        kubelet_folder: KubeletFolder::new(directory.path().join("kubelet")),
+        kubelet_dir: KubeletDir::new(directory.path().join("kubelet")),
         allocatable: Allocatable::default(),
         disk: NodeDisk::new(directory.path().into(), DiskThreshold::Percent(0.0)),
-        is_machine_shared: false,
+        is_host_shared: false,
     };
     let (runtime, cluster) = (Arc::new(FakeRuntime::default()), Arc::new(FakeCluster::default()));
     let shared = Arc::new(Shared::new(node, runtime, cluster, &Supervisor::new(shutdown.clone())));
@@ -65,7 +65,7 @@ async fn fixture() -> Fixture {
     let api = NodeApi::bind(&settings, shared, workers).await.unwrap();
     let address = ([127, 0, 0, 1], api.port()).into();
     tokio::spawn(api.run(shutdown.clone()));
-    Fixture { address, authority, directory, shutdown }
+    Fixture { address, ca, directory, shutdown }
 }
 
 fn report() -> Report {
@@ -112,7 +112,7 @@ impl Fixture {
         let mut client = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
         if let Some(organization) = organization {
             let key = KeyPair::generate().unwrap();
-            let certificate = params(organization).signed_by(&key, &self.authority).unwrap();
+            let certificate = params(organization).signed_by(&key, &self.ca).unwrap();
             let pem = format!("{}{}", certificate.pem(), key.serialize_pem());
             client = client.identity(reqwest::Identity::from_pem(pem.as_bytes()).unwrap());
         }

@@ -78,16 +78,16 @@ fn families(out: &mut String, kind: &str, objects: &[(String, RequestCounts)]) {
     type Figure = fn(&RequestCounts) -> f64;
     let figures: [(&str, &str, &str, Figure); 4] = [
         ("requests_total", "counter", "Requests to each", |of| of.requests as f64),
-        ("request_errors_total", "counter", "Requests answered with a status from 500 on, by", |of| {
+        ("request_errors_total", "counter", "Requests with a response status from 500 on, by", |of| {
             of.errors as f64
         }),
         (
             "request_duration_seconds_total",
             "counter",
-            "Time until the answers began, of all requests, by",
+            "Time until the responses began, of all requests, by",
             |of| of.response_micros as f64 / 1e6,
         ),
-        ("requests_active", "gauge", "Requests under way, by", |of| of.active as f64),
+        ("requests_active", "gauge", "Requests in flight, by", |of| of.active as f64),
     ];
     for (name, metric_type, help, figure) in figures {
         let name = format!("naru_{kind}_{name}");

@@ -104,11 +104,11 @@ impl Admission {
 
     /// Returns once pods can be checked, because the API has the node and its resources.
     pub async fn ready(&self) {
-        let has_room = |node: &Option<Arc<Node>>| {
+        let has_capacity = |node: &Option<Arc<Node>>| {
             let status = node.as_ref().and_then(|node| node.status.as_ref());
             status.is_some_and(|status| status.allocatable.is_some())
         };
-        let known = self.node.subscribe().wait_for(has_room).await.map(drop);
+        let known = self.node.subscribe().wait_for(has_capacity).await.map(drop);
         known.expect("the sender is in self");
     }
 
@@ -142,13 +142,13 @@ impl Admission {
     /// Decides about new sizes of an accepted pod, and counts them if they fit: see [`resize::admit`].
     pub fn resize(
         &self,
-        asked: PodView,
+        desired: PodView,
         allocated: &PodView,
         node: Allocatable,
     ) -> (PodView, Option<resize::Pending>) {
         let mut shares = self.shares();
-        let uid = asked.identity.uid.clone();
-        let (pod, pending) = resize::admit(asked, allocated, node, || shares.requests_beside(&uid));
+        let uid = desired.identity.uid.clone();
+        let (pod, pending) = resize::admit(desired, allocated, node, || shares.requests_beside(&uid));
         if pending.is_none() && shares.by_uid.contains_key(&uid) {
             shares.put(&pod);
         }
@@ -214,7 +214,7 @@ impl Shares {
 /// The first rule that rejects the pod, in the kubelet's order.
 fn judge(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
     has_os(pod)?;
-    has_room(pod, node, shares)?;
+    has_capacity(pod, node, shares)?;
     let name = node.metadata.name.as_deref().unwrap_or_default();
     if !node_affinity::is_met(pod.spec(), name, node.metadata.labels.as_ref()) {
         return Err(Rejection::by_rule("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"));
@@ -242,7 +242,7 @@ fn has_os(pod: &PodView) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn has_room(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
+fn has_capacity(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
     let check = |name: &str, requested: i64, used: i64, capacity: i64| {
         if requested == 0 || requested <= capacity - used {
             return Ok(());
@@ -326,12 +326,12 @@ mod tests {
 
     #[test]
     fn pod_rejections_are_worded_as_by_the_kubelet() {
-        let check = |asked: Value, expected: &str| {
-            let said = match node().admit(&pod("new", asked.clone())) {
+        let check = |desired: Value, expected: &str| {
+            let said = match node().admit(&pod("new", desired.clone())) {
                 Ok(()) => String::new(),
                 Err(rejection) => format!("{}: {}", rejection.reason, rejection.message),
             };
-            assert_eq!(said, expected, "{asked}");
+            assert_eq!(said, expected, "{desired}");
         };
         let sized = |requests: Value| {
             tolerant(json!({ "containers": [{ "name": "c", "resources": { "requests": requests } }] }))

@@ -72,14 +72,14 @@ enum Stored {
 #[derive(Default)]
 pub struct Inbox {
     /// Held for a few lines.
-    state: Mutex<State>,
+    state: Mutex<InboxState>,
     wake: Notify,
     interrupt: Notify,
     report: RwLock<Option<Stored>>,
 }
 
 #[derive(Default)]
-struct State {
+struct InboxState {
     updates: Updates,
     is_woken: bool,
     /// Whether one of the updates interrupts the worker's current action.
@@ -149,7 +149,7 @@ impl Inbox {
         self.tell(|_| false);
     }
 
-    fn tell(&self, change: impl FnOnce(&mut State) -> bool) {
+    fn tell(&self, change: impl FnOnce(&mut InboxState) -> bool) {
         let mut state = self.state.lock().expect("no one panics holding it");
         let interrupts = change(&mut state);
         state.is_woken = true;

@@ -275,12 +275,12 @@ impl PodManager {
         self.shared.storage_limits.watch(&pod, &inbox);
         let mut worker = Worker::new(self.shared.clone(), inbox.clone(), pod, sandbox_ids);
         if is_new {
-            worker.ask_for_room();
+            worker.request_room();
         }
         let (shared, own, mut first) = (self.shared.clone(), inbox.clone(), Some(worker));
         self.tasks.spawn(async move {
             let work = || work(&shared, &own, &identity, first.take());
-            shared.parts.finish("pod worker", work).await;
+            shared.supervisor.finish("pod worker", work).await;
             identity.uid
         });
         inbox

@@ -37,12 +37,12 @@ pub struct Memory {
     pub start_time: Option<Timestamp>,
     pub termination: Option<Termination>,
     /// Why the pod fails, regardless of its containers.
-    pub failure: Option<Failure>,
+    pub failure: Option<PodFailure>,
 }
 
 /// Why a pod counts as failed: its status says so once nothing of it runs any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct PodFailure {
     pub reason: String,
     pub message: String,
 }
@@ -148,7 +148,7 @@ pub struct Plan {
     pub actions: Vec<Action>,
     /// Containers that must wait out their back-off.
     pub held: Vec<(String, Waiting)>,
-    pub look_again: Option<SignedDuration>,
+    pub requeue_after: Option<SignedDuration>,
     /// Start terminating, for this cause.
     pub terminate: Option<Cause>,
     /// Terminating, and nothing is left running.
@@ -156,8 +156,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn look_again_in(&mut self, delay: SignedDuration) {
-        self.look_again = Some(self.look_again.map_or(delay, |earlier| earlier.min(delay)));
+    pub fn requeue_in(&mut self, delay: SignedDuration) {
+        self.requeue_after = Some(self.requeue_after.map_or(delay, |earlier| earlier.min(delay)));
     }
 }
 
@@ -175,7 +175,7 @@ pub fn reconcile(pod: &PodView, observed: &ObservedPod, memory: &Memory, now: Ti
     }
     if let Some(source) = restart_all::source(pod, observed) {
         match restart_all::wait_after(source, now) {
-            Some(left) => plan.look_again_in(left),
+            Some(left) => plan.requeue_in(left),
             None => plan.actions.push(Action::ResetContainers(restart_all::resets(pod, observed))),
         }
         return plan;
@@ -196,7 +196,7 @@ fn is_past_deadline(pod: &PodView, memory: &Memory, now: Timestamp, plan: &mut P
     let Some(start) = memory.start_time else { return false };
     let left = SignedDuration::from_secs(seconds) - now.duration_since(start);
     if left.is_positive() {
-        plan.look_again_in(left);
+        plan.requeue_in(left);
     }
     !left.is_positive()
 }
@@ -445,7 +445,7 @@ impl Step<'_> {
             self.pod.identity.long_name()
         );
         self.plan.held.push((container.name.clone(), Waiting { reason: "CrashLoopBackOff".into(), message }));
-        self.plan.look_again_in(left);
+        self.plan.requeue_in(left);
     }
 }
 

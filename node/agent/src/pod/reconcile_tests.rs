@@ -155,17 +155,17 @@ fn a_restart_all_containers_rule_resets_all_containers() {
         "containers": [{ "name": "a" }, with_rule("b", "Never", "RestartAllContainers")],
     });
     let memory = Memory { next_runs: [("i".to_owned(), 7)].into(), ..Memory::default() };
-    let check = |text: &str, ended: &[&str], seconds_after_start: i64, expected: &[&str]| {
+    let check = |text: &str, exited: &[&str], seconds_after_start: i64, expected: &[&str]| {
         let mut observed = observed(text);
         for record in &mut observed.containers {
             record.created_at = nanos(0);
-            if ended.contains(&record.name.as_str()) {
+            if exited.contains(&record.name.as_str()) {
                 record.exit_code = 42;
             }
         }
         let plan = reconcile(&pod(spec.clone()), &observed, &memory, at(seconds_after_start));
-        assert_eq!(words(&plan), expected, "{text} with {ended:?}");
-        plan.look_again
+        assert_eq!(words(&plan), expected, "{text} with {exited:?}");
+        plan.requeue_after
     };
     // The containers that triggered the restart are removed last.
     check("i0 side+ a+ b1", &["b"], 5, &["reset a-0 i-0 side-0 b-0"]);
@@ -182,7 +182,7 @@ fn a_restart_all_containers_rule_resets_all_containers() {
 }
 
 #[test]
-fn one_container_that_ended_for_good_does_not_end_the_pod() {
+fn one_container_that_exited_for_good_does_not_terminate_the_pod() {
     let spec = json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }, { "name": "b" }] });
     check(spec.clone(), "a0 b+", &[]);
     check(spec, "a0 b1", &["Finished"]);
@@ -197,7 +197,7 @@ fn container_restarts_wait_for_their_back_off() {
     let plan = reconcile(&pod(spec.clone()), &observed("web1/3"), &memory, at(1));
     assert_eq!(words(&plan), ["hold web: CrashLoopBackOff"]);
     assert_eq!(plan.held[0].1.message, "back-off 10s restarting failed container=web pod=p_ns(u)");
-    assert_eq!(plan.look_again, Some(SignedDuration::from_secs(9)));
+    assert_eq!(plan.requeue_after, Some(SignedDuration::from_secs(9)));
     let plan = reconcile(&pod(spec), &observed("web1/3"), &memory, at(10));
     assert_eq!(words(&plan), ["start web/4"]);
 }
@@ -221,7 +221,7 @@ fn init_containers_run_one_after_the_other() {
 }
 
 #[test]
-fn a_failed_init_container_ends_a_pod_that_never_restarts() {
+fn a_failed_init_container_fails_a_pod_that_never_restarts() {
     let spec = json!({ "restartPolicy": "Never", "initContainers": [{ "name": "i" }] });
     check(spec, "i1", &["Finished"]);
 }
@@ -303,11 +303,11 @@ fn a_pod_is_terminated_after_its_active_deadline() {
     let memory = |start| Memory { start_time: Some(at(start)), ..Memory::default() };
     check_with(spec.clone(), "web+", &memory(-9), &["DeadlineExceeded"]);
     let plan = reconcile(&pod(spec), &observed("web+"), &memory(0), at(4));
-    assert_eq!(plan.look_again, Some(SignedDuration::from_secs(6)));
+    assert_eq!(plan.requeue_after, Some(SignedDuration::from_secs(6)));
 }
 
 #[test]
-fn termination_ends_containers_then_sidecars_then_the_sandbox() {
+fn termination_stops_containers_then_sidecars_then_the_sandbox() {
     let spec = json!({
         "initContainers": [{ "name": "s1", "restartPolicy": "Always" }, { "name": "s2", "restartPolicy": "Always" }],
         "containers": [{ "name": "a" }, { "name": "b" }]
@@ -328,7 +328,7 @@ fn termination_ends_containers_then_sidecars_then_the_sandbox() {
 }
 
 #[test]
-fn containers_get_at_least_two_seconds_to_end() {
+fn containers_get_at_least_two_seconds_to_stop() {
     let termination = Termination { cause: Cause::Deleted, since: at(-100), grace_seconds: 30 };
     let memory = Memory { termination: Some(termination), ..Memory::default() };
     check_with(json!({}), "web+", &memory, &["kill web-0 in 2: Stopping container web"]);

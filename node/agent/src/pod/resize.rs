@@ -28,19 +28,19 @@ const IN_PROGRESS: &str = "PodResizeInProgress";
 /// Why a pod's requested sizes are not granted now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    pub reason: Refusal,
+    pub reason: ResizeError,
     pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ResizeError {
     /// The sizes can never fit on this node.
     Infeasible,
     /// The sizes do not fit beside the node's current pods.
     Deferred,
 }
 
-impl Refusal {
+impl ResizeError {
     /// The reason of the condition.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -62,7 +62,7 @@ impl Refusal {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reported {
     /// Why a resize was rejected, and the pod generation that requested it.
-    pub pending: Option<(Refusal, i64)>,
+    pub pending: Option<(ResizeError, i64)>,
     /// The generation whose sizes are being applied.
     pub in_progress: Option<i64>,
 }
@@ -73,12 +73,14 @@ impl Reported {
         let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let told = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
         let generation = |condition: &PodCondition| condition.observed_generation.unwrap_or_default();
-        let refusal = |condition: &PodCondition| {
+        let rejection = |condition: &PodCondition| {
             let reason = condition.reason.as_deref();
-            [Refusal::Infeasible, Refusal::Deferred].into_iter().find(|of| reason == Some(of.as_str()))
+            [ResizeError::Infeasible, ResizeError::Deferred]
+                .into_iter()
+                .find(|of| reason == Some(of.as_str()))
         };
         Self {
-            pending: told(PENDING).and_then(|condition| Some((refusal(condition)?, generation(condition)))),
+            pending: told(PENDING).and_then(|condition| Some((rejection(condition)?, generation(condition)))),
             in_progress: told(IN_PROGRESS).map(generation),
         }
     }
@@ -148,12 +150,12 @@ impl Size {
         }
     }
 
-    /// Whether this size matches `asked`. Limits that `asked` does not set may have any value.
-    pub fn gives(self, asked: Self) -> bool {
-        let gives = |has: i64, asked: i64| asked == 0 || has == asked;
-        gives(self.cpu_shares, asked.cpu_shares)
-            && gives(self.cpu_quota, asked.cpu_quota)
-            && gives(self.memory_limit, asked.memory_limit)
+    /// Whether this size matches `desired`. Limits that `desired` does not set may have any value.
+    pub fn gives(self, desired: Self) -> bool {
+        let gives = |has: i64, desired: i64| desired == 0 || has == desired;
+        gives(self.cpu_shares, desired.cpu_shares)
+            && gives(self.cpu_quota, desired.cpu_quota)
+            && gives(self.memory_limit, desired.memory_limit)
     }
 
     /// Whether the container must be restarted to change from this size to `wanted`.
@@ -167,9 +169,9 @@ impl Size {
         })
     }
 
-    /// This size as the API shows it: `asked` with the actual amounts.
-    pub fn describe(self, asked: &ResourceRequirements) -> ResourceRequirements {
-        let mut actual = asked.clone();
+    /// This size as the API shows it: `desired` with the actual amounts.
+    pub fn describe(self, desired: &ResourceRequirements) -> ResourceRequirements {
+        let mut actual = desired.clone();
         let mut set = |is_limit: bool, name: &str, amount: Quantity| {
             let list = if is_limit { &mut actual.limits } else { &mut actual.requests };
             if !amount.is_zero() {
@@ -187,22 +189,22 @@ impl Size {
     }
 }
 
-/// Returns the pod as it is to run, and the reason if it does not get all sizes of `asked`. `allocated` is the pod as
+/// Returns the pod as it is to run, and the reason if it does not get all sizes of `desired`. `allocated` is the pod as
 /// it runs now. `used` returns the requests of the node's other pods, and is only called if they matter.
 pub fn admit(
-    asked: PodView,
+    desired: PodView,
     allocated: &PodView,
     node: Allocatable,
     used: impl FnOnce() -> Amounts,
 ) -> (PodView, Option<Pending>) {
-    if has_same_sizes(&asked, allocated) {
-        return (asked, None);
+    if has_same_sizes(&desired, allocated) {
+        return (desired, None);
     }
-    match refusal(&Amounts::new(&requests(asked.spec())), node, used) {
-        None => (asked, None),
+    match rejection(&Amounts::new(&requests(desired.spec())), node, used) {
+        None => (desired, None),
         Some(pending) => {
             let sizes = |name: &str| Some(allocated.container(name)?.0.resources.clone());
-            (asked.with_sizes(sizes), Some(pending))
+            (desired.with_sizes(sizes), Some(pending))
         }
     }
 }
@@ -244,24 +246,24 @@ pub fn as_reported(pod: &PodView) -> PodView {
     pod.with_sizes(|name| size(name).or_else(|| Some(pod.container(name)?.0.resources.clone())))
 }
 
-fn refusal(asked: &Amounts, node: Allocatable, used: impl FnOnce() -> Amounts) -> Option<Pending> {
+fn rejection(desired: &Amounts, node: Allocatable, used: impl FnOnce() -> Amounts) -> Option<Pending> {
     let amounts = |amounts: &Amounts| [amounts.milli_cpu, amounts.memory];
-    let (asked, capacity) = (amounts(asked), [node.cpu_millis, node.memory_bytes]);
+    let (desired, capacity) = (amounts(desired), [node.cpu_millis, node.memory_bytes]);
     let names = ["cpu", "memory"];
-    if let Some(which) = (0..2).rev().find(|which| asked[*which] > capacity[*which]) {
+    if let Some(which) = (0..2).rev().find(|which| desired[*which] > capacity[*which]) {
         let message = format!(
             "Node didn't have enough capacity: {}, requested: {}, capacity: {}",
-            names[which], asked[which], capacity[which]
+            names[which], desired[which], capacity[which]
         );
-        return Some(Pending { reason: Refusal::Infeasible, message });
+        return Some(Pending { reason: ResizeError::Infeasible, message });
     }
     let used = amounts(&used());
-    let which = (0..2).find(|which| asked[*which] > capacity[*which].saturating_sub(used[*which]))?;
+    let which = (0..2).find(|which| desired[*which] > capacity[*which].saturating_sub(used[*which]))?;
     let message = format!(
         "Node didn't have enough resource: {}, requested: {}, used: {}, capacity: {}",
-        names[which], asked[which], used[which], capacity[which]
+        names[which], desired[which], used[which], capacity[which]
     );
-    Some(Pending { reason: Refusal::Deferred, message })
+    Some(Pending { reason: ResizeError::Deferred, message })
 }
 
 /// Whether a status has a condition about a resize.
@@ -296,7 +298,7 @@ mod tests {
         let node = Allocatable { cpu_millis: 4000, memory_bytes: 2 << 30, ephemeral_storage_bytes: 0 };
         let used = || Amounts { milli_cpu: 2000, ..Amounts::default() };
         let allocated = pod("1", json!({}));
-        for (asked, expected, why) in [
+        for (desired, expected, why) in [
             ("2", "2", None),
             (
                 "3",
@@ -311,7 +313,7 @@ mod tests {
                 Some("Infeasible: Node didn't have enough capacity: cpu, requested: 5000, capacity: 4000"),
             ),
         ] {
-            let (run, pending) = admit(pod(asked, json!({})), &allocated, node, used);
+            let (run, pending) = admit(pod(desired, json!({})), &allocated, node, used);
             let said = pending.map(|pending| format!("{}: {}", pending.reason.as_str(), pending.message));
             assert_eq!((cpu(&run).as_str(), said.as_deref()), (expected, why));
         }
@@ -340,7 +342,7 @@ mod tests {
             { "type": "PodResizeInProgress", "status": "True", "observedGeneration": 2 },
         ] });
         let told = Reported::from_status(pod("1", status).status());
-        assert_eq!(told, Reported { pending: Some((Refusal::Deferred, 3)), in_progress: Some(2) });
+        assert_eq!(told, Reported { pending: Some((ResizeError::Deferred, 3)), in_progress: Some(2) });
         assert_eq!(Reported::from_status(pod("1", json!({})).status()), Reported::default());
     }
 
@@ -362,8 +364,8 @@ mod tests {
             old.needs_restart(Size::of(&container), &container)
         };
         assert!(!needs("200m", "16Mi") && needs("100m", "32Mi"));
-        let asked = container("200m", "32Mi").resources.unwrap();
-        let actual = serde_json::to_value(old.describe(&asked)).unwrap();
+        let desired = container("200m", "32Mi").resources.unwrap();
+        let actual = serde_json::to_value(old.describe(&desired)).unwrap();
         assert_eq!(
             actual,
             json!({ "limits": { "cpu": "100m", "memory": "16Mi" }, "requests": { "cpu": "100m" } })

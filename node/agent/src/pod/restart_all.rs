@@ -36,12 +36,12 @@ pub struct Reset {
 pub fn source<'a>(pod: &PodView, observed: &'a ObservedPod) -> Option<&'a ContainerRecord> {
     let mut containers = pod.init_containers().iter().chain(pod.containers());
     let source = containers.find_map(|container| {
-        observed.latest(&container.name).filter(|record| asks_for_restart(container, record))
+        observed.latest(&container.name).filter(|record| requests_restart(container, record))
     });
     source.filter(|_| !is_over(pod, observed))
 }
 
-fn asks_for_restart(container: &Container, record: &ContainerRecord) -> bool {
+fn requests_restart(container: &Container, record: &ContainerRecord) -> bool {
     record.state == RunState::Exited
         && restart_action(container, record.exit_code) == Some(RestartAction::AllContainers)
 }
@@ -73,7 +73,7 @@ pub fn resets(pod: &PodView, observed: &ObservedPod) -> Vec<Reset> {
     let runs = containers
         .flat_map(|container| observed.records(&container.name).map(move |record| (container, record)));
     let (sources, others): (Vec<_>, Vec<_>) =
-        runs.partition(|(container, record)| asks_for_restart(container, record));
+        runs.partition(|(container, record)| requests_restart(container, record));
     let reset = |(_, record): (&Container, &ContainerRecord)| Reset {
         id: record.id.clone(),
         name: record.name.clone(),

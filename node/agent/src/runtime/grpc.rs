@@ -9,7 +9,7 @@ use k8s_cri::v1::{
     self as cri, image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient,
 };
 use naru_protocol::{
-    COMPILING, PART_FAILURES, POD_RESOURCES, WASM,
+    COMPILING, POD_RESOURCES, TASK_FAILURES, WASM,
     dataplane::{self, data_plane_client::DataPlaneClient},
 };
 use prost::Message as _;
@@ -82,10 +82,10 @@ impl Runtime for GrpcRuntime {
         Ok(response.status.map(|status| status.conditions).unwrap_or_default())
     }
 
-    async fn part_failures(&self) -> RuntimeResult<BTreeMap<String, u64>> {
+    async fn task_failures(&self) -> RuntimeResult<BTreeMap<String, u64>> {
         let response = self.runtime().status(cri::StatusRequest { verbose: true }).await?.into_inner();
         // Only Naru's runtime reports this.
-        let told = response.info.get(PART_FAILURES).and_then(|text| serde_json::from_str(text).ok());
+        let told = response.info.get(TASK_FAILURES).and_then(|text| serde_json::from_str(text).ok());
         Ok(told.unwrap_or_default())
     }
 

@@ -54,7 +54,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn version(&self) -> RuntimeResult<cri::VersionResponse>;
     async fn conditions(&self) -> RuntimeResult<Vec<cri::RuntimeCondition>>;
     /// The number of restarts of each task of the runtime after a failure.
-    async fn part_failures(&self) -> RuntimeResult<BTreeMap<String, u64>>;
+    async fn task_failures(&self) -> RuntimeResult<BTreeMap<String, u64>>;
     async fn set_pod_cidr(&self, cidr: &str) -> RuntimeResult<()>;
 
     async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> RuntimeResult<String>;

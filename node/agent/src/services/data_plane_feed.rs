@@ -70,12 +70,12 @@ impl DataPlaneFeed {
         reset: wire::Reset,
         client: KubeClient,
         agents: watch::Receiver<AgentAddresses>,
-        is_machine_shared: bool,
+        is_host_shared: bool,
     ) -> Self {
         let address = reset.node_addresses.first().and_then(|address| address.parse::<IpAddr>().ok());
         let scope = Scope {
             node_name: shared.node_name.clone(),
-            has_all_pods: is_machine_shared || address.is_some_and(|address| address.is_loopback()),
+            has_all_pods: is_host_shared || address.is_some_and(|address| address.is_loopback()),
         };
         Self {
             policies: Policies::new(client.clone(), scope, shared.events.clone()),
@@ -98,7 +98,7 @@ impl DataPlaneFeed {
         let config = || watcher::Config::default().page_size(2000);
         let mut services = self.client.watch::<Service>(config());
         let mut slices = self.client.watch::<EndpointSlice>(config());
-        let mut answers: BoxStream<'static, RuntimeResult<wire::UpdateResponse>> =
+        let mut responses: BoxStream<'static, RuntimeResult<wire::UpdateResponse>> =
             futures::stream::pending().boxed();
         let mut connect_at = Some(Instant::now());
         loop {
@@ -118,17 +118,17 @@ impl DataPlaneFeed {
                     let pod = self.pending_drains.add(request);
                     self.check_drains(&[pod]);
                 }
-                answer = answers.next() => match answer {
-                    Some(Ok(answer)) => {
-                        self.log_errors(answer.errors);
-                        self.pending_drains.on_applied(answer.synced);
-                        self.start_pods(answer.synced, answer.follows_policies);
+                response = responses.next() => match response {
+                    Some(Ok(response)) => {
+                        self.log_errors(response.errors);
+                        self.pending_drains.on_applied(response.synced);
+                        self.start_pods(response.synced, response.follows_policies);
                     }
                     _ => {
                         self.stream = None;
                         // The next runtime may know no policies.
                         self.hold_pods();
-                        answers = futures::stream::pending().boxed();
+                        responses = futures::stream::pending().boxed();
                         connect_at = Some(Instant::now() + RECONNECT_AFTER);
                     }
                 },
@@ -136,7 +136,7 @@ impl DataPlaneFeed {
                     if connect_at.is_some() && self.has_listed_everything() =>
                 {
                     match self.connect().await {
-                        Some(stream) => (answers, connect_at) = (stream, None),
+                        Some(stream) => (responses, connect_at) = (stream, None),
                         None => connect_at = Some(Instant::now() + RECONNECT_AFTER),
                     }
                 }
@@ -191,7 +191,7 @@ impl DataPlaneFeed {
         self.hold_pods();
         self.pending_pods.push_back((self.sync_id, self.policies.ruled_pods()));
         match opening.await {
-            Ok(Ok(answers)) => Some(answers),
+            Ok(Ok(responses)) => Some(responses),
             Ok(Err(error)) => {
                 tracing::debug!(%error, "the data plane is not there yet");
                 self.stream = None;
@@ -277,8 +277,8 @@ impl DataPlaneFeed {
 
     /// Lets those pods start whose rules the data plane has since this sync.
     fn start_pods(&mut self, synced: u64, follows_policies: bool) {
-        let is_answered = |(sync_id, _): &(u64, _)| *sync_id <= synced;
-        while self.pending_pods.front().is_some_and(is_answered)
+        let is_acknowledged = |(sync_id, _): &(u64, _)| *sync_id <= synced;
+        while self.pending_pods.front().is_some_and(is_acknowledged)
             && let Some((_, pods)) = self.pending_pods.pop_front()
         {
             let is_ignored = !follows_policies && matches!(pods, RuledPods::Some(_));
@@ -338,7 +338,7 @@ pub fn reset_of(settings: &AgentSettings) -> wire::Reset {
         node_name: settings.node_name.clone(),
         node_addresses: [&settings.node_addresses[..], &settings.more_node_port_addresses].concat(),
         optional_addresses: settings.more_node_port_addresses.clone(),
-        api_authorities: settings.api.root_cert.clone().unwrap_or_default(),
+        api_ca_certs: settings.api.root_cert.clone().unwrap_or_default(),
         api_address: api.host().map(|host| format!("{host}:{port}")).unwrap_or_default(),
     }
 }

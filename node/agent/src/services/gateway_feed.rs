@@ -70,7 +70,7 @@ pub struct GatewayFeed {
     objects: RouteObjects,
     certificates: SingleObjects<Secret, wire::Certificate>,
     /// The certificate authorities of backends and clients, in PEM.
-    authorities: SingleObjects<ConfigMap, String>,
+    ca_certs: SingleObjects<ConfigMap, String>,
     /// The table of routes, as it was last sent.
     parts: BTreeMap<String, Part>,
     runtime: RuntimeStream,
@@ -119,7 +119,7 @@ impl GatewayFeed {
             single_object_client,
             objects: RouteObjects::default(),
             certificates: SingleObjects::new("Secrets", MAX_SECRETS, certificate_of),
-            authorities: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, authorities_of),
+            ca_certs: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, ca_certs_of),
             parts: BTreeMap::new(),
             runtime: RuntimeStream::default(),
         }
@@ -167,7 +167,7 @@ impl GatewayFeed {
                     self.runtime.send(update).await;
                     self.sync().await;
                 }
-                Some(_) = self.authorities.changed() => self.update().await,
+                Some(_) = self.ca_certs.changed() => self.update().await,
                 result = &mut connection => {
                     if let Err(error) = result {
                         tracing::debug!(%error, "the runtime's gateways cannot be reached");
@@ -274,8 +274,8 @@ impl GatewayFeed {
         }
         let client = &self.single_object_client;
         let objects = self.objects.to_routing();
-        let config_maps = naru_routing::authority_config_maps(&objects);
-        self.authorities.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
+        let config_maps = naru_routing::ca_config_maps(&objects);
+        self.ca_certs.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
         let table = self.table(&objects);
         let secrets = table.secrets().into_iter().cloned().collect();
         let unused = self.certificates.follow(secrets, |key| client.watch_one(&key.namespace, &key.name));
@@ -322,7 +322,7 @@ impl GatewayFeed {
 
     fn table(&self, objects: &Objects) -> Table {
         let cluster =
-            WatchedCluster { objects: &self.objects, authorities: &self.authorities, shared: &self.shared };
+            WatchedCluster { objects: &self.objects, ca_certs: &self.ca_certs, shared: &self.shared };
         naru_routing::route(objects, &cluster).table
     }
 
@@ -340,7 +340,7 @@ impl GatewayFeed {
     /// Lets the gateways apply the last updates, once all certificates and CAs are known. Until then, they keep their
     /// last table.
     async fn sync(&mut self) {
-        if !self.runtime.is_synced && self.certificates.is_complete() && self.authorities.is_complete() {
+        if !self.runtime.is_synced && self.certificates.is_complete() && self.ca_certs.is_complete() {
             self.runtime.send(Update::Synced(wire::Synced { id: 0 })).await;
         }
     }
@@ -421,7 +421,7 @@ fn to_vec<T>(list: &Listed<T>) -> Vec<Arc<T>> {
 /// The cluster's objects, as the agent watches them.
 struct WatchedCluster<'a> {
     objects: &'a RouteObjects,
-    authorities: &'a SingleObjects<ConfigMap, String>,
+    ca_certs: &'a SingleObjects<ConfigMap, String>,
     shared: &'a Shared,
 }
 
@@ -440,8 +440,8 @@ impl Cluster for WatchedCluster<'_> {
         None
     }
 
-    fn authorities(&self, config_map: &ObjectKey) -> Option<String> {
-        self.authorities.get(config_map).cloned()
+    fn ca_certs(&self, config_map: &ObjectKey) -> Option<String> {
+        self.ca_certs.get(config_map).cloned()
     }
 }
 
@@ -464,7 +464,7 @@ fn certificate_of(key: &ObjectKey, secret: Secret) -> Option<wire::Certificate> 
     Some(wire::Certificate { secret: Some(secret_key(key)), chain: chain.0, key: private.0 })
 }
 
-fn authorities_of(_: &ObjectKey, config_map: ConfigMap) -> Option<String> {
+fn ca_certs_of(_: &ObjectKey, config_map: ConfigMap) -> Option<String> {
     config_map.data?.remove("ca.crt")
 }
 

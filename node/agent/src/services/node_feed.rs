@@ -93,7 +93,7 @@ impl NodeFeed {
             self.shared.runtime.connect_nodes(ConnectNodesRequest { own: Some(own), nodes }).await;
         let error = connected.err().map(|error| error.message);
         if let Some(error) = error.as_ref().filter(|_| error != self.error) {
-            tracing::warn!(error, "the network between machines is incomplete");
+            tracing::warn!(error, "the network between hosts is incomplete");
         }
         self.error = error;
     }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_with_many_objects_leaves_room_for_others() {
+    fn a_namespace_with_many_objects_leaves_capacity_for_others() {
         let many = (0..1100).map(|number| ObjectKey::new("many", &number.to_string()));
         let one = ObjectKey::new("one", "tls");
         let chosen = within_limit(many.chain([one.clone()]).collect(), 100);

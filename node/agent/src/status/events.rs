@@ -65,12 +65,12 @@ pub struct Events {
 }
 
 impl Events {
-    /// Starts the task that writes events, supervised by `parts`.
-    pub fn start(cluster: Arc<dyn Cluster>, node_name: &str, parts: &Supervisor) -> Self {
+    /// Starts the task that writes events, supervised by `supervisor`.
+    pub fn start(cluster: Arc<dyn Cluster>, node_name: &str, supervisor: &Supervisor) -> Self {
         let (normal, normal_queue) = mpsc::channel(QUEUE);
         let (warnings, warning_queue) = mpsc::channel(QUEUE);
         let (queues, node_name) = (Arc::new(Mutex::new((normal_queue, warning_queue))), node_name.to_owned());
-        parts.keep("events", move |shutdown| {
+        supervisor.keep("events", move |shutdown| {
             let (cluster, node_name) = (cluster.clone(), node_name.clone());
             let (writer, queues) =
                 (Writer { cluster, node_name, correlator: Correlator::default() }, queues.clone());

@@ -11,5 +11,5 @@ mod pressure; // Conditions for lack of memory, threads and file descriptors.
 mod writer; // Writes the statuses of pods.
 
 pub use events::{EventKind, Events};
-pub use node_status::{NodeStatus, machine_allocatable};
+pub use node_status::{NodeStatus, host_allocatable};
 pub use writer::{StatusWriter, Urgency};

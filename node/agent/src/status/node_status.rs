@@ -36,12 +36,12 @@ const KUBELET_VERSION: &str = concat!("v1.37.0+naru", env!("CARGO_PKG_VERSION"))
 /// The time between reports of an unchanged status.
 const REPORT_EVERY: Duration = Duration::from_mins(5);
 /// The interval between status checks while the node is not ready, or its pods' images change.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-const LOOK_WHILE_UNREADY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const UNREADY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const MAX_IMAGES: usize = 50;
 /// After this time without a renewal of the lease, the node tries another server. It counts as lost after 50 seconds.
-const SERVER_PATIENCE: Duration = Duration::from_secs(15);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// A lease outlives this many missed renewals.
 const LEASE_PERIODS: u64 = 4;
 
@@ -87,12 +87,12 @@ impl NodeStatus {
     /// Registers, then reports until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let Some(node) = shutdown.run_until_cancelled(self.register_until_it_works()).await else { return };
-        let (parts, client, of, heartbeat) =
-            (self.shared.parts.clone(), self.client.clone(), node.clone(), self.heartbeat);
+        let (supervisor, client, of, heartbeat) =
+            (self.shared.supervisor.clone(), self.client.clone(), node.clone(), self.heartbeat);
         let servers = self.servers.clone();
         // The Lease is renewed in its own task, so that no status report delays it.
         let _lease = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
-            parts
+            supervisor
                 .finish("node lease", || renew_lease(client.clone(), of.clone(), heartbeat, servers.clone()))
                 .await;
         }));
@@ -107,10 +107,10 @@ impl NodeStatus {
             if is_due {
                 report_at = Instant::now() + REPORT_EVERY;
             }
-            let pause = if is_ready { LOOK_EVERY } else { LOOK_WHILE_UNREADY };
+            let delay = if is_ready { POLL_INTERVAL } else { UNREADY_POLL_INTERVAL };
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => (),
+                () = tokio::time::sleep(delay) => (),
                 () = shared.runtime_connected.notified() => self.configured_cidr = None,
                 () = shared.volumes.changed.notified() => (),
                 Some(event) = watch.next() => match event {
@@ -284,7 +284,7 @@ impl NodeStatus {
         ready: Result<(), String>,
         of_runtime: &[cri::RuntimeCondition],
     ) -> Vec<NodeCondition> {
-        let mut conditions: Vec<_> = pressure::look(of_runtime, self.shared.disk.pressure())
+        let mut conditions: Vec<_> = pressure::check(of_runtime, self.shared.disk.pressure())
             .iter()
             .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
             .collect();
@@ -409,7 +409,7 @@ async fn renew_lease(client: KubeClient, node: Node, heartbeat: Duration, server
             }
             Err(error) => {
                 tracing::warn!(%error, node = name, "the node's lease could not be renewed");
-                if renewed_at.elapsed() > SERVER_PATIENCE
+                if renewed_at.elapsed() > SERVER_TIMEOUT
                     && let Some(servers) = &servers
                 {
                     servers.leave();
@@ -453,16 +453,16 @@ fn os_image(os_release: &str) -> String {
     pretty.map_or_else(|| "Linux".into(), |name| name.trim_matches('"').to_owned())
 }
 
-struct Machine {
+struct HostCapacity {
     cpu_millis: u64,
     memory_bytes: u64,
     disk_bytes: u64,
 }
 
-fn machine(settings: &AgentSettings) -> Machine {
+fn host_capacity(settings: &AgentSettings) -> HostCapacity {
     let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64);
     let disk = rustix::fs::statvfs(&settings.data_dir).map_or(0, |disk| disk.f_blocks * disk.f_frsize);
-    Machine {
+    HostCapacity {
         cpu_millis: settings.cpu_millis.unwrap_or(cpus * 1000),
         memory_bytes: settings.memory_bytes.unwrap_or_else(total_memory),
         disk_bytes: disk,
@@ -477,16 +477,16 @@ fn total_memory() -> u64 {
 }
 
 fn capacity(settings: &AgentSettings) -> BTreeMap<String, Quantity> {
-    let machine = machine(settings);
-    let cpu = if machine.cpu_millis.is_multiple_of(1000) {
-        (machine.cpu_millis / 1000).to_string()
+    let host = host_capacity(settings);
+    let cpu = if host.cpu_millis.is_multiple_of(1000) {
+        (host.cpu_millis / 1000).to_string()
     } else {
-        format!("{}m", machine.cpu_millis)
+        format!("{}m", host.cpu_millis)
     };
     [
         ("cpu", cpu),
-        ("memory", format!("{}Ki", machine.memory_bytes / 1024)),
-        ("ephemeral-storage", format!("{}Ki", machine.disk_bytes / 1024)),
+        ("memory", format!("{}Ki", host.memory_bytes / 1024)),
+        ("ephemeral-storage", format!("{}Ki", host.disk_bytes / 1024)),
         ("pods", settings.max_pods.to_string()),
     ]
     .into_iter()
@@ -502,12 +502,12 @@ fn pods_in(cidr: &str, most: u32) -> u32 {
 }
 
 /// The resources for pods: those of the host, or this node's share of them.
-pub fn machine_allocatable(settings: &AgentSettings) -> Allocatable {
-    let machine = machine(settings);
+pub fn host_allocatable(settings: &AgentSettings) -> Allocatable {
+    let host = host_capacity(settings);
     Allocatable {
-        cpu_millis: machine.cpu_millis as i64,
-        memory_bytes: machine.memory_bytes as i64,
-        ephemeral_storage_bytes: machine.disk_bytes as i64,
+        cpu_millis: host.cpu_millis as i64,
+        memory_bytes: host.memory_bytes as i64,
+        ephemeral_storage_bytes: host.disk_bytes as i64,
     }
 }
 

@@ -22,7 +22,7 @@ use crate::pod::{
 
 /// For a terminated pod: marks containers whose exit was not observed as failed. Containers that never started because
 /// an init container failed stay waiting.
-fn end_lost(init_containers: &mut [ContainerStatus], containers: &mut [ContainerStatus]) {
+fn terminate_lost(init_containers: &mut [ContainerStatus], containers: &mut [ContainerStatus]) {
     let is_begun = |status: &ContainerStatus| {
         let is_waiting = status.state.as_ref().is_some_and(|state| state.waiting.is_some());
         !is_waiting || has_last(status)
@@ -70,7 +70,7 @@ pub fn generate(
     let mut init_containers = draft.container_statuses(pod.init_containers(), has_init);
     let mut containers = draft.container_statuses(pod.containers(), has_init);
     if is_terminated {
-        end_lost(&mut init_containers, &mut containers);
+        terminate_lost(&mut init_containers, &mut containers);
     }
     let ephemeral = draft.container_statuses(pod.ephemeral_containers(), false);
     let phase = draft.phase(&init_containers, &containers);
@@ -232,10 +232,11 @@ impl Draft<'_> {
 
     /// The resources that the container really has. During a resize, those are the runtime's.
     fn actual_resources(&self, container: &Container, record: &ContainerRecord) -> ResourceRequirements {
-        let asked = ResourceRequirements { claims: None, ..container.resources.clone().unwrap_or_default() };
+        let requested =
+            ResourceRequirements { claims: None, ..container.resources.clone().unwrap_or_default() };
         match unfit_size(container, record, self.memory) {
-            Some(size) => size.describe(&asked),
-            None => asked,
+            Some(size) => size.describe(&requested),
+            None => requested,
         }
     }
 
@@ -396,7 +397,7 @@ impl Draft<'_> {
     fn conditions(&self, status: &PodStatus, now: Timestamp) -> Vec<PodCondition> {
         let containers_ready = self.containers_ready(status);
         let ready = self.ready(&containers_ready);
-        let verdicts = [
+        let outcomes = [
             ("PodReadyToStartContainers", self.sandbox_ready()),
             ("Initialized", self.initialized(status)),
             ("Ready", ready),
@@ -404,8 +405,8 @@ impl Draft<'_> {
             ("PodScheduled", ConditionValue::yes()),
         ];
         let restarting = self.restarting_all(status.phase.as_deref().unwrap_or_default());
-        let verdicts = verdicts.into_iter().chain(self.resizing()).chain(restarting);
-        verdicts.map(|(kind, verdict)| self.condition(kind, verdict, now)).collect()
+        let outcomes = outcomes.into_iter().chain(self.resizing()).chain(restarting);
+        outcomes.map(|(kind, outcome)| self.condition(kind, outcome, now)).collect()
     }
 
     /// The conditions of a resize that waits or is in progress.
@@ -428,7 +429,7 @@ impl Draft<'_> {
         if !may_restart_all(self.pod.spec()) {
             return None;
         }
-        let verdict = match phase {
+        let outcome = match phase {
             "Succeeded" => ConditionValue::no("PodCompleted", String::new()),
             "Failed" => ConditionValue::no("PodFailed", String::new()),
             _ if restart_all::source(self.pod, self.observed).is_some() => ConditionValue {
@@ -438,18 +439,18 @@ impl Draft<'_> {
             },
             _ => ConditionValue { holds: false, ..ConditionValue::yes() },
         };
-        Some((restart_all::CONDITION, verdict))
+        Some((restart_all::CONDITION, outcome))
     }
 
-    fn condition(&self, kind: &str, verdict: ConditionValue, now: Timestamp) -> PodCondition {
-        let status = if verdict.holds { "True" } else { "False" };
+    fn condition(&self, kind: &str, outcome: ConditionValue, now: Timestamp) -> PodCondition {
+        let status = if outcome.holds { "True" } else { "False" };
         let previous = self.old.conditions.iter().flatten().find(|condition| condition.type_ == kind);
         let unchanged = previous.filter(|condition| condition.status == status);
         PodCondition {
             type_: kind.into(),
             status: status.into(),
-            reason: verdict.reason,
-            message: verdict.message,
+            reason: outcome.reason,
+            message: outcome.message,
             last_transition_time: unchanged
                 .and_then(|condition| condition.last_transition_time.clone())
                 .or(Some(time(now))),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::pod::{
     observed_pod::Sandbox,
-    reconcile::{Cause, Failure, ProbeResults, Termination},
+    reconcile::{Cause, PodFailure, ProbeResults, Termination},
 };
 
 fn now() -> Timestamp {
@@ -33,7 +33,7 @@ impl Fixture {
         self
     }
 
-    fn ended(mut self, name: &str, exit_code: i32) -> Self {
+    fn exited(mut self, name: &str, exit_code: i32) -> Self {
         self.records.push(record(name, RunState::Exited, exit_code, self.records.len()));
         self
     }
@@ -45,7 +45,7 @@ impl Fixture {
     }
 
     fn failed(mut self, reason: &str, message: &str) -> Self {
-        self.memory.failure = Some(Failure { reason: reason.into(), message: message.into() });
+        self.memory.failure = Some(PodFailure { reason: reason.into(), message: message.into() });
         self
     }
 
@@ -162,7 +162,7 @@ fn phases_follow_kubernetes() {
             (0..ends.len()).map(|index| json!({ "name": format!("c{index}") })).collect();
         let mut fixture = fixture(json!({ "restartPolicy": policy, "containers": containers }));
         for (index, end) in ends.iter().enumerate() {
-            fixture = fixture.ended(&format!("c{index}"), *end);
+            fixture = fixture.exited(&format!("c{index}"), *end);
         }
         assert_eq!(fixture.phase(), expected, "{policy} {ends:?}");
     }
@@ -185,7 +185,7 @@ fn a_final_pod_phase_does_not_change() {
 
 #[test]
 fn a_terminated_container_has_exit_code_reason_and_message() {
-    let mut fixture = fixture(json!({ "restartPolicy": "Never" })).ended("web", 3);
+    let mut fixture = fixture(json!({ "restartPolicy": "Never" })).exited("web", 3);
     fixture.records[0].message = "wasm trap: unreachable".into();
     let end = fixture.json()["containerStatuses"][0]["state"]["terminated"].clone();
     assert_eq!((&end["exitCode"], &end["reason"]), (&json!(3), &json!("Error")));
@@ -194,7 +194,7 @@ fn a_terminated_container_has_exit_code_reason_and_message() {
     fixture.records[0].reason = "OOMKilled".into();
     assert_eq!(fixture.json()["containerStatuses"][0]["state"]["terminated"]["reason"], "OOMKilled");
     assert_eq!(fixture.condition("Ready"), "False PodFailed");
-    let done = self::fixture(json!({ "restartPolicy": "Never" })).ended("web", 0);
+    let done = self::fixture(json!({ "restartPolicy": "Never" })).exited("web", 0);
     assert_eq!(done.condition("Ready"), "False PodCompleted");
     assert_eq!(done.condition("Initialized"), "True PodCompleted");
 }
@@ -204,7 +204,7 @@ fn a_crash_looping_container_is_waiting_with_its_last_state() {
     // Also for a container that repeatedly exits successfully.
     for exit_code in [0, 1] {
         let fixture =
-            fixture(json!({})).ended("web", exit_code).waiting("web", "CrashLoopBackOff", "back-off 10s");
+            fixture(json!({})).exited("web", exit_code).waiting("web", "CrashLoopBackOff", "back-off 10s");
         let container = fixture.json()["containerStatuses"][0].clone();
         assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
         assert_eq!(container["lastState"]["terminated"]["exitCode"], exit_code);
@@ -216,13 +216,13 @@ fn a_crash_looping_container_is_waiting_with_its_last_state() {
 #[test]
 fn a_completed_init_container_stays_terminated() {
     let spec = json!({ "initContainers": [{ "name": "i" }] });
-    let done = fixture(spec).ended("i", 0).waiting("i", "CrashLoopBackOff", "back-off 10s");
+    let done = fixture(spec).exited("i", 0).waiting("i", "CrashLoopBackOff", "back-off 10s");
     assert!(done.json()["initContainerStatuses"][0]["state"]["terminated"].is_object());
 }
 
 #[test]
 fn a_restarted_container_has_restart_count_and_last_state() {
-    let container = fixture(json!({})).ended("web", 1).running("web").json()["containerStatuses"][0].clone();
+    let container = fixture(json!({})).exited("web", 1).running("web").json()["containerStatuses"][0].clone();
     assert_eq!(container["restartCount"], 1);
     assert_eq!(container["lastState"]["terminated"]["containerID"], "naru://web0");
     assert_eq!(container["ready"], true);
@@ -277,14 +277,14 @@ fn a_pod_is_initialized_after_its_init_containers() {
     assert_eq!(status["initContainerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
     assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
 
-    let done = fixture(spec.clone()).ended("i", 0);
+    let done = fixture(spec.clone()).exited("i", 0);
     assert_eq!(done.condition("Initialized"), "True");
     assert_eq!(done.json()["initContainerStatuses"][0]["ready"], true);
     assert_eq!(done.phase(), "Pending");
-    assert_eq!(fixture(spec.clone()).ended("i", 0).running("web").phase(), "Running");
-    assert_eq!(fixture(spec).ended("i", 1).phase(), "Pending");
+    assert_eq!(fixture(spec.clone()).exited("i", 0).running("web").phase(), "Running");
+    assert_eq!(fixture(spec).exited("i", 1).phase(), "Pending");
     let never = json!({ "restartPolicy": "Never", "initContainers": [{ "name": "i" }] });
-    assert_eq!(fixture(never).ended("i", 1).phase(), "Failed");
+    assert_eq!(fixture(never).exited("i", 1).phase(), "Failed");
 }
 
 #[test]
@@ -293,15 +293,15 @@ fn a_sidecar_counts_for_readiness_and_keeps_a_finished_pod_running() {
         json!({ "restartPolicy": "Never", "initContainers": [{ "name": "s", "restartPolicy": "Always" }] });
     let both = fixture(spec.clone()).running("s").running("web");
     assert_eq!(both.condition("Ready"), "True");
-    assert_eq!(fixture(spec.clone()).running("s").ended("web", 0).phase(), "Running");
-    let ended = fixture(spec).ended("s", 143).ended("web", 0).terminated(Cause::Finished);
-    assert_eq!(ended.phase(), "Succeeded");
+    assert_eq!(fixture(spec.clone()).running("s").exited("web", 0).phase(), "Running");
+    let exited = fixture(spec).exited("s", 143).exited("web", 0).terminated(Cause::Finished);
+    assert_eq!(exited.phase(), "Succeeded");
 }
 
 #[test]
 fn the_final_phase_of_a_deleted_pod_follows_its_exit_codes() {
-    assert_eq!(fixture(json!({})).ended("web", 143).terminated(Cause::Deleted).phase(), "Failed");
-    assert_eq!(fixture(json!({})).ended("web", 0).terminated(Cause::Deleted).phase(), "Succeeded");
+    assert_eq!(fixture(json!({})).exited("web", 143).terminated(Cause::Deleted).phase(), "Failed");
+    assert_eq!(fixture(json!({})).exited("web", 0).terminated(Cause::Deleted).phase(), "Succeeded");
     let never_ran = fixture(json!({})).terminated(Cause::Deleted).json();
     let end = &never_ran["containerStatuses"][0]["state"]["terminated"];
     assert_eq!((&end["reason"], &end["exitCode"]), (&json!("ContainerStatusUnknown"), &json!(137)));
@@ -323,10 +323,10 @@ fn containers_that_never_started_stay_waiting_in_a_failed_pod() {
     };
     let init = || fixture(spec.clone());
     for (fixture, expected) in [
-        (init().ended("a", 0).ended("b", 1), r#"[0,1,"PodInitializing"]"#),
-        (init().ended("a", 1), r#"[1,"PodInitializing","PodInitializing"]"#),
+        (init().exited("a", 0).exited("b", 1), r#"[0,1,"PodInitializing"]"#),
+        (init().exited("a", 1), r#"[1,"PodInitializing","PodInitializing"]"#),
         (init(), r#"[137,"PodInitializing","PodInitializing"]"#),
-        (init().ended("a", 0).ended("b", 0), "[0,0,137]"),
+        (init().exited("a", 0).exited("b", 0), "[0,0,137]"),
     ] {
         assert_eq!(states(fixture.terminated(Cause::Finished)), ("Failed".into(), expected.into()));
     }
@@ -351,7 +351,7 @@ fn a_rejected_pod_has_no_container_statuses() {
 }
 
 #[test]
-fn an_evicted_pod_becomes_failed_after_its_containers_have_ended() {
+fn an_evicted_pod_becomes_failed_after_its_containers_have_exited() {
     let evicted = |fixture: Fixture| {
         let status = fixture.failed("Evicted", "too much").json();
         ["phase", "reason", "message"].map(|field| status[field].as_str().unwrap_or_default().to_owned())
@@ -360,10 +360,10 @@ fn an_evicted_pod_becomes_failed_after_its_containers_have_ended() {
     let failed = ["Failed", "Evicted", "too much"];
     // Also for a container that exited successfully.
     for exit_code in [0, 137] {
-        let ended = fixture(json!({})).ended("web", exit_code).terminated(Cause::Evicted);
-        assert_eq!(evicted(ended), failed);
+        let exited = fixture(json!({})).exited("web", exit_code).terminated(Cause::Evicted);
+        assert_eq!(evicted(exited), failed);
     }
-    assert_eq!(evicted(fixture(json!({ "restartPolicy": "Never" })).ended("web", 0)), failed);
+    assert_eq!(evicted(fixture(json!({ "restartPolicy": "Never" })).exited("web", 0)), failed);
 }
 
 #[test]
@@ -374,12 +374,12 @@ fn containers_removed_for_a_restart_of_all_have_that_reason() {
         "restartPolicy": "Never", "initContainers": [{ "name": "i" }], "containers": [{ "name": "web" }, job]
     });
     let restarting = "AllContainersRestarting";
-    let asked = fixture(spec.clone()).ended("i", 0).running("web").ended("job", 42);
+    let requested = fixture(spec.clone()).exited("i", 0).running("web").exited("job", 42);
     let why = "True RestartAllContainersStarted container exited with restart policy rule";
-    assert_eq!((asked.phase().as_str(), asked.condition(restarting).as_str()), ("Running", why));
+    assert_eq!((requested.phase().as_str(), requested.condition(restarting).as_str()), ("Running", why));
 
     let mut removed = fixture(spec.clone());
-    removed.old = asked.json();
+    removed.old = requested.json();
     let status = removed.json();
     let containers = [
         &status["initContainerStatuses"][0],
@@ -440,7 +440,7 @@ fn ephemeral_containers_have_a_status_and_do_not_affect_the_phase() {
         container["state"]["waiting"],
         json!({ "reason": "ErrImagePull", "message": "nobody has it" })
     );
-    for fixture in [pulling, fixture(spec.clone()).running("web").ended("probe", 1)] {
+    for fixture in [pulling, fixture(spec.clone()).running("web").exited("probe", 1)] {
         assert_eq!((fixture.phase(), fixture.condition("Ready")), ("Running".into(), "True".into()));
     }
     let running = fixture(spec.clone()).running("web").running("probe").json();

@@ -22,7 +22,7 @@ pub struct Pressure {
 
 /// The current pressure conditions, from the host and from the runtime's own conditions. `full_disk` describes the
 /// shortage of disk space, if any.
-pub fn look(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pressure; 3] {
+pub fn check(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pressure; 3] {
     let read = |path: &str| fs::read_to_string(path).ok();
     let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file).display().to_string());
     let memory = [
@@ -39,8 +39,8 @@ pub fn look(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pr
     });
     let short =
         runtime.iter().find(|condition| condition.r#type == DESCRIPTORS_AVAILABLE && !condition.status);
-    let full =
-        full_disk.map(|room| ("KubeletHasDiskPressure".into(), format!("kubelet has disk pressure: {room}")));
+    let full = full_disk
+        .map(|detail| ("KubeletHasDiskPressure".into(), format!("kubelet has disk pressure: {detail}")));
     [
         memory_pressure(memory.into_iter().flatten().min()),
         pressure("DiskPressure", full, "HasNoDiskPressure", "has no disk pressure"),

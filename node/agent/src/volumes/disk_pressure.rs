@@ -19,13 +19,13 @@ use tokio_util::sync::CancellationToken;
 use super::storage_limits::{CRITICAL_PRIORITY, RESOURCE, Usage};
 use crate::{shared::Shared, status::pod_status::is_final};
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the condition stays after the last shortage. Otherwise a pod that fills the disk would come back at once.
 const TRANSITION: Duration = Duration::from_mins(5);
 
 /// The disk that has the node's data.
 pub struct NodeDisk {
-    folder: PathBuf,
+    dir: PathBuf,
     threshold: DiskThreshold,
     /// Held for a few lines.
     last_shortage: Mutex<Option<(Instant, Shortage)>>,
@@ -46,8 +46,8 @@ impl Shortage {
 }
 
 impl NodeDisk {
-    pub fn new(folder: PathBuf, threshold: DiskThreshold) -> Self {
-        Self { folder, threshold, last_shortage: Mutex::default() }
+    pub fn new(dir: PathBuf, threshold: DiskThreshold) -> Self {
+        Self { dir, threshold, last_shortage: Mutex::default() }
     }
 
     /// Describes the available and the required disk space, if there is a shortage or was one a few minutes ago.
@@ -65,13 +65,13 @@ impl NodeDisk {
     }
 
     fn shortage(&self) -> Option<Shortage> {
-        let disk = rustix::fs::statvfs(&self.folder).ok()?;
+        let disk = rustix::fs::statvfs(&self.dir).ok()?;
         let available = disk.f_bavail * disk.f_frsize;
         let threshold = self.threshold.on(disk.f_blocks * disk.f_frsize);
         let shortage = (available < threshold).then_some(Shortage { threshold, available })?;
         let mut last = self.last_shortage.lock().expect("no one panics holding it");
         // The node's status has these numbers, and is written whenever it changes.
-        if last.is_none_or(|(at, _)| at.elapsed() >= LOOK_EVERY) {
+        if last.is_none_or(|(at, _)| at.elapsed() >= POLL_INTERVAL) {
             *last = Some((Instant::now(), shortage));
         }
         Some(shortage)
@@ -85,9 +85,9 @@ fn quantity(bytes: u64) -> Quantity {
 /// Evicts pods while disk space is short, until `shutdown`.
 pub async fn run(shared: &Shared, shutdown: CancellationToken) {
     let mut was_short = false;
-    while shutdown.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         if shared.disk.shortage().is_some() {
-            shutdown.run_until_cancelled(remove_ended(shared)).await;
+            shutdown.run_until_cancelled(remove_terminated(shared)).await;
         }
         let shortage = shared.disk.shortage();
         if let (Some(shortage), true) = (shortage, was_short) {
@@ -102,7 +102,7 @@ pub async fn run(shared: &Shared, shutdown: CancellationToken) {
 
 /// Removes the containers of all terminated pods, with their files and logs, as the kubelet does before it evicts a
 /// pod. Only their status stays.
-pub async fn remove_ended(shared: &Shared) {
+pub async fn remove_terminated(shared: &Shared) {
     for (identity, observed) in shared.workers.observed() {
         if observed.sandboxes.is_empty() || observed.has_running() {
             continue;
@@ -114,7 +114,7 @@ pub async fn remove_ended(shared: &Shared) {
         }
         for sandbox in &observed.sandboxes {
             if let Err(error) = shared.runtime.remove_sandbox(&sandbox.id).await {
-                tracing::warn!(pod = identity.long_name(), %error, "an ended pod still takes room on the disk");
+                tracing::warn!(pod = identity.long_name(), %error, "a terminated pod still uses disk space");
             }
         }
         let logs = shared.directories.pod_logs(&identity);

@@ -157,11 +157,11 @@ impl VolumeSources<'_> {
     }
 
     /// Lets the pod's `fsGroup` read and write the directory, and own the files that are created there.
-    fn give_to_group(&self, folder: &Path) -> Result<(), String> {
+    fn give_to_group(&self, dir: &Path) -> Result<(), String> {
         let group = fs_group(self.pod);
         let give = |group| {
-            std::os::unix::fs::chown(folder, None, Some(group))?;
-            fs::set_permissions(folder, fs::Permissions::from_mode(0o2777))
+            std::os::unix::fs::chown(dir, None, Some(group))?;
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o2777))
         };
         group.map_or(Ok(()), give).map_err(|error| format!("cannot give it to the pod's fsGroup: {error}"))
     }
@@ -401,9 +401,9 @@ fn kind_of(volume: &Volume) -> String {
 }
 
 /// Changes the group of everything in a directory that no container can write to.
-fn give_all_to_group(folder: &Path, group: u32) -> std::io::Result<()> {
-    std::os::unix::fs::lchown(folder, None, Some(group))?;
-    for entry in fs::read_dir(folder)? {
+fn give_all_to_group(dir: &Path, group: u32) -> std::io::Result<()> {
+    std::os::unix::fs::lchown(dir, None, Some(group))?;
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             give_all_to_group(&entry.path(), group)?;
@@ -559,7 +559,7 @@ fn host_path_of(
     // As containerd does, and only now: until a container mounts it, somebody else may make a file there.
     if sub_path.is_none() && (volume.host_path.is_some() || is_persistent(volume)) && !path.exists() {
         fs::create_dir_all(path)
-            .map_err(|error| format!("cannot make the folder {}: {error}", path.display()))?;
+            .map_err(|error| format!("cannot make the directory {}: {error}", path.display()))?;
     }
     let is_recursive = is_recursively_read_only(mount);
     match sub_path {

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Milliseconds between polls of the request that a starting pod waits for: most signers respond at once.
-const LOOKS: [u64; 4] = [50, 100, 200, 400];
+const POLL_DELAYS_MS: [u64; 4] = [50, 100, 200, 400];
 /// The number of seconds over which renewals are spread for pods that started together.
 const SPREAD_SECONDS: i64 = 300;
 const OVERDUE_AFTER: SignedDuration = SignedDuration::from_secs(600);
@@ -56,7 +56,7 @@ struct Record {
     issued: Option<Issued>,
     request: Option<Request>,
     /// Why there will be no certificate any more.
-    refusal: Option<String>,
+    rejection: Option<String>,
 }
 
 /// A certificate request that waits for its signer.
@@ -93,9 +93,9 @@ impl PodCertificates {
         // Only the pod's own worker uses the record, so it can be taken out of the map meanwhile.
         let mut record = self.records().remove(&key).unwrap_or_default();
         let progress = self.advance(&mut record, pod, source, events).await;
-        let answer = record.answer(progress);
+        let response = record.outcome(progress);
         self.records().insert(key, record);
-        answer
+        response
     }
 
     pub fn forget(&self, uid: &str) {
@@ -115,25 +115,25 @@ impl PodCertificates {
     ) -> Result<(), String> {
         let now = Timestamp::now();
         let is_fresh = record.issued.as_ref().is_some_and(|issued| now < issued.refresh_at);
-        if is_fresh || record.refusal.is_some() {
+        if is_fresh || record.rejection.is_some() {
             return Ok(());
         }
         if let Some(issued) = &mut record.issued {
             issued.warn(&pod.identity, events, now);
         }
-        let mut pauses: &[u64] = &[0];
+        let mut delays: &[u64] = &[0];
         if record.request.is_none() {
             let (key, proof) = new_key(&source.key_type)?;
-            let name = self.ask(pod, source, proof).await;
+            let name = self.create_request(pod, source, proof).await;
             let name = name.map_err(|error| format!("failed to request a certificate: {error}"))?;
             record.request = Some(Request { name, key });
             if record.issued.is_none() {
-                pauses = &LOOKS;
+                delays = &POLL_DELAYS_MS;
             }
         }
-        for pause in pauses {
-            tokio::time::sleep(Duration::from_millis(*pause)).await;
-            self.look(record, &pod.identity, events).await?;
+        for delay in delays {
+            tokio::time::sleep(Duration::from_millis(*delay)).await;
+            self.poll(record, &pod.identity, events).await?;
             if record.request.is_none() {
                 break;
             }
@@ -142,7 +142,7 @@ impl PodCertificates {
     }
 
     /// Creates a certificate request and returns its name.
-    async fn ask(
+    async fn create_request(
         &self,
         pod: &PodView,
         source: &PodCertificateProjection,
@@ -183,10 +183,10 @@ impl PodCertificates {
     }
 
     /// Updates the record from the request's current status.
-    async fn look(&self, record: &mut Record, pod: &PodIdentity, events: &Events) -> Result<(), String> {
+    async fn poll(&self, record: &mut Record, pod: &PodIdentity, events: &Events) -> Result<(), String> {
         let Some(request) = &record.request else { return Ok(()) };
-        let answer = self.cluster.requested_certificate(&pod.namespace, &request.name).await;
-        let status = match answer {
+        let response = self.cluster.requested_certificate(&pod.namespace, &request.name).await;
+        let status = match response {
             Ok(status) => status,
             Err(ClusterError::NotFound(_)) => {
                 record.request = None; // The request was deleted; the next attempt creates a new one.
@@ -194,9 +194,9 @@ impl PodCertificates {
             }
             Err(error) => return Err(error.to_string()),
         };
-        let Some(verdict) = status.conditions.iter().flatten().next() else { return Ok(()) };
+        let Some(decision) = status.conditions.iter().flatten().next() else { return Ok(()) };
         let refuse = |reason: &'static str, said: &str| {
-            let why = (&verdict.reason, &verdict.message);
+            let why = (&decision.reason, &decision.message);
             let name = format!("{}/{}", pod.namespace, request.name);
             let message =
                 format!("PodCertificateRequest {name} {said}, reason={:?}, message={:?}", why.0, why.1);
@@ -204,10 +204,10 @@ impl PodCertificates {
             let outcome = reason.to_lowercase();
             format!("PodCertificateRequest was permanently {outcome}: reason={:?} message={:?}", why.0, why.1)
         };
-        match verdict.type_.as_str() {
+        match decision.type_.as_str() {
             "Issued" => record.issued = Some(Issued::new(request.key.clone(), &status)),
-            "Denied" => record.refusal = Some(refuse("Denied", "was denied")),
-            "Failed" => record.refusal = Some(refuse("Failed", "failed")),
+            "Denied" => record.rejection = Some(refuse("Denied", "was denied")),
+            "Failed" => record.rejection = Some(refuse("Failed", "failed")),
             _ => return Ok(()),
         }
         record.request = None;
@@ -216,9 +216,9 @@ impl PodCertificates {
 }
 
 impl Record {
-    fn answer(&self, progress: Result<(), String>) -> Result<Option<Credential>, String> {
-        if let Some(refusal) = &self.refusal {
-            return Err(refusal.clone());
+    fn outcome(&self, progress: Result<(), String>) -> Result<Option<Credential>, String> {
+        if let Some(rejection) = &self.rejection {
+            return Err(rejection.clone());
         }
         let Some(issued) = &self.issued else { return progress.map(|()| None) };
         if let Err(error) = progress {

@@ -28,9 +28,9 @@ use crate::{
     shared::Shared,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after each running pod, so that at most 200 are measured per second.
-const PAUSE: Duration = Duration::from_millis(5);
+const DELAY: Duration = Duration::from_millis(5);
 pub(super) const RESOURCE: &str = "ephemeral-storage";
 /// Pods of this priority and above are never evicted, as others depend on them.
 pub(super) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
@@ -97,8 +97,8 @@ impl Usage {
         stop: &CancellationToken,
     ) {
         for name in names {
-            let folder = directories.volume(&pod.uid, "empty-dir", name);
-            self.empty_dirs.insert(name.clone(), bytes_below(folder, stop).await);
+            let dir = directories.volume(&pod.uid, "empty-dir", name);
+            self.empty_dirs.insert(name.clone(), bytes_below(dir, stop).await);
         }
     }
 
@@ -220,21 +220,21 @@ impl StorageLimits {
 
 /// Measures the pods with limits again and again until `shutdown`.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        shutdown.run_until_cancelled(look(&shared, &shutdown)).await;
+    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        shutdown.run_until_cancelled(check(&shared, &shutdown)).await;
     }
 }
 
 /// Measures each pod with limits once, until `stop` is cancelled.
-pub async fn look(shared: &Shared, stop: &CancellationToken) {
+pub async fn check(shared: &Shared, stop: &CancellationToken) {
     for watched in shared.storage_limits.alive() {
-        watched.look(shared, stop).await;
+        watched.check(shared, stop).await;
     }
 }
 
 impl Watched {
     /// Evicts the pod if it runs and exceeds a limit.
-    async fn look(&self, shared: &Shared, stop: &CancellationToken) {
+    async fn check(&self, shared: &Shared, stop: &CancellationToken) {
         let Some(inbox) = self.inbox.upgrade() else { return };
         let Some((_, observed)) = inbox.observed().filter(|(_, observed)| observed.has_running()) else {
             return;
@@ -248,13 +248,13 @@ impl Watched {
         if let Some(why) = self.limits.exceeded_by(&usage) {
             inbox.push_eviction(why);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(DELAY).await;
     }
 }
 
-async fn bytes_below(folder: PathBuf, stop: &CancellationToken) -> u64 {
+async fn bytes_below(dir: PathBuf, stop: &CancellationToken) -> u64 {
     let stop = stop.clone();
-    let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&folder, &stop).all());
+    let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&dir, &stop).all());
     usage.await.unwrap_or_default()
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::{
     cluster::FRESH,
-    csi::{Drivers, KubeletFolder},
+    csi::{Drivers, KubeletDir},
     fakes::{FakeCluster, TempDir},
 };
 
@@ -37,7 +37,7 @@ async fn set_up_from(
     cluster.add_secret("shop", "login", &[("password", "s3cret")]);
     let objects = Objects::new(cluster.clone());
     let directories = Directories::new(directory);
-    let drivers = Arc::new(Drivers::new("amber", KubeletFolder::new(directory.join("kubelet"))));
+    let drivers = Arc::new(Drivers::new("amber", KubeletDir::new(directory.join("kubelet"))));
     let sources = VolumeSources {
         pod: &pod(volume),
         objects: &objects,

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_sub_path_is_an_empty_folder() {
+    fn a_missing_sub_path_is_an_empty_directory() {
         let directory = TempDir::new().unwrap();
         assert!(write(directory.path(), &payload(&[("a", "1")])).unwrap());
         let missing = part(directory.path(), "b").unwrap();
@@ -186,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn a_mounted_sub_folder_keeps_its_files_after_a_change() {
+    fn a_mounted_subdirectory_keeps_its_files_after_a_change() {
         let directory = TempDir::new().unwrap();
         assert!(write(directory.path(), &payload(&[("sub/a", "1")])).unwrap());
         let old = part(directory.path(), "sub").unwrap();
         assert!(write(directory.path(), &payload(&[("sub/a", "2")])).unwrap());
         let new = part(directory.path(), "sub").unwrap();
         assert!(write(directory.path(), &payload(&[("b", "3")])).unwrap());
-        assert_eq!([old, new].map(|folder| fs::read_to_string(folder.join("a")).unwrap()), ["1", "2"]);
+        assert_eq!([old, new].map(|dir| fs::read_to_string(dir.join("a")).unwrap()), ["1", "2"]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use naru_protocol::dataplane::{EndpointSlice, Service, ServiceKey, ServiceTraffi
 
 use super::{
     frontend::{Frontend, Targets},
-    kernel::Update,
+    nftables::Update,
     traffic::counted_address,
 };
 
@@ -82,7 +82,7 @@ pub(super) struct Table {
     /// Services that lack a frontend because another one has its address and port. Users choose external addresses freely.
     displaced: BTreeSet<(String, String)>,
     /// Changes that the kernel does not have yet.
-    for_kernel: PendingChanges,
+    for_nftables: PendingChanges,
     /// Changes that the listeners do not have yet.
     for_listeners: PendingChanges,
 }
@@ -202,7 +202,7 @@ impl Table {
 
     /// Marks everything as pending for nftables and the listeners.
     pub(super) fn tell_all(&mut self) {
-        self.for_kernel.is_whole = true;
+        self.for_nftables.is_whole = true;
         self.for_listeners.is_whole = true;
     }
 
@@ -284,7 +284,7 @@ impl Table {
         let frontend = Frontend::default();
         frontend.set(Targets { endpoints: [target].into(), ..Targets::default() });
         self.frontends.insert(FrontendKey::HostPort(host), Arc::new(frontend));
-        self.note(None, FrontendKey::HostPort(host));
+        self.record(None, FrontendKey::HostPort(host));
         self.listens(FrontendKey::HostPort(host))
     }
 
@@ -293,7 +293,7 @@ impl Table {
         let frontend_key = FrontendKey::HostPort(host);
         if self.frontends.get(&frontend_key).is_some_and(|frontend| frontend.has_endpoint(target)) {
             self.frontends.remove(&frontend_key);
-            self.note(None, frontend_key);
+            self.record(None, frontend_key);
         }
     }
 
@@ -309,20 +309,21 @@ impl Table {
 
     /// Whether [`Self::take_listens`] or [`Self::take_changes`] has more to return.
     pub(super) fn has_pending_changes(&self) -> bool {
-        let pending = [&self.for_listeners, &self.for_kernel];
+        let pending = [&self.for_listeners, &self.for_nftables];
         pending.iter().any(|changes| changes.is_whole || !changes.changed.is_empty())
     }
 
-    /// The socket that `listen` needs. A frontend without endpoints has none, so that connections are refused, unless it only sleeps. With `has_kernel`,
+    /// The socket that `listen` needs. A frontend without endpoints has none, so that connections are refused, unless it only sleeps. With `has_nftables`,
     /// the kernel forwards what it can.
-    pub(super) fn wanted(&self, listen: Listen, has_kernel: bool) -> Option<SocketRules> {
+    pub(super) fn wanted(&self, listen: Listen, has_nftables: bool) -> Option<SocketRules> {
         let accepts = |frontend_key: &FrontendKey| {
             self.frontends.get(frontend_key).is_some_and(|frontend| frontend.accepts())
         };
         let frontend_key = self.keys_at(listen).find(accepts)?;
         let ip = listen.address.ip();
         let is_host_port = matches!(frontend_key, FrontendKey::HostPort(_));
-        if listen.protocol == Protocol::Sctp || has_kernel && !is_host_port && self.is_for_kernel(listen) {
+        if listen.protocol == Protocol::Sctp || has_nftables && !is_host_port && self.is_for_nftables(listen)
+        {
             return None;
         }
         Some(match frontend_key {
@@ -354,29 +355,29 @@ impl Table {
 
     /// The changes for the kernel since the last call.
     pub(super) fn take_changes(&mut self) -> Update {
-        let (is_whole, changed) = self.for_kernel.take(&self.frontends);
+        let (is_whole, changed) = self.for_nftables.take(&self.frontends);
         Update {
             is_whole,
-            ports: changed.into_iter().flat_map(|changed| self.kernel_ports(changed)).collect(),
+            ports: changed.into_iter().flat_map(|changed| self.nftables_ports(changed)).collect(),
         }
     }
 
-    fn note(&mut self, service: Option<ServiceKey>, frontend_key: FrontendKey) {
-        self.for_kernel.changed.entry(service.clone()).or_default().insert(frontend_key);
+    fn record(&mut self, service: Option<ServiceKey>, frontend_key: FrontendKey) {
+        self.for_nftables.changed.entry(service.clone()).or_default().insert(frontend_key);
         self.for_listeners.changed.entry(service).or_default().insert(frontend_key);
     }
 
     /// Whether the kernel can forward connections to `listen`, so that they need no listener. An endpoint with the same
     /// address is a gateway, which needs one.
-    pub(super) fn is_for_kernel(&self, listen: Listen) -> bool {
+    pub(super) fn is_for_nftables(&self, listen: Listen) -> bool {
         !listen.address.ip().is_loopback()
             && self.frontend(listen).is_none_or(|frontend| {
-                frontend.targets().are_for_kernel() && !frontend.has_endpoint(listen.address)
+                frontend.targets().are_for_nftables() && !frontend.has_endpoint(listen.address)
             })
     }
 
     /// The ports of a frontend that the kernel forwards, with their endpoints. A port that it cannot forward has none.
-    fn kernel_ports(&self, frontend_key: FrontendKey) -> Vec<(Listen, Targets)> {
+    fn nftables_ports(&self, frontend_key: FrontendKey) -> Vec<(Listen, Targets)> {
         let is_for_listener = matches!(
             frontend_key,
             FrontendKey::HostPort(HostPort { protocol: Protocol::Tcp | Protocol::Udp, .. })
@@ -384,12 +385,13 @@ impl Table {
         let listens = if is_for_listener { Vec::new() } else { self.listens(frontend_key) };
         let targets =
             self.frontends.get(&frontend_key).map(|frontend| frontend.targets()).unwrap_or_default();
-        let is_for_kernel = targets.are_for_kernel();
+        let is_for_nftables = targets.are_for_nftables();
         let listens = listens.into_iter().filter(|listen| !listen.address.ip().is_loopback());
         let with_targets = listens.map(|listen| {
             let is_own = targets.has(listen.address);
-            let is_for_kernel = is_for_kernel && !is_own;
-            let targets = if is_for_kernel { targets.of_family(listen.address) } else { Targets::default() };
+            let is_for_nftables = is_for_nftables && !is_own;
+            let targets =
+                if is_for_nftables { targets.of_family(listen.address) } else { Targets::default() };
             (listen, targets)
         });
         with_targets.collect()
@@ -481,7 +483,7 @@ impl Table {
             }
         }
         for (service, frontend_key) in changed {
-            self.note(Some(service), frontend_key);
+            self.record(Some(service), frontend_key);
         }
         for gone in kept.values() {
             gone.set(Targets::default()); // Nobody waits for its endpoints any more.

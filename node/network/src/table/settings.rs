@@ -17,7 +17,7 @@ pub(crate) struct Settings {
     /// The node addresses at which a port may be taken by others.
     pub optional_addresses: Vec<IpAddr>,
     /// The CAs that sign the API server's certificate, in DER.
-    pub api_authorities: Arc<Vec<Vec<u8>>>,
+    pub api_ca_certs: Arc<Vec<Vec<u8>>>,
     /// Where this node reaches the API server.
     pub api_address: Option<SocketAddr>,
 }
@@ -29,7 +29,7 @@ impl Default for Settings {
             node_name: String::new(),
             node_addresses: Vec::new(),
             optional_addresses: Vec::new(),
-            api_authorities: Arc::default(),
+            api_ca_certs: Arc::default(),
             api_address: None,
         }
     }
@@ -43,7 +43,7 @@ impl Settings {
             node_name: reset.node_name.clone(),
             node_addresses: parsed(&reset.node_addresses).collect(),
             optional_addresses: parsed(&reset.optional_addresses).collect(),
-            api_authorities: Arc::new(reset.api_authorities.clone()),
+            api_ca_certs: Arc::new(reset.api_ca_certs.clone()),
             api_address: reset.api_address.parse().ok(),
         }
     }

@@ -76,7 +76,7 @@ fn sockets(table: &mut Table) -> Vec<String> {
 const BACK: &str = "127.64.0.9:80";
 
 #[test]
-fn ready_endpoints_are_used_and_ending_ones_only_when_none_is_ready() {
+fn ready_endpoints_are_used_and_terminating_ones_only_when_none_is_ready() {
     let change = service("back", "127.64.0.9", |_| {});
     let mut table = table(vec![
         change,
@@ -199,8 +199,8 @@ fn allowed(node: &str, endpoints: &[&str]) -> Vec<String> {
     let found: BTreeSet<_> =
         ["10.4.0.9:80", "[fd00::9]:80"].iter().flat_map(|address| reached(&table, address)).collect();
     let ports = table.take_changes().ports;
-    let of_kernel = ports.iter().flat_map(|(_, targets)| targets.endpoints.iter());
-    assert!(of_kernel.into_iter().all(|endpoint| found.contains(&endpoint.to_string())));
+    let of_nftables = ports.iter().flat_map(|(_, targets)| targets.endpoints.iter());
+    assert!(of_nftables.into_iter().all(|endpoint| found.contains(&endpoint.to_string())));
     found.into_iter().collect()
 }
 
@@ -236,7 +236,7 @@ fn the_api_server_may_be_on_the_node_s_localhost() {
 }
 
 #[test]
-fn an_api_server_on_another_machine_is_reached_there() {
+fn an_api_server_on_another_host_is_reached_there() {
     let reset = Reset {
         node_addresses: vec!["10.0.0.2".to_owned()],
         api_address: "10.0.0.1:6443".to_owned(),
@@ -296,7 +296,7 @@ fn the_kernel_forwards_no_requests_that_have_to_be_counted() {
 }
 
 #[test]
-fn health_checks_are_answered_in_both_network_modes() {
+fn health_checks_are_served_in_both_network_modes() {
     for node in ["127.4.255.1", "10.4.255.1"] {
         let reset = Reset { node_addresses: vec![node.to_owned()], ..Reset::default() };
         let mut table = Table::default();

@@ -5,9 +5,9 @@ use std::{collections::HashMap, fs, path::PathBuf, sync::Arc};
 use futures::{StreamExt as _, future::join_all, stream};
 use k8s_cri::v1::ContainerStatus;
 use naru_host_network::Namespace as NetworkNamespace;
-use naru_linux_containers::{Container, Containers, Error, Namespace, Namespaces, State, Stdin};
+use naru_linux_containers::{Container, ContainerState, Containers, Error, Namespace, Namespaces, Stdin};
 
-use super::{Linux, LinuxSandbox, Notes, Running, SandboxNote};
+use super::{Linux, LinuxSandbox, Running, SandboxRecord, StateRecords};
 use crate::{backend::RunningContainer, container::nanoseconds};
 
 /// The number of sandboxes that are removed at a time.
@@ -42,12 +42,12 @@ impl Leftovers {
 
 impl Linux {
     /// The state records of all sandboxes, by ID.
-    pub fn notes(&self) -> Vec<(String, SandboxNote, Vec<ContainerStatus>)> {
-        let read = |folder: fs::DirEntry| {
-            let (sandbox, containers) = Notes::read(&folder.path())?;
-            Some((folder.file_name().into_string().ok()?, sandbox, containers))
+    pub fn records(&self) -> Vec<(String, SandboxRecord, Vec<ContainerStatus>)> {
+        let read = |dir: fs::DirEntry| {
+            let (sandbox, containers) = StateRecords::read(&dir.path())?;
+            Some((dir.file_name().into_string().ok()?, sandbox, containers))
         };
-        fs::read_dir(&self.folder).into_iter().flatten().flatten().filter_map(read).collect()
+        fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(read).collect()
     }
 
     /// `None` if the sandbox does not exist any more.
@@ -62,16 +62,16 @@ impl Linux {
         left.namespaces.remove(id);
         let cgroup = Some(PathBuf::from(cgroup)).filter(|path| !path.as_os_str().is_empty());
         self.use_cgroup(id, cgroup.as_deref());
-        let folder = self.folder.join(id);
-        let attachment = self.plugins.as_ref().and_then(|plugins| plugins.adopt(&folder));
-        let notes = Notes::new(folder.clone());
-        Some(LinuxSandbox { namespaces, network, attachment, cgroup, notes, folder })
+        let dir = self.dir.join(id);
+        let attachment = self.plugins.as_ref().and_then(|plugins| plugins.adopt(&dir));
+        let records = StateRecords::new(dir.clone());
+        Some(LinuxSandbox { namespaces, network, attachment, cgroup, records, dir })
     }
 
     /// `None` if there is no such Linux container, or if it was never started.
     pub async fn adopt_container(&self, id: &str, image: &str, left: &mut Leftovers) -> Option<Adopted> {
         let status = left.containers.get(id)?.status().await.ok()?;
-        let started_at = nanoseconds(status.started_at.filter(|_| status.state != State::Created)?);
+        let started_at = nanoseconds(status.started_at.filter(|_| status.state != ContainerState::Created)?);
         let container = left.containers.remove(id)?;
         self.created().insert(id.to_owned(), container.clone());
         let stdin = container.spec().stdin != Stdin::Closed;
@@ -88,10 +88,10 @@ impl Linux {
         };
         join_all(left.containers.into_values().map(remove)).await;
         let mut gone = Vec::new();
-        for folder in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
-            let id = folder.file_name().to_string_lossy().into_owned();
+        for dir in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let id = dir.file_name().to_string_lossy().into_owned();
             if !is_known(&id) {
-                let cgroup = Notes::read(&folder.path()).map(|(note, _)| note.cgroup);
+                let cgroup = StateRecords::read(&dir.path()).map(|(record, _)| record.cgroup);
                 let cgroup = cgroup.filter(|path| !path.is_empty()).map(PathBuf::from);
                 let namespaces = left.namespaces.remove(&id);
                 gone.push((id, namespaces, cgroup));

@@ -2,12 +2,12 @@
 //!
 //! The containers of a pod share the network, IPC and UTS namespaces of its sandbox, with WebAssembly containers beside them: the
 //! sandbox has its namespaces before its first container ([`Linux::open_sandbox`]). All of them outlive this process: the next one
-//! finds them by [`Notes`].
+//! finds them by [`StateRecords`].
 
 mod leftovers; // Containers of an earlier process.
-mod notes; // State records for the next process.
 mod plugins; // Pod networks of CNI plugins.
 mod pod_cgroup; // Limits of whole pods.
+mod records; // State records for the next process.
 mod session; // The streams of programs.
 mod spec; // From CRI's description to an OCI runtime's.
 
@@ -46,9 +46,9 @@ use super::{
 };
 
 pub use leftovers::Leftovers;
-pub use notes::{Notes, SandboxNote};
 pub use plugins::{PodPlugins, maps_ports};
 use pod_cgroup::PodCgroup;
+pub use records::{SandboxRecord, StateRecords};
 
 /// The entries in every pod's hosts file.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
@@ -59,7 +59,7 @@ pub enum NodeAddress {
     /// An address of the cluster, in network mode `host`. The node has its DNS server there.
     OfCluster(Ipv4Addr),
     /// The host's own address, under another kubelet. Naru leaves the host's network as it is.
-    OfMachine(Ipv4Addr),
+    OfHost(Ipv4Addr),
 }
 
 /// Runs Linux containers in network mode `host`.
@@ -77,7 +77,7 @@ pub struct Linux {
     images: ImageStore,
     /// Each sandbox has a directory here, with its state records and the files that its containers see as
     /// `/etc/resolv.conf` and `/etc/hostname`.
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// The namespaces, cgroup and files that the Linux containers of one sandbox share.
@@ -89,8 +89,8 @@ pub struct LinuxSandbox {
     pub attachment: Option<Attachment>,
     /// The path of the cgroup that limits all of the sandbox's Linux containers together.
     pub cgroup: Option<PathBuf>,
-    pub notes: Notes,
-    folder: PathBuf,
+    pub records: StateRecords,
+    dir: PathBuf,
 }
 
 /// How the network of a sandbox is set up.
@@ -105,12 +105,12 @@ pub enum SandboxNetwork {
 }
 
 impl Linux {
-    /// Finds out whether Linux containers can run here, and what there is in `folder` of an earlier process.
+    /// Finds out whether Linux containers can run here, and what there is in `dir` of an earlier process.
     ///
     /// # Errors
     /// A text for the user that names the missing program or right.
     pub async fn open(
-        folder: &Path,
+        dir: &Path,
         node: NodeAddress,
         oci_runtime: Option<PathBuf>,
         images: ImageStore,
@@ -120,7 +120,7 @@ impl Linux {
             Error::Unavailable(reason) => reason,
             other => other.to_reason(),
         };
-        let settings = Settings { oci_runtime, ..Settings::new(folder.join("containers")) };
+        let settings = Settings { oci_runtime, ..Settings::new(dir.join("containers")) };
         let containers = Containers::open(settings).await.map_err(reason)?;
         pod_cgroup::limit_all_pods(containers.cgroups()).map_err(reason)?;
         let left = Leftovers::find(&containers).await.map_err(|error| error.to_string())?;
@@ -128,11 +128,11 @@ impl Linux {
             NodeAddress::OfCluster(address) => {
                 (address, Some(HostNetwork::open(address).await.map_err(|error| error.to_string())?))
             }
-            NodeAddress::OfMachine(address) => (address, None),
+            NodeAddress::OfHost(address) => (address, None),
         };
-        let folder = folder.join("sandboxes");
+        let dir = dir.join("sandboxes");
         let (created, pod_cgroups) = (Mutex::default(), Mutex::default());
-        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, images, folder }, left))
+        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, images, dir }, left))
     }
 
     pub fn node_address(&self) -> Ipv4Addr {
@@ -166,17 +166,17 @@ impl Linux {
             shm_size: None,
         };
         let failed = |error: Error| PodError::Start(format!("the pod's namespaces: {}", error.to_reason()));
-        let folder = self.folder.join(id);
+        let dir = self.dir.join(id);
         let cgroup = config.linux.as_ref().map(|linux| PathBuf::from(&linux.cgroup_parent));
         let cgroup = cgroup.filter(|path| !path.as_os_str().is_empty());
-        let notes = Notes::new(folder.clone());
-        std::fs::create_dir_all(&folder)
-            .map_err(|error| PodError::Start(format!("cannot create {}: {error}", folder.display())))?;
-        notes.unfinished(cgroup.as_deref());
+        let records = StateRecords::new(dir.clone());
+        std::fs::create_dir_all(&dir)
+            .map_err(|error| PodError::Start(format!("cannot create {}: {error}", dir.display())))?;
+        records.unfinished(cgroup.as_deref());
         let made = self.containers.create_namespaces(spec).await;
-        let namespaces = made.inspect_err(|_| drop(std::fs::remove_dir_all(&folder))).map_err(failed)?;
+        let namespaces = made.inspect_err(|_| drop(std::fs::remove_dir_all(&dir))).map_err(failed)?;
         self.use_cgroup(id, cgroup.as_deref());
-        let mut sandbox = LinuxSandbox { namespaces, network: None, attachment: None, cgroup, notes, folder };
+        let mut sandbox = LinuxSandbox { namespaces, network: None, attachment: None, cgroup, records, dir };
         match self.prepare(id, config, &mut sandbox, network).await {
             Ok(()) => Ok(sandbox),
             Err(error) => {
@@ -199,13 +199,12 @@ impl Linux {
             limited.map_err(|error| PodError::Start(format!("the pod's limits: {}", error.to_reason())))?;
         }
         let write = || -> io::Result<()> {
-            std::fs::write(sandbox.folder.join("resolv.conf"), self.resolv_conf(config))?;
-            std::fs::write(sandbox.folder.join("hosts"), hosts(config, address))?;
-            std::fs::write(sandbox.folder.join("hostname"), format!("{}\n", config.hostname))
+            std::fs::write(sandbox.dir.join("resolv.conf"), self.resolv_conf(config))?;
+            std::fs::write(sandbox.dir.join("hosts"), hosts(config, address))?;
+            std::fs::write(sandbox.dir.join("hostname"), format!("{}\n", config.hostname))
         };
-        write().map_err(|error| {
-            PodError::Start(format!("cannot write to {}: {error}", sandbox.folder.display()))
-        })
+        write()
+            .map_err(|error| PodError::Start(format!("cannot write to {}: {error}", sandbox.dir.display())))
     }
 
     /// Carries out a change of one container's limits, and gives its pod the new `limits` around it.
@@ -269,7 +268,7 @@ impl Linux {
             }
             (SandboxNetwork::Plugins, Some(plugins)) => {
                 HostNetwork::start_localhost(&namespace).await.map_err(|error| failed(&error))?;
-                let connected = plugins.connect(id, config, path, &sandbox.folder).await;
+                let connected = plugins.connect(id, config, path, &sandbox.dir).await;
                 let attachment = connected.map_err(|error| failed(&error))?;
                 let address = attachment.ipv4();
                 let address = address.ok_or_else(|| failed(&"the plugins gave it no IPv4 address"))?;
@@ -284,7 +283,7 @@ impl Linux {
 
     /// Removes the namespaces of a sandbox whose containers have exited.
     pub async fn close_sandbox(&self, id: &str, sandbox: &LinuxSandbox) {
-        sandbox.notes.unfinished(sandbox.cgroup.as_deref());
+        sandbox.records.unfinished(sandbox.cgroup.as_deref());
         self.remove_sandbox(id, Some(sandbox.namespaces.clone()), sandbox.cgroup.clone()).await;
     }
 
@@ -296,7 +295,7 @@ impl Linux {
             Some(Namespace::Path(path)) => Some(path.as_path()),
             _ => None,
         };
-        if let Err(error) = plugins.disconnect(&self.folder.join(id), namespace).await {
+        if let Err(error) = plugins.disconnect(&self.dir.join(id), namespace).await {
             tracing::warn!(sandbox = id, %error, "a pod may have left something in its network");
         }
     }
@@ -321,9 +320,9 @@ impl Linux {
                 tracing::warn!(sandbox = id, %error, "a pod's cgroup was not removed");
             }
         }
-        let folder = self.folder.join(id);
+        let dir = self.dir.join(id);
         // A process that was killed while it made a container left volumes mounted there. Their files must stay.
-        let remove = move || naru_files::unmount_below(&folder).and_then(|()| guest_files::remove(&folder));
+        let remove = move || naru_files::unmount_below(&dir).and_then(|()| guest_files::remove(&dir));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
             tracing::warn!(sandbox = id, %error, "a pod's files were not removed");
         }
@@ -334,9 +333,9 @@ impl Linux {
     fn sandbox_files_of(&self, container: &Container) -> Vec<PathBuf> {
         let created = self.created();
         let others: Vec<_> = created.values().filter(|other| other.id() < container.id()).collect();
-        let mut files = spec::sandbox_files(container.spec(), &self.folder);
+        let mut files = spec::sandbox_files(container.spec(), &self.dir);
         files.retain(|file| {
-            !others.iter().any(|other| spec::sandbox_files(other.spec(), &self.folder).contains(file))
+            !others.iter().any(|other| spec::sandbox_files(other.spec(), &self.dir).contains(file))
         });
         files
     }
@@ -379,7 +378,7 @@ impl Linux {
 impl LinuxSandbox {
     /// A file that all containers of the sandbox see in `/etc`.
     fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 }
 
@@ -502,8 +501,8 @@ impl RunningContainer for Running {
                 },
                 message: match (status.is_lost, status.signal) {
                     (false, _) => "",
-                    (true, Some(_)) => "killed, because its `naru container-monitor` process had ended",
-                    (true, None) => "its exit code is unknown: the machine or its monitor was stopped first",
+                    (true, Some(_)) => "killed, because its `naru container-monitor` process had exited",
+                    (true, None) => "its exit code is unknown: the host or its monitor was stopped first",
                 }
                 .to_owned(),
                 finished_at: status.finished_at,

@@ -32,7 +32,7 @@ pub struct PodPlugins {
 impl PodPlugins {
     /// Under another kubelet, plugins are in charge from the start: pods wait for their configuration.
     pub fn new(plugins: Plugins, node: NodeAddress) -> Self {
-        Self { plugins, are_in_charge: AtomicBool::new(matches!(node, NodeAddress::OfMachine(_))) }
+        Self { plugins, are_in_charge: AtomicBool::new(matches!(node, NodeAddress::OfHost(_))) }
     }
 
     /// Whether new pods are connected by plugins.
@@ -52,7 +52,7 @@ impl PodPlugins {
     pub async fn status(&self) -> Result<(), CniError> {
         match self.plugins.network()? {
             Some(network) => self.plugins.status(&network).await,
-            None => Err(CniError::NoConfig(self.plugins.config_folder().to_owned())),
+            None => Err(CniError::NoConfig(self.plugins.config_dir().to_owned())),
         }
     }
 
@@ -62,12 +62,12 @@ impl PodPlugins {
         id: &str,
         config: &PodSandboxConfig,
         namespace: &Path,
-        folder: &Path,
+        dir: &Path,
     ) -> Result<Attachment, CniError> {
         let network = self.plugins.network()?;
-        let network = network.ok_or_else(|| CniError::NoConfig(self.plugins.config_folder().to_owned()))?;
+        let network = network.ok_or_else(|| CniError::NoConfig(self.plugins.config_dir().to_owned()))?;
         let mut attachment = Attachment::new(network, id, arguments(id, config), capabilities(config));
-        let file = folder.join(ATTACHMENT);
+        let file = dir.join(ATTACHMENT);
         let failed = |source| CniError::Io { path: file.clone(), source };
         attachment.write(&file).map_err(failed)?;
         self.plugins.add(&mut attachment, namespace).await?;
@@ -76,16 +76,16 @@ impl PodPlugins {
     }
 
     /// Disconnects the pod whose sandbox has this directory, if plugins have connected it.
-    pub async fn disconnect(&self, folder: &Path, namespace: Option<&Path>) -> Result<(), CniError> {
-        match Attachment::read(&folder.join(ATTACHMENT)) {
+    pub async fn disconnect(&self, dir: &Path, namespace: Option<&Path>) -> Result<(), CniError> {
+        match Attachment::read(&dir.join(ATTACHMENT)) {
             Some(attachment) => self.plugins.remove(&attachment, namespace).await,
             None => Ok(()),
         }
     }
 
     /// The connection of a pod that an earlier process has left. `None` if it is not by plugins.
-    pub fn adopt(&self, folder: &Path) -> Option<Attachment> {
-        let attachment = Attachment::read(&folder.join(ATTACHMENT))?;
+    pub fn adopt(&self, dir: &Path) -> Option<Attachment> {
+        let attachment = Attachment::read(&dir.join(ATTACHMENT))?;
         self.take_charge();
         Some(attachment)
     }

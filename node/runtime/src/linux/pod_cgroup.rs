@@ -27,8 +27,8 @@ pub struct PodCgroup<'a> {
 /// Reserves a quarter of the host's process and thread limit for everything but pods.
 pub fn limit_all_pods(cgroups: &Cgroups) -> Result<(), Error> {
     let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<i64>().ok();
-    let of_machine = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
-    let pids_limit = of_machine.map(|all| all / 4 * 3);
+    let of_host = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
+    let pids_limit = of_host.map(|all| all / 4 * 3);
     cgroups.cgroup(ALL_PODS.as_ref()).limit(&Resources { pids_limit, ..Resources::default() })
 }
 

@@ -104,13 +104,13 @@ pub fn container(
     Ok((spec, mounts))
 }
 
-/// The files that a container has of its sandbox, which are below `folder`.
-pub fn sandbox_files(spec: &ContainerSpec, folder: &Path) -> Vec<PathBuf> {
+/// The files that a container has of its sandbox, which are below `dir`.
+pub fn sandbox_files(spec: &ContainerSpec, dir: &Path) -> Vec<PathBuf> {
     let sources = spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Path(path) => Some(path),
         MountSource::Tmpfs { .. } => None,
     });
-    sources.filter(|path| path.ancestors().nth(2) == Some(folder)).cloned().collect()
+    sources.filter(|path| path.ancestors().nth(2) == Some(dir)).cloned().collect()
 }
 
 /// `command` replaces the image's entrypoint and, as in Kubernetes, also its cmd; `args` only the cmd.

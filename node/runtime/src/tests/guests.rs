@@ -47,7 +47,7 @@ pub fn wants_too_much() -> Vec<u8> {
 }
 
 /// A wasi:http 0.2 component that responds to every request with this status.
-pub fn answers(status: u16) -> Vec<u8> {
+pub fn responding_with(status: u16) -> Vec<u8> {
     wasm(&HTTP.replace("STATUS", &status.to_string()))
 }
 

@@ -114,9 +114,9 @@ async fn limits_change_while_a_container_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_answers_on_its_ports_until_it_is_stopped() {
+async fn a_service_responds_on_its_ports_until_it_is_stopped() {
     let node = Node::start().await;
-    node.import("web", &guests::answers(204)).await;
+    node.import("web", &guests::responding_with(204)).await;
     let sandbox = node.run_sandbox("web").await;
     let ports = r#"[{"name":"http","containerPort":80,"protocol":"TCP"},{"containerPort":9000}]"#;
     let edit = |config: &mut cri::ContainerConfig| {
@@ -135,7 +135,7 @@ async fn a_service_answers_on_its_ports_until_it_is_stopped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_of_a_pod_share_its_address_and_a_taken_port_is_told() {
     let node = Node::start().await;
-    node.import("web", &guests::answers(200)).await;
+    node.import("web", &guests::responding_with(200)).await;
     node.import("side", &guests::says("aside", 0)).await;
     let (sandbox, _) = node.run("web", "web").await;
     let side = node.create(&sandbox, "side", "side").await.unwrap();
@@ -187,7 +187,7 @@ async fn an_image_that_is_no_wasm_or_not_as_announced_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imported_file_is_compiled_before_a_container_needs_it() {
     let node = Node::start().await;
-    node.import("web", &guests::answers(204)).await;
+    node.import("web", &guests::responding_with(204)).await;
     let modules = node.dir.path().join("data/modules");
     let is_compiled = || {
         let mut files = fs::read_dir(&modules).into_iter().flatten().flatten();
@@ -342,7 +342,7 @@ async fn events_tell_the_life_of_a_pod_with_its_statuses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_comes_back_finds_its_pods_running() {
     let node = Node::start().await;
-    node.import("web", &guests::answers(200)).await;
+    node.import("web", &guests::responding_with(200)).await;
     let (sandbox, container) = node.run("web", "web").await;
     let mut another = node.connect_again().await;
     let filter = cri::ContainerFilter {
@@ -365,7 +365,7 @@ async fn an_agent_that_comes_back_finds_its_pods_running() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn removing_a_pod_ends_what_runs_in_it() {
+async fn removing_a_pod_stops_what_runs_in_it() {
     let node = Node::start().await;
     node.import("spinner", &guests::spins()).await;
     let (sandbox, container) = node.run("one", "spinner").await;
@@ -416,7 +416,7 @@ async fn exec_runs_the_module_again_and_a_service_has_nothing_to_run() {
     let node = Node::start().await;
     node.import("sleeper", &guests::sleeps_or_copies()).await;
     node.import("says", &guests::says("hi", 3)).await;
-    node.import("web", &guests::answers(200)).await;
+    node.import("web", &guests::responding_with(200)).await;
     let (_, container) = node.run("one", "sleeper").await;
     let exec = async |container_id: &str, cmd: &[&str], timeout| {
         let cmd = cmd.iter().map(ToString::to_string).collect();
@@ -424,17 +424,17 @@ async fn exec_runs_the_module_again_and_a_service_has_nothing_to_run() {
         node.pods.clone().exec_sync(request).await.map(tonic::Response::into_inner)
     };
     // Without input there is nothing to copy.
-    let answer = exec(&container, &["copy", "a", "b"], 0).await.unwrap();
-    assert_eq!((answer.exit_code, answer.stdout.as_slice()), (3, &b""[..]));
+    let response = exec(&container, &["copy", "a", "b"], 0).await.unwrap();
+    assert_eq!((response.exit_code, response.stdout.as_slice()), (3, &b""[..]));
     let late = exec(&container, &["sleep"], 1).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
     let (_, web) = node.run("two", "web").await;
     let refused = exec(&web, &["sh"], 0).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().contains("serves wasi:http and has no program to run"), "{refused}");
-    let (_, ended) = node.run("three", "says").await;
-    node.wait_exited(&ended).await;
-    assert_eq!(exec(&ended, &["x"], 0).await.unwrap_err().code(), Code::FailedPrecondition);
+    let (_, exited) = node.run("three", "says").await;
+    node.wait_exited(&exited).await;
+    assert_eq!(exec(&exited, &["x"], 0).await.unwrap_err().code(), Code::FailedPrecondition);
 }
 
 /// All responses to a stream of requests.
@@ -459,7 +459,7 @@ async fn streamed(node: &Node, requests: Vec<Request>) -> Result<(String, Option
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_gets_its_input_and_a_container_only_if_it_asked_for_one() {
+async fn a_program_gets_its_input_and_a_container_only_if_it_requested_one() {
     let node = Node::start().await;
     node.import("sleeper", &guests::sleeps_or_copies()).await;
     let (sandbox, container_id) = node.run("one", "sleeper").await;

@@ -83,8 +83,8 @@ impl Node {
             .chunks(1000)
             .map(|chunk| ImportImageRequest { chunk: chunk.to_vec(), ..ImportImageRequest::default() });
         let messages: Vec<_> = std::iter::once(head).chain(chunks).collect();
-        let answer = self.data_plane.clone().import_image(futures::stream::iter(messages)).await?;
-        Ok(answer.into_inner().image_ref)
+        let response = self.data_plane.clone().import_image(futures::stream::iter(messages)).await?;
+        Ok(response.into_inner().image_ref)
     }
 
     pub fn sandbox_config(&self, name: &str) -> cri::PodSandboxConfig {

@@ -78,9 +78,9 @@ async fn tls_server(names: &[&str]) -> (SocketAddr, Vec<u8>) {
 }
 
 /// Configures the node with one service, on port 443, and the CA of the API's certificate.
-async fn know(pods: &Pods, service: (&str, &str), address: &str, endpoint: SocketAddr, authority: Vec<u8>) {
+async fn know(pods: &Pods, service: (&str, &str), address: &str, endpoint: SocketAddr, ca: Vec<u8>) {
     let key = Some(ServiceKey { namespace: service.0.to_owned(), name: service.1.to_owned() });
-    let reset = Reset { api_authorities: vec![authority], ..reset() };
+    let reset = Reset { api_ca_certs: vec![ca], ..reset() };
     let updates = [
         Update::Reset(reset),
         Update::UpsertService(Service {
@@ -103,13 +103,17 @@ async fn know(pods: &Pods, service: (&str, &str), address: &str, endpoint: Socke
         }),
         Update::Synced(Synced { id: 1 }),
     ];
-    let (sender, mut answers) = tokio::sync::mpsc::channel(8);
+    let (sender, mut responses) = tokio::sync::mpsc::channel(8);
     let updates = updates.into_iter().map(|update| Ok(UpdateRequest { update: Some(update) }));
     pods.network.follow(futures::stream::iter(updates), sender).await;
-    assert!(answers.recv().await.unwrap().unwrap().errors.is_empty());
+    assert!(responses.recv().await.unwrap().unwrap().errors.is_empty());
 }
 
-async fn ask(network: &impl PodNetwork, uri: &str, content_type: &str) -> Result<String, NetworkError> {
+async fn send_request(
+    network: &impl PodNetwork,
+    uri: &str,
+    content_type: &str,
+) -> Result<String, NetworkError> {
     let body: HttpBody = Empty::new().map_err(|never| match never {}).boxed_unsync();
     let request = Request::post(uri).header("content-type", content_type).body(body).unwrap();
     let body = network.send(request).await?.into_body().collect().await?;
@@ -125,16 +129,16 @@ async fn grpc_goes_out_as_http_2() {
     let address = service_address(&cidr);
     know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
     for _ in 0..2 {
-        let answer = ask(&pod, "http://back:443/", "application/grpc").await.unwrap();
-        assert_eq!(answer, "HTTP/2.0 back:443");
-        let answer = ask(&pod, "http://back:443/", "application/json").await.unwrap();
-        assert_eq!(answer, "HTTP/1.1 back:443");
+        let response = send_request(&pod, "http://back:443/", "application/grpc").await.unwrap();
+        assert_eq!(response, "HTTP/2.0 back:443");
+        let response = send_request(&pod, "http://back:443/", "application/json").await.unwrap();
+        assert_eq!(response, "HTTP/1.1 back:443");
     }
     pods.shut_down(std::time::Duration::ZERO, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_s_authority_is_trusted_for_its_api_and_for_nothing_else() {
+async fn the_cluster_s_ca_is_trusted_for_its_api_and_for_nothing_else() {
     let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
     let runtime = runtime(&dir, &cidr).await;
     let pods = &runtime.pods;
@@ -145,20 +149,20 @@ async fn the_cluster_s_authority_is_trusted_for_its_api_and_for_nothing_else() {
 
     know(pods, ("default", "kubernetes"), &address, endpoint, certificate.clone()).await;
     for host in ["kubernetes.default.svc", &address] {
-        let answer = ask(&pod, &format!("https://{host}/"), "application/json").await.unwrap();
-        assert_eq!(answer, format!("HTTP/2.0 {host}"));
+        let response = send_request(&pod, &format!("https://{host}/"), "application/json").await.unwrap();
+        assert_eq!(response, format!("HTTP/2.0 {host}"));
     }
     // A name that the certificate is not for.
-    let error = ask(&pod, "https://kubernetes.default/", "").await.unwrap_err();
+    let error = send_request(&pod, "https://kubernetes.default/", "").await.unwrap_err();
     assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
 
     know(pods, ("shop", "back"), &address, endpoint, certificate).await;
-    let error = ask(&pod, "https://back.shop.svc/", "").await.unwrap_err();
+    let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
     assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
 
     // A server without TLS.
     know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
-    let error = ask(&pod, "https://back.shop.svc/", "").await.unwrap_err();
+    let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
     assert!(matches!(error, NetworkError::Tls(_)), "{error}");
     pods.shut_down(std::time::Duration::ZERO, false).await;
 }

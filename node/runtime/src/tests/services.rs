@@ -57,21 +57,21 @@ fn updates(address: &str, endpoints: &[String]) -> Vec<UpdateRequest> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is_gone() {
     let node = Node::start().await;
-    node.import("one", &guests::answers(201)).await;
-    node.import("two", &guests::answers(202)).await;
+    node.import("one", &guests::responding_with(201)).await;
+    node.import("two", &guests::responding_with(202)).await;
     let (one, first) = node.run("one", "one").await;
     let (two, _) = node.run("two", "two").await;
     let endpoints = [node.address(&one).await, node.address(&two).await];
     let service = service_address(&node.cidr);
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
-    let mut answers =
+    let mut responses =
         node.data_plane.clone().update(ReceiverStream::new(receiver)).await.unwrap().into_inner();
     for update in updates(&service, &endpoints) {
         sender.send(update).await.unwrap();
     }
-    let answer = answers.message().await.unwrap().unwrap();
-    assert_eq!((answer.synced, answer.errors), (1, Vec::new()));
-    drop((sender, answers));
+    let response = responses.message().await.unwrap().unwrap();
+    assert_eq!((response.synced, response.errors), (1, Vec::new()));
+    drop((sender, responses));
 
     let address = format!("{service}:80");
     let mut seen = Vec::new();
@@ -91,7 +91,7 @@ async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_counts_all_of_its_requests_if_it_has_http_services_alone() {
     let node = Node::start().await;
-    node.import("http", &guests::answers(200)).await;
+    node.import("http", &guests::responding_with(200)).await;
     node.import("sleeps", &guests::sleeps()).await;
     node.run("alone", "http").await;
     let (mixed, _) = node.run("mixed", "http").await;
@@ -119,7 +119,7 @@ pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
     let images = naru_oci_fallback::ImageStore::open(&dir.path().join("images")).unwrap();
     for (name, status) in [("one", 201), ("two", 202)] {
         let mut incoming = images.receive().unwrap();
-        incoming.write(&guests::answers(status)).unwrap();
+        incoming.write(&guests::responding_with(status)).unwrap();
         incoming.finish(name, None).unwrap();
     }
     let network = Network::new();
@@ -167,11 +167,11 @@ async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
     let pods = &runtime.pods;
     let (one, two) = (run(&runtime, "one", "one").await, run(&runtime, "two", "two").await);
     let service = service_address(&cidr);
-    let (sender, mut answers) = tokio::sync::mpsc::channel(8);
+    let (sender, mut responses) = tokio::sync::mpsc::channel(8);
     let endpoints = [one.address().to_string()];
     let stream = futures::stream::iter(updates(&service, &endpoints).into_iter().map(Ok));
     pods.network.follow(stream, sender).await;
-    assert!(answers.recv().await.unwrap().unwrap().errors.is_empty());
+    assert!(responses.recv().await.unwrap().unwrap().errors.is_empty());
 
     // One endpoint, of this process: a function call, under each of its names.
     for uri in ["http://back/", "http://back.shop:80/x", "http://back.shop.svc.cluster.local/"] {
@@ -190,7 +190,7 @@ async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
     // An endpoint that refuses connections is skipped, even before it is removed.
     let gone = service_address(&range());
     let stream = futures::stream::iter(updates(&service, &[endpoints[0].clone(), gone]).into_iter().map(Ok));
-    let (sender, _answers) = tokio::sync::mpsc::channel(8);
+    let (sender, _responses) = tokio::sync::mpsc::channel(8);
     pods.network.follow(stream, sender).await;
     for _ in 0..4 {
         assert_eq!(send(&two, "http://back/").await.unwrap(), 201);

@@ -32,7 +32,7 @@ async fn talk(mut socket: WebSocketStream<TcpStream>, messages: &[&[u8]]) -> [Ve
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_answers_a_url_that_runs_the_program_once() {
+async fn exec_returns_a_url_that_runs_the_program_once() {
     let node = Node::start().await;
     node.import("sleeper", &guests::sleeps_or_copies()).await;
     let (_, container_id) = node.run("one", "sleeper").await;
@@ -64,9 +64,9 @@ async fn exec_answers_a_url_that_runs_the_program_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn port_forward_answers_a_url_that_leads_to_the_pod() {
+async fn port_forward_returns_a_url_that_leads_to_the_pod() {
     let node = Node::start().await;
-    node.import("web", &guests::answers(204)).await;
+    node.import("web", &guests::responding_with(204)).await;
     let (pod_sandbox_id, _) = node.run("web", "web").await;
     let request = cri::PortForwardRequest { pod_sandbox_id, port: vec![8080] };
     let url = node.pods.clone().port_forward(request).await.unwrap().into_inner().url;

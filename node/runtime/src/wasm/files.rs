@@ -16,13 +16,13 @@ use std::{
 };
 
 use naru_files::guest_files;
-use naru_wasi_shim::{Folder, Mount};
+use naru_wasi_shim::{HostDir, Mount};
 
 use crate::mounts::{Mounted, Source};
 
 /// The directory with all of a container's own files, removed on drop.
 pub struct ContainerFiles {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The number of directories beside the root.
     made: usize,
     is_made: bool,
@@ -38,8 +38,8 @@ pub struct Root<'a> {
 }
 
 impl ContainerFiles {
-    pub fn new(folder: PathBuf) -> Self {
-        Self { folder, made: 0, is_made: false }
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, made: 0, is_made: false }
     }
 
     /// The mounts of a WASI program. They include the root directory, unless something else is mounted there.
@@ -47,8 +47,8 @@ impl ContainerFiles {
     /// # Errors
     /// A text for the user.
     pub fn arrange(&mut self, mounted: Vec<Mounted>, root: Option<&Root<'_>>) -> Result<Vec<Mount>, String> {
-        let (files, folders): (Vec<_>, Vec<_>) = mounted.into_iter().partition(|mounted| mounted.is_file);
-        let mut mounts: Vec<_> = folders.into_iter().map(mount_of_folder).collect();
+        let (files, dirs): (Vec<_>, Vec<_>) = mounted.into_iter().partition(|mounted| mounted.is_file);
+        let mut mounts: Vec<_> = dirs.into_iter().map(mount_of_dir).collect();
         let is_mounted = |path: &Path| mounts.iter().any(|mount| path.starts_with(&mount.guest_path));
         let root = root.filter(|_| !is_mounted(Path::new("/")));
         let is_used = |path: &Path| {
@@ -67,71 +67,71 @@ impl ContainerFiles {
                 writable.push((parent, file));
             }
         }
-        let root_folder = self.folder.join("root");
+        let root_dir = self.dir.join("root");
         if let Some(root) = root {
-            self.make_root(&root_folder, root)
-                .map_err(|error| format!("cannot make the container's root folder: {error}"))?;
+            self.make_root(&root_dir, root)
+                .map_err(|error| format!("cannot make the container's root directory: {error}"))?;
             // Programs that are given no working directory use the first mount.
-            mounts.insert(0, mount(root_folder.clone(), "/", root.read_only));
+            mounts.insert(0, mount(root_dir.clone(), "/", root.read_only));
         }
         for (parent, file) in writable {
             if root.is_some_and(|root| !root.read_only)
                 && !together.keys().any(|hidden| parent.starts_with(hidden))
             {
-                let place = below(&root_folder, &file.container_path);
+                let place = below(&root_dir, &file.container_path);
                 place.and_then(|place| file.link_to(&place)).map_err(|error| failed(&file, &error))?;
             } else {
                 alone.push(file);
             }
         }
         for (parent, files) in together {
-            let folder = self.next_folder();
+            let dir = self.next_dir();
             for file in &files {
                 name_of(file)
-                    .and_then(|name| file.link_to(&folder.join(name)))
+                    .and_then(|name| file.link_to(&dir.join(name)))
                     .map_err(|error| failed(file, &error))?;
             }
-            mounts.push(mount(folder, &parent.display().to_string(), true));
+            mounts.push(mount(dir, &parent.display().to_string(), true));
         }
         for file in alone {
-            let folder = self.next_folder();
+            let dir = self.next_dir();
             let name = name_of(&file).map_err(|error| failed(&file, &error))?;
-            file.link_to(&folder.join(&name)).map_err(|error| failed(&file, &error))?;
-            mounts.push(Mount { file: Some(name), ..mount(folder, &file.container_path, file.read_only) });
+            file.link_to(&dir.join(&name)).map_err(|error| failed(&file, &error))?;
+            mounts.push(Mount { file: Some(name), ..mount(dir, &file.container_path, file.read_only) });
         }
         Ok(mounts)
     }
 
-    fn make_root(&mut self, folder: &Path, root: &Root<'_>) -> io::Result<()> {
+    fn make_root(&mut self, dir: &Path, root: &Root<'_>) -> io::Result<()> {
         self.is_made = true;
         for path in ["/tmp"].into_iter().chain(root.working_dir) {
-            fs::create_dir_all(below(folder, path)?)?;
+            fs::create_dir_all(below(dir, path)?)?;
         }
         for file in root.files {
-            let place = below(folder, &file.container_path)?;
+            let place = below(dir, &file.container_path)?;
             place.parent().map_or(Ok(()), fs::create_dir_all)?;
             file.copy_to(&place)?;
         }
         Ok(())
     }
 
-    fn next_folder(&mut self) -> PathBuf {
+    fn next_dir(&mut self) -> PathBuf {
         self.is_made = true;
         self.made += 1;
-        self.folder.join(self.made.to_string())
+        self.dir.join(self.made.to_string())
     }
 }
 
-fn mount(folder: PathBuf, guest_path: &str, read_only: bool) -> Mount {
-    Mount { folder: folder.into(), file: None, guest_path: guest_path.into(), read_only }
+fn mount(dir: PathBuf, guest_path: &str, read_only: bool) -> Mount {
+    Mount { dir: dir.into(), file: None, guest_path: guest_path.into(), read_only }
 }
 
-fn mount_of_folder(mounted: Mounted) -> Mount {
-    let folder = match mounted.source {
-        Source::Path(path) => Folder::At(path),
-        Source::Handle(handle) => Folder::open(handle),
+fn mount_of_dir(mounted: Mounted) -> Mount {
+    let dir = match mounted.source {
+        Source::Path(path) => HostDir::At(path),
+        Source::Handle(handle) => HostDir::open(handle),
     };
-    Mount { folder, file: None, guest_path: mounted.container_path, read_only: mounted.read_only }
+    Mount { dir, file: None, guest_path: mounted.container_path, read_only: mounted.read_only }
 }
 
 fn name_of(file: &Mounted) -> io::Result<String> {
@@ -144,10 +144,10 @@ fn failed(file: &Mounted, error: &io::Error) -> String {
 }
 
 /// A guest's path below a host directory, which it must not escape: it may come from an image.
-fn below(folder: &Path, path: &str) -> io::Result<PathBuf> {
+fn below(dir: &Path, path: &str) -> io::Result<PathBuf> {
     let parts =
         Path::new(path).components().filter(|part| !matches!(part, Component::RootDir | Component::CurDir));
-    let mut below = folder.to_owned();
+    let mut below = dir.to_owned();
     for part in parts {
         let Component::Normal(name) = part else { return Err(io::ErrorKind::InvalidFilename.into()) };
         below.push(name);
@@ -160,9 +160,9 @@ impl Drop for ContainerFiles {
         if !self.is_made {
             return;
         }
-        let folder = std::mem::take(&mut self.folder);
+        let dir = std::mem::take(&mut self.dir);
         // After a failure, the next start removes the rest.
-        let remove = move || drop(guest_files::remove(&folder));
+        let remove = move || drop(guest_files::remove(&dir));
         // A guest may have left many files there.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(remove)),
@@ -215,13 +215,11 @@ mod tests {
             ("/srv/app/here", true),
         ];
         assert_eq!(guest_paths(&mounts), expected);
-        let text = |mount: &Mount, path: &str| fs::read_to_string(mount.folder.path().join(path)).unwrap();
+        let text = |mount: &Mount, path: &str| fs::read_to_string(mount.dir.path().join(path)).unwrap();
         assert_eq!((text(&mounts[0], "etc/hosts"), text(&mounts[2], "two")), ("f".into(), "b".into()));
         assert_eq!((mounts[3].file.as_deref(), text(&mounts[3], "inside")), (Some("inside"), "d".into()));
-        assert!(
-            mounts[0].folder.path().join("tmp").is_dir() && mounts[0].folder.path().join("srv/app").is_dir()
-        );
-        fs::write(mounts[0].folder.path().join("dev/termination-log"), "the end").unwrap();
+        assert!(mounts[0].dir.path().join("tmp").is_dir() && mounts[0].dir.path().join("srv/app").is_dir());
+        fs::write(mounts[0].dir.path().join("dev/termination-log"), "the end").unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("c")).unwrap(), "the end");
         drop(own);
         assert!(!dir.path().join("own").exists());
@@ -248,10 +246,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_outside_of_the_root_folder() {
+    fn nothing_is_made_outside_of_the_root_directory() {
         let dir = tempfile::tempdir().unwrap();
         let root = Root { read_only: false, working_dir: Some("/srv/../../../outside"), files: &[] };
         let error = ContainerFiles::new(dir.path().join("own")).arrange(vec![], Some(&root)).unwrap_err();
-        assert!(error.starts_with("cannot make the container's root folder"), "{error}");
+        assert!(error.starts_with("cannot make the container's root directory"), "{error}");
     }
 }

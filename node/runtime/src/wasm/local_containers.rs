@@ -11,7 +11,7 @@ use std::{
 use ahash::AHashMap;
 use http::Request;
 use http_body_util::BodyExt as _;
-use naru_gateway::{Answer, Body, LocalServices, Unanswered};
+use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
 use naru_network::{Network, ServesConnections, Traffic};
 use naru_wasi_shim::{Container, NetworkError, RequestEvent, RequestObserver};
 use tokio::net::TcpStream;
@@ -52,7 +52,7 @@ impl LocalServices for LocalContainers {
         endpoint: SocketAddr,
         service: &Arc<Traffic>,
         request: Request<Body>,
-    ) -> Result<Answer, Request<Body>> {
+    ) -> Result<ResponseFuture, Request<Body>> {
         let Some(container) = self.get(endpoint) else { return Err(request) };
         let request = request.map(|body| {
             body.map_err(|error| NetworkError::Other(format!("the request was cut off: {error}")))
@@ -62,7 +62,7 @@ impl LocalServices for LocalContainers {
         Ok(Box::pin(async move {
             match container.handle_observed(request, Some(observer)).await {
                 Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
-                Err(error) => Err(Unanswered {
+                Err(error) => Err(NoResponse {
                     is_refused: matches!(error, NetworkError::Refused(_)),
                     reason: error.to_string(),
                 }),
@@ -93,7 +93,7 @@ pub fn count_for(service: &Arc<Traffic>) -> RequestObserver {
 pub fn count(traffic: &Traffic, event: RequestEvent) {
     match event {
         RequestEvent::Began => traffic.begin(),
-        RequestEvent::Answered { after, is_error } => traffic.answered(after, is_error),
+        RequestEvent::Responded { after, is_error } => traffic.record_response(after, is_error),
         RequestEvent::Ended => traffic.end(),
     }
 }

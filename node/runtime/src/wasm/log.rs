@@ -42,11 +42,11 @@ pub struct LogFile {
     root: PathBuf,
     max_file: u64,
     /// Held while lines are written to the file.
-    state: Mutex<State>,
+    state: Mutex<LogState>,
 }
 
 #[derive(Default)]
-struct State {
+struct LogState {
     file: Option<File>,
     size: u64,
     /// The incomplete last line of each stream.
@@ -109,10 +109,10 @@ impl Waiting {
                 _ => pieces.queue.push_back((stream, bytes.to_vec())),
             }
         }
-        let has_room = !pieces.is_lost;
+        let has_capacity = !pieces.is_lost;
         drop(pieces);
         self.news.notify_one();
-        has_room
+        has_capacity
     }
 
     fn pieces(&self) -> MutexGuard<'_, Pieces> {
@@ -135,7 +135,7 @@ impl LogFile {
 
     fn with_max_file(root: &Path, path: Option<&Path>, max_file: u64) -> io::Result<Self> {
         let size = path.map_or(Ok(0), size)?;
-        let state = State { size, ..State::default() };
+        let state = LogState { size, ..LogState::default() };
         let (path, root) = (path.map(Path::to_owned), root.to_owned());
         Ok(Self { path, root, max_file, state: Mutex::new(state) })
     }
@@ -180,7 +180,7 @@ impl LogFile {
         state.close();
     }
 
-    fn put(&self, state: &mut State, lines: &[u8]) {
+    fn put(&self, state: &mut LogState, lines: &[u8]) {
         if lines.is_empty() {
             return;
         }
@@ -195,7 +195,7 @@ impl LogFile {
         }
     }
 
-    fn try_put(&self, state: &mut State, lines: &[u8]) -> io::Result<()> {
+    fn try_put(&self, state: &mut LogState, lines: &[u8]) -> io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
         if state.size > 0 && state.size + lines.len() as u64 > self.max_file {
             state.close();
@@ -219,7 +219,7 @@ impl LogFile {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -268,7 +268,7 @@ impl Drop for LogFile {
     }
 }
 
-impl State {
+impl LogState {
     fn unfinished(&mut self, stream: LogStream) -> &mut Vec<u8> {
         &mut self.unfinished[usize::from(stream == LogStream::Stderr)]
     }
@@ -388,10 +388,10 @@ mod tests {
         for number in 0..500 {
             log.write(LogStream::Stdout, format!("line {number}\n").as_bytes());
         }
-        let folder = dir.path().join("pod/main");
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 2);
+        let log_dir = dir.path().join("pod/main");
+        assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 2);
         assert!(fs::metadata(path_of(&log)).unwrap().len() <= 1000);
-        let older = lines(&folder.join("0.log.1"));
+        let older = lines(&log_dir.join("0.log.1"));
         let newer = lines(path_of(&log));
         assert_eq!(newer.last().unwrap(), "stdout F line 499");
         assert_eq!(older.len() + newer.len(), 500 - older[0][14..].parse::<usize>().unwrap());

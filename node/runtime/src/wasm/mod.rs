@@ -68,14 +68,14 @@ pub struct Wasm {
     pub local_containers: Arc<LocalContainers>,
     outgoing: Arc<Outgoing>,
     /// The parent of the per-container directories.
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Wasm {
-    pub fn new(engine: Engine, images: ImageStore, network: Network, folder: PathBuf) -> Self {
+    pub fn new(engine: Engine, images: ImageStore, network: Network, dir: PathBuf) -> Self {
         let local_containers = Arc::new(LocalContainers::new(network.clone()));
         let outgoing = Arc::new(Outgoing::new(Arc::clone(&local_containers)));
-        Self { engine, images, network, local_containers, outgoing, folder }
+        Self { engine, images, network, local_containers, outgoing, dir }
     }
 
     /// The network of the sandbox's containers.
@@ -127,7 +127,7 @@ impl Backend for Wasm {
         let working_dir = Some(config.working_dir.clone())
             .filter(|dir| !dir.is_empty())
             .or_else(|| image.working_dir.clone());
-        let mut files = ContainerFiles::new(self.folder.join(id));
+        let mut files = ContainerFiles::new(self.dir.join(id));
         // The root directory of a command. A service has none, as each mount adds to the cost of every request.
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let read_only = security.is_some_and(|security| security.readonly_rootfs);
@@ -166,8 +166,8 @@ impl Backend for Wasm {
     }
 
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64 {
-        let folder = self.folder.join(container_id);
-        let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&folder, &stop).own());
+        let dir = self.dir.join(container_id);
+        let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&dir, &stop).own());
         usage.await.unwrap_or_default()
     }
 
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn reuse_is_asked_for_by_annotation_per_pod_or_per_container() {
+    fn reuse_is_requested_by_annotation_per_pod_or_per_container() {
         let mut sandbox = PodSandboxConfig::default();
         assert_eq!(reuse(&sandbox, "web").unwrap(), Reuse::Never);
         sandbox.annotations.insert(REUSE.to_owned(), "100".to_owned());

@@ -23,7 +23,7 @@ use super::{outgoing::Source, pod_network::PodNet};
 use crate::sandbox::Sandbox;
 
 /// The timeout of a query, after which the next server is tried.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of times that each server is queried: datagrams get lost.
 const ATTEMPTS: usize = 2;
 /// The maximum number of concurrent lookups per container. Each has two sockets.
@@ -33,7 +33,7 @@ const MAX_LOOKUPS: usize = 16;
 pub struct NameServers {
     servers: Vec<IpAddr>,
     /// The pod has `hostNetwork`.
-    is_on_machine: bool,
+    is_on_host: bool,
     lookups: Semaphore,
 }
 
@@ -43,7 +43,7 @@ impl NameServers {
         let servers = Some(sandbox.dns.servers.clone()).filter(|servers| !servers.is_empty())?;
         Some(Self {
             servers,
-            is_on_machine: sandbox.own_address.is_none(),
+            is_on_host: sandbox.own_address.is_none(),
             lookups: Semaphore::new(MAX_LOOKUPS),
         })
     }
@@ -58,7 +58,7 @@ impl NameServers {
         for candidate in pod.dns.candidates(name).into_iter().filter_map(absolute) {
             let [four, six] =
                 [RecordType::A, RecordType::AAAA].map(|kind| Query::query(candidate.clone(), kind));
-            let (four, six) = tokio::join!(self.ask_all(pod, four), self.ask_all(pod, six));
+            let (four, six) = tokio::join!(self.query_all(pod, four), self.query_all(pod, six));
             let found: Vec<_> = four.iter().chain(&six).flatten().copied().collect();
             if !found.is_empty() {
                 return Ok(found);
@@ -72,16 +72,17 @@ impl NameServers {
     ///
     /// # Errors
     /// No server could be reached. One that fails or refuses the query counts as knowing no address.
-    async fn ask_all(&self, pod: &PodNet, query: Query) -> Result<Vec<IpAddr>, String> {
+    async fn query_all(&self, pod: &PodNet, query: Query) -> Result<Vec<IpAddr>, String> {
         let (mut failure, mut is_reached) = (String::new(), false);
         for server in self.servers.iter().cycle().take(ATTEMPTS * self.servers.len()) {
-            let asked = tokio::time::timeout(PATIENCE, ask(pod, (*server, 53).into(), &query)).await;
-            match asked.map_err(io::Error::from).and_then(|answer| answer) {
-                Ok(answer) if is_final(&answer) => {
-                    return Ok(answer.answers.iter().filter_map(address).collect());
+            let pending =
+                tokio::time::timeout(TIMEOUT, query_server(pod, (*server, 53).into(), &query)).await;
+            match pending.map_err(io::Error::from).and_then(|response| response) {
+                Ok(response) if is_final(&response) => {
+                    return Ok(response.answers.iter().filter_map(address).collect());
                 }
                 Ok(_) => is_reached = true,
-                Err(error) => failure = format!("the name server {server} does not answer: {error}"),
+                Err(error) => failure = format!("the name server {server} does not respond: {error}"),
             }
         }
         if is_reached { Ok(Vec::new()) } else { Err(failure) }
@@ -89,35 +90,36 @@ impl NameServers {
 }
 
 /// Sends a query over UDP, and again over TCP if the response is truncated.
-async fn ask(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Message> {
+async fn query_server(pod: &PodNet, server: SocketAddr, query: &Query) -> io::Result<Message> {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
     message.add_query(query.clone());
     let bytes = message.to_vec().map_err(io::Error::other)?;
 
-    let (endpoint, source) = way_to(pod, Protocol::Udp, server).await?;
+    let (endpoint, source) = route_to(pod, Protocol::Udp, server).await?;
     let socket = open(&source, endpoint, std::net::UdpSocket::bind)?;
     socket.set_nonblocking(true)?;
     let socket = UdpSocket::from_std(socket)?;
     socket.connect(endpoint).await?;
-    let answer = Message::from_vec(&exchange_datagrams(&socket, &bytes).await?).map_err(io::Error::other)?;
-    if !answer.metadata.truncation {
-        return Ok(answer);
+    let response =
+        Message::from_vec(&exchange_datagrams(&socket, &bytes).await?).map_err(io::Error::other)?;
+    if !response.metadata.truncation {
+        return Ok(response);
     }
 
-    let (endpoint, source) = way_to(pod, Protocol::Tcp, server).await?;
+    let (endpoint, source) = route_to(pod, Protocol::Tcp, server).await?;
     let socket = open(&source, endpoint, |local| {
         let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.bind(local).map(|()| socket)
     })?;
-    let answer = exchange_framed(&mut socket.connect(endpoint).await?, &bytes).await?;
-    Message::from_vec(&answer).map_err(io::Error::other)
+    let response = exchange_framed(&mut socket.connect(endpoint).await?, &bytes).await?;
+    Message::from_vec(&response).map_err(io::Error::other)
 }
 
 /// The endpoint behind `server`, and the source of the pod's connections to it.
-async fn way_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::Result<(SocketAddr, Source)> {
+async fn route_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::Result<(SocketAddr, Source)> {
     // The host's DNS cache, such as systemd-resolved. Guests reach nothing else on the host's loopback.
-    if server.ip().is_loopback() && pod.name_servers.as_ref().is_some_and(|servers| servers.is_on_machine) {
+    if server.ip().is_loopback() && pod.name_servers.as_ref().is_some_and(|servers| servers.is_on_host) {
         return Ok((server, Source::Node));
     }
     // A cache in a Linux container of the same pod.
@@ -144,8 +146,8 @@ fn open<T>(
 }
 
 /// Whether the response is definitive, so that no other server needs to be queried.
-fn is_final(answer: &Message) -> bool {
-    matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+fn is_final(response: &Message) -> bool {
+    matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
 fn address(record: &Record) -> Option<IpAddr> {

@@ -106,11 +106,11 @@ impl Outgoing {
         }
         *request.version_mut() = if needs_http2(&request) { Version::HTTP_2 } else { Version::HTTP_11 };
         let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let (mut failed, mut refusal) = (Vec::new(), None);
+        let (mut failed, mut last_error) = (Vec::new(), None);
         loop {
             let destination = match self.destination(pod, authority.host(), port, &failed).await {
                 Ok(destination) => destination,
-                Err(error) => return Err(refusal.unwrap_or(error)),
+                Err(error) => return Err(last_error.unwrap_or(error)),
             };
             let endpoint = destination.endpoint;
             // A request without a body can be retried on another endpoint if it was not accepted.
@@ -120,9 +120,9 @@ impl Outgoing {
                 (Err(error @ (NetworkError::Refused(_) | NetworkError::TimedOut(_))), Some(again)) => {
                     tracing::debug!(%endpoint, %error, "an endpoint refuses a request");
                     failed.push(endpoint);
-                    (request, refusal) = (again, Some(error));
+                    (request, last_error) = (again, Some(error));
                 }
-                (answer, _) => return answer,
+                (response, _) => return response,
             }
         }
     }
@@ -135,22 +135,22 @@ impl Outgoing {
         authority: &Authority,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let Destination { endpoint, service, source, api_authorities } = to;
+        let Destination { endpoint, service, source, api_ca_certs } = to;
         let is_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| !is_tls) {
             // The container counts its pod's requests itself.
             return container.handle_observed(request, service.as_ref().map(count_for)).await;
         }
         let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));
-        let answer = if is_tls {
-            let settings = self.tls_settings(api_authorities).map_err(NetworkError::Other)?;
+        let response = if is_tls {
+            let settings = self.tls_settings(api_ca_certs).map_err(NetworkError::Other)?;
             send_tls(settings, authority, endpoint, source, request).await?
         } else {
             self.send_plain(authority, endpoint, source, request).await?
         };
-        let Some(active) = active else { return Ok(answer) };
-        active.answered(answer.status().is_server_error());
-        Ok(answer.map(|body| BodyWith::new(body, active).boxed_unsync()))
+        let Some(active) = active else { return Ok(response) };
+        active.record_response(response.status().is_server_error());
+        Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
     }
 
     async fn send_plain(
@@ -215,9 +215,9 @@ impl Outgoing {
                 return Err(NetworkError::Refused(endpoint.to_string()));
             }
             let source = Source::Namespace(namespace.clone(), (Ipv4Addr::LOCALHOST, port).into());
-            return Ok(Destination { endpoint, service: None, source, api_authorities: None });
+            return Ok(Destination { endpoint, service: None, source, api_ca_certs: None });
         }
-        let mut refusal = None;
+        let mut last_error = None;
         for address in pod.resolve(host).await? {
             match pod.route(SocketAddr::new(address, port), failed).await {
                 Ok((endpoint, _)) if failed.contains(&endpoint) => {}
@@ -226,27 +226,27 @@ impl Outgoing {
                         endpoint,
                         service,
                         source: Source::of(pod, endpoint),
-                        api_authorities: pod.network.api_authorities(address),
+                        api_ca_certs: pod.network.api_ca_certs(address),
                     });
                 }
-                Err(error) => _ = refusal.get_or_insert(error),
+                Err(error) => _ = last_error.get_or_insert(error),
             }
         }
-        Err(refusal.unwrap_or_else(|| NetworkError::NoSuchName(host.to_owned())))
+        Err(last_error.unwrap_or_else(|| NetworkError::NoSuchName(host.to_owned())))
     }
 
-    fn tls_settings(&self, api_authorities: Option<Arc<Vec<Vec<u8>>>>) -> Result<ClientConfig, String> {
-        let Some(authorities) = api_authorities else {
+    fn tls_settings(&self, api_ca_certs: Option<Arc<Vec<Vec<u8>>>>) -> Result<ClientConfig, String> {
+        let Some(ca_certs) = api_ca_certs else {
             return self.public_tls.get_or_init(public_tls).clone();
         };
         let mut known = self.api_tls.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, settings)) = known.as_ref().filter(|(trusted, _)| *trusted == authorities) {
+        if let Some((_, settings)) = known.as_ref().filter(|(trusted, _)| *trusted == ca_certs) {
             return Ok(settings.clone());
         }
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.iter().map(|der| der.as_slice().into()));
+        roots.add_parsable_certificates(ca_certs.iter().map(|der| der.as_slice().into()));
         let settings = tls()?.with_root_certificates(roots).with_no_client_auth();
-        *known = Some((authorities, settings.clone()));
+        *known = Some((ca_certs, settings.clone()));
         Ok(settings)
     }
 }
@@ -259,7 +259,7 @@ struct Destination {
     source: Source,
     /// The CAs for the certificate of the cluster's API. `None` for other destinations, which use the host's trusted
     /// CAs.
-    api_authorities: Option<Arc<Vec<Vec<u8>>>>,
+    api_ca_certs: Option<Arc<Vec<Vec<u8>>>>,
 }
 
 /// The source of a connection.
@@ -409,7 +409,7 @@ fn finish(
 ) -> Result<Response<HttpBody>, NetworkError> {
     match result {
         Ok(response) => Ok(response.map(|body| {
-            body.map_err(|error| NetworkError::Other(format!("the answer was cut off: {error}")))
+            body.map_err(|error| NetworkError::Other(format!("the response was cut off: {error}")))
                 .boxed_unsync()
         })),
         Err(error) => Err(failure(endpoint, &error)),
@@ -482,7 +482,7 @@ fn tls() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, S
 /// TLS settings with the host's trusted CAs, which are read once.
 fn public_tls() -> Result<ClientConfig, String> {
     use hyper_rustls::ConfigBuilderExt;
-    let builder = tls()?.with_native_roots().map_err(|error| format!("no trusted authorities: {error}"))?;
+    let builder = tls()?.with_native_roots().map_err(|error| format!("no trusted CAs: {error}"))?;
     Ok(builder.with_no_client_auth())
 }
 

@@ -16,7 +16,7 @@ use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, Reque
 use super::{local_containers::count, name_servers::NameServers, outgoing::Outgoing};
 
 /// How long replies to a datagram are allowed, as in Linux' connection tracking.
-const ANSWER_TIME: Duration = Duration::from_mins(2);
+const RESPONSE_WINDOW: Duration = Duration::from_mins(2);
 /// The number of senders that a container's programs may reply to at a time, if its policies forbid other datagrams to
 /// them.
 const MAX_SENDERS: usize = 4096;
@@ -69,13 +69,13 @@ impl PodNet {
     /// dropped packet.
     fn check(&self, protocol: Protocol, endpoint: SocketAddr) -> Result<SocketAddr, NetworkError> {
         let is_allowed = self.network.may_connect(self.address, protocol, endpoint)
-            || protocol == Protocol::Udp && self.is_answer(endpoint);
+            || protocol == Protocol::Udp && self.is_response(endpoint);
         if is_allowed { Ok(endpoint) } else { Err(NetworkError::Denied(endpoint)) }
     }
 
-    fn is_answer(&self, to: SocketAddr) -> bool {
+    fn is_response(&self, to: SocketAddr) -> bool {
         let senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
-        senders.get(&to).is_some_and(|sent| sent.elapsed() < ANSWER_TIME)
+        senders.get(&to).is_some_and(|sent| sent.elapsed() < RESPONSE_WINDOW)
     }
 
     /// An endpoint that NetworkPolicies allow.
@@ -86,16 +86,16 @@ impl PodNet {
         address: SocketAddr,
         failed: &[SocketAddr],
     ) -> Result<SocketAddr, NetworkError> {
-        let (mut failed, mut refusal) = (failed.to_vec(), None);
+        let (mut failed, mut last_error) = (failed.to_vec(), None);
         for _ in 0..MAX_TRIES {
             let Some(endpoint) = self.network.choose(frontend, self.address, &failed).await else { break };
             match self.check(protocol, endpoint) {
                 Ok(endpoint) => return Ok(endpoint),
-                Err(error) => refusal = Some(error),
+                Err(error) => last_error = Some(error),
             }
             failed.push(endpoint);
         }
-        Err(refusal.unwrap_or_else(|| NetworkError::Refused(format!("{address} has no ready endpoint"))))
+        Err(last_error.unwrap_or_else(|| NetworkError::Refused(format!("{address} has no ready endpoint"))))
     }
 }
 
@@ -149,13 +149,13 @@ impl PodNetwork for PodNet {
         self.outgoing.send(self, request).await
     }
 
-    fn note_sender(&self, sender: SocketAddr) {
+    fn record_sender(&self, sender: SocketAddr) {
         if !self.network.has_policies() {
             return;
         }
         let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
         if senders.len() >= MAX_SENDERS && !senders.contains_key(&sender) {
-            senders.retain(|_, sent| sent.elapsed() < ANSWER_TIME);
+            senders.retain(|_, sent| sent.elapsed() < RESPONSE_WINDOW);
         }
         if senders.len() < MAX_SENDERS || senders.contains_key(&sender) {
             senders.insert(sender, Instant::now());

@@ -17,8 +17,8 @@ use crate::{
 pub fn exec(container: &Container, request: ExecRequest) -> Result<Session, PodError> {
     let exec = container.exec(request.command, request.stdin).map_err(|error| match error {
         ExecError::NoProgram => PodError::Invalid(error.to_string()),
-        ExecError::Ended => PodError::Ended(error.to_string()),
-        ExecError::NoRoom => PodError::NoRoom(error.to_string()),
+        ExecError::Exited => PodError::Exited(error.to_string()),
+        ExecError::NoCapacity => PodError::NoCapacity(error.to_string()),
     })?;
     let Exec { container, stdin, stdout, stderr } = exec;
     let program = Program { container, stdout, stderr, last: None };

@@ -34,7 +34,7 @@ use super::{
 use crate::{
     Cgroups, ExitStatus, Stdin, TerminalSize,
     container::Record,
-    folder,
+    dir,
     oci_runtime::{OciRuntime, last_error, timespec},
     protocol::{self, Reply, Request},
     system::unmount,
@@ -42,7 +42,7 @@ use crate::{
 
 /// How long a client may leave the container's output unread before it is disconnected. Until then, the container
 /// blocks.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connected client may take to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often children are reaped. Orphans of a container in the host's PID namespace become our children without
@@ -68,8 +68,8 @@ pub(crate) struct Settings {
 }
 
 pub(super) fn run(settings: Settings) -> ExitCode {
-    if let Err(error) = folder::take_over(here()) {
-        return report(&Reply::Failed(format!("cannot write to the container's folder: {error}")));
+    if let Err(error) = dir::take_over(here()) {
+        return report(&Reply::Failed(format!("cannot write to the container's directory: {error}")));
     }
     match Monitor::create(settings) {
         Ok(monitor) => {
@@ -233,11 +233,10 @@ impl Monitor {
         let process = pidfd_open(pid, PidfdFlags::empty())
             .map_err(io::Error::from)
             .map_err(failed("watch the container"))?;
-        let listener = UnixListener::bind(folder::SOCKET).map_err(failed("make the monitor's socket"))?;
+        let listener = UnixListener::bind(dir::SOCKET).map_err(failed("make the monitor's socket"))?;
         let record =
             Record { pid: pid.as_raw_nonzero().get(), created_at: SystemTime::now(), started_at: None };
-        folder::write_json(here(), folder::STATUS, &record)
-            .map_err(failed("write the container's status"))?;
+        dir::write_json(here(), dir::STATUS, &record).map_err(failed("write the container's status"))?;
         Ok(Self {
             settings,
             record,
@@ -337,7 +336,7 @@ impl Monitor {
         let slow = self
             .sinks()
             .filter(|(_, sink)| !sink.pending.is_empty())
-            .map(|(_, sink)| sink.waits_since + PATIENCE);
+            .map(|(_, sink)| sink.waits_since + TIMEOUT);
         let calls = self.sessions.values().filter_map(|session| match session {
             Session::Call(call) => Some(call.deadline),
             _ => None,
@@ -352,12 +351,12 @@ impl Monitor {
             match session {
                 Session::Attached(attached) => {
                     for output in &mut attached.outputs {
-                        output.take_if(|sink| !sink.pending.is_empty() && now >= sink.waits_since + PATIENCE);
+                        output.take_if(|sink| !sink.pending.is_empty() && now >= sink.waits_since + TIMEOUT);
                     }
                 }
                 Session::Call(call) if now >= call.deadline => {
                     let _ = kill_process(call.pid, Signal::KILL);
-                    call.deadline = now + PATIENCE;
+                    call.deadline = now + TIMEOUT;
                 }
                 _ => (),
             }
@@ -375,7 +374,7 @@ impl Monitor {
             Ready::Child => (), // See `reap`.
             Ready::User => {
                 if let Ok((user, _)) = self.listener.accept() {
-                    self.answer(user);
+                    self.serve_client(user);
                 }
             }
             Ready::Output(index) => {
@@ -471,7 +470,7 @@ impl Monitor {
         }
     }
 
-    fn answer(&mut self, user: UnixStream) {
+    fn serve_client(&mut self, user: UnixStream) {
         let _ = user.set_read_timeout(Some(REQUEST_TIMEOUT));
         let Ok((request, files)) = protocol::receive::<Request>(&user) else { return };
         let mut files = files.into_iter().map(File::from);
@@ -549,7 +548,7 @@ impl Monitor {
         }
     }
 
-    /// Starts the OCI runtime without waiting for it. The result is handled in `call_ended`.
+    /// Starts the OCI runtime without waiting for it. The result is handled in `call_exited`.
     fn call(
         &self,
         mut command: Command,
@@ -588,7 +587,7 @@ impl Monitor {
             };
             let id = self.sessions.iter().find(|(_, session)| is_it(session)).map(|(id, _)| *id);
             match id.and_then(|id| self.sessions.remove(&id)) {
-                Some(Session::Call(call)) => self.call_ended(call, status),
+                Some(Session::Call(call)) => self.call_exited(call, status),
                 Some(Session::Exec(exec)) => reply(&exec.user, &Reply::Exited(exit_status(status, false))),
                 _ => self.strangers.push((pid, status)),
             }
@@ -599,7 +598,7 @@ impl Monitor {
         }
     }
 
-    fn call_ended(&mut self, call: Call, status: WaitStatus) {
+    fn call_exited(&mut self, call: Call, status: WaitStatus) {
         let message = last_error(&call.log);
         let _ = fs::remove_file(&call.log);
         if status.exit_status() != Some(0) {
@@ -611,7 +610,7 @@ impl Monitor {
         }
         let Some(name) = call.exec else {
             self.record.started_at = Some(SystemTime::now());
-            let written = folder::write_json(here(), folder::STATUS, &self.record);
+            let written = dir::write_json(here(), dir::STATUS, &self.record);
             let written = written.map_err(|error| format!("cannot write the container's status: {error}"));
             return reply(&call.user, &written.map_or_else(Reply::Failed, |()| Reply::Done));
         };
@@ -653,13 +652,13 @@ impl Monitor {
             self.log.finish(stream, SystemTime::now());
         }
         self.log.close();
-        let _ = folder::write_json(here(), folder::EXIT, &exit);
-        let _ = fs::remove_file(folder::SOCKET);
+        let _ = dir::write_json(here(), dir::EXIT, &exit);
+        let _ = fs::remove_file(dir::SOCKET);
         let mut attached = Vec::new();
         for session in std::mem::take(&mut self.sessions).into_values() {
             match session {
                 Session::Wait(user) => reply(&user, &Reply::Exited(exit)),
-                Session::Call(call) => reply(&call.user, &Reply::Failed("the container has ended".into())),
+                Session::Call(call) => reply(&call.user, &Reply::Failed("the container has exited".into())),
                 Session::Exec(exec) => reply(&exec.user, &Reply::Exited(exit)),
                 Session::Attached(session) => attached.extend(session.outputs.into_iter().flatten()),
             }
@@ -667,8 +666,8 @@ impl Monitor {
         if !self.settings.shares_pids {
             self.delete();
         }
-        let _ = unmount(Path::new(folder::ROOTFS));
-        folder::release();
+        let _ = unmount(Path::new(dir::ROOTFS));
+        dir::release();
         attached.into_iter().for_each(Sink::drain);
     }
 
@@ -709,7 +708,7 @@ impl Sink {
     /// Sends a client the remaining output, with the usual timeout.
     fn drain(mut self) {
         while !self.pending.is_empty() {
-            let ready = poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(&timespec(PATIENCE)));
+            let ready = poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(&timespec(TIMEOUT)));
             if matches!(ready, Ok(0)) || !self.flush() {
                 return;
             }

@@ -30,11 +30,11 @@ pub(super) fn run() -> ExitCode {
 
 /// Returns only if it fails.
 fn isolate() -> Result<io::Error, Error> {
-    let names = |folder: &str| -> io::Result<Vec<_>> {
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    let names = |dir: &str| -> io::Result<Vec<_>> {
+        fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     };
     if names("/proc/self/task").tried(|| "count its threads".into())?.len() > 1 {
-        return Err(Error::Invalid("another thread of it would keep the root of this machine".into()));
+        return Err(Error::Invalid("another thread of it would keep the root of this host".into()));
     }
     let files = names("/proc/self/fd").tried(|| "list its open files".into())?;
     let files: Vec<_> = files.iter().filter_map(|name| name.parse().ok()).collect();

@@ -123,8 +123,8 @@ mod tests {
     use super::*;
 
     fn check(writes: &[&str], expected: &[(&str, usize)]) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
         let mut log = Log::open(Some(path.clone()), None).unwrap();
         let now = SystemTime::UNIX_EPOCH + Duration::from_nanos(1_767_225_600_000_000_001);
         for text in writes {

@@ -11,7 +11,7 @@ use std::{io::Write, path::Path, process::ExitCode};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{folder, namespaces, protocol::Reply};
+use crate::{dir, namespaces, protocol::Reply};
 
 /// A monitor's job, as stored in its directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(crate) use container::Settings as ContainerSettings;
 pub fn run(dir: &Path) -> ExitCode {
     // A signal to the terminal or process group of the creator must not reach the container.
     let _ = rustix::process::setsid();
-    let role = std::env::set_current_dir(dir).and_then(|()| folder::read_json(Path::new("."), folder::ROLE));
+    let role = std::env::set_current_dir(dir).and_then(|()| dir::read_json(Path::new("."), dir::ROLE));
     match role {
         Ok(Some(Role::Container(settings))) => container::run(settings),
         Ok(Some(Role::Namespaces(order))) => match namespaces::make(&order) {
@@ -37,7 +37,7 @@ pub fn run(dir: &Path) -> ExitCode {
             Err(error) => report(&Reply::Failed(error.to_reason())),
         },
         Ok(Some(Role::Init)) => init::run(),
-        Ok(None) => report(&Reply::Failed(format!("{} is not the folder of a container", dir.display()))),
+        Ok(None) => report(&Reply::Failed(format!("{} is not the directory of a container", dir.display()))),
         Err(error) => report(&Reply::Failed(format!("cannot read what to do in {}: {error}", dir.display()))),
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::world::{World, eventually, processes_with, script_in, settings};
-use naru_linux_containers::{Container, Containers, Error, ExecSpec, State, Stdin};
+use naru_linux_containers::{Container, ContainerState, Containers, Error, ExecSpec, Stdin};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 
@@ -60,8 +60,12 @@ async fn a_creator_can_be_killed_at_any_moment() {
         for container in containers.adopt().await.unwrap().0 {
             let status = container.status().await.unwrap();
             match status.state {
-                State::Created | State::Running => assert!(container.stop(Duration::ZERO).await.is_ok()),
-                State::Exited(exit) => panic!("{} ended after {moment} ms: {exit:?}", container.id()),
+                ContainerState::Created | ContainerState::Running => {
+                    assert!(container.stop(Duration::ZERO).await.is_ok())
+                }
+                ContainerState::Exited(exit) => {
+                    panic!("{} ended after {moment} ms: {exit:?}", container.id())
+                }
             }
         }
         World { containers, dir }.close().await;
@@ -84,11 +88,11 @@ async fn containers_survive_their_creator() {
     // One container exits while its creator is gone, and one loses its monitor.
     fs::write(dir.join("state/containers/ended/rootfs/end"), "").unwrap();
     eventually("an exit code", || dir.join("state/containers/ended/exit.json").exists()).await;
-    let lost_folder = dir.join("state/containers/lost").to_string_lossy().into_owned();
-    let monitor = processes_with(&lost_folder);
+    let lost_dir = dir.join("state/containers/lost").to_string_lossy().into_owned();
+    let monitor = processes_with(&lost_dir);
     assert_eq!(monitor.len(), 1);
     send(monitor[0], Signal::KILL);
-    eventually("the monitor's end", || processes_with(&lost_folder).is_empty()).await;
+    eventually("the monitor's exit", || processes_with(&lost_dir).is_empty()).await;
     // A container that was half made.
     fs::create_dir_all(dir.join("state/containers/half/rootfs")).unwrap();
 
@@ -100,14 +104,14 @@ async fn containers_survive_their_creator() {
     let [ended, idle, lost, running] = &found[..] else { unreachable!() };
 
     assert_eq!(ended.wait().await.unwrap().code, 5);
-    assert_eq!(idle.status().await.unwrap().state, State::Created);
+    assert_eq!(idle.status().await.unwrap().state, ContainerState::Created);
     idle.start().await.unwrap();
     assert_eq!(idle.wait().await.unwrap().code, 6);
     let exit = lost.wait().await.unwrap();
     assert_eq!((exit.is_lost, exit.code, exit.signal), (true, 137, Some(9)));
     assert!(processes_with(&format!("sleep\u{0}{}", seconds_of(&dir))).is_empty());
 
-    assert_eq!(running.status().await.unwrap().state, State::Running);
+    assert_eq!(running.status().await.unwrap().state, ContainerState::Running);
     let world = World { containers, dir };
     let mut stdin = running.attach(true, false, false).await.unwrap().stdin.unwrap();
     stdin.write_all(b"still here\n").await.unwrap();
@@ -119,17 +123,17 @@ async fn containers_survive_their_creator() {
 }
 
 #[tokio::test]
-async fn a_signal_finds_a_container_ended_before_its_monitor_does() {
+async fn a_signal_finds_a_container_exited_before_its_monitor_does() {
     let Some(world) = World::open().await else { return };
     let (container, process, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::STOP);
     send(process, Signal::KILL);
     let is_zombie = || fs::read_to_string(format!("/proc/{process}/stat")).unwrap().contains(") Z ");
-    eventually("the container's end", is_zombie).await;
+    eventually("the container's exit", is_zombie).await;
 
-    let answer = container.signal("TERM").await;
+    let response = container.signal("TERM").await;
     send(monitor, Signal::CONT);
-    assert!(matches!(answer, Err(Error::NotRunning(_))), "{answer:?}");
+    assert!(matches!(response, Err(Error::NotRunning(_))), "{response:?}");
     assert!(!container.wait().await.unwrap().is_lost);
     world.close().await;
 }

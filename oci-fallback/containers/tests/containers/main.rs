@@ -6,7 +6,7 @@ mod world;
 use std::{fs, os::unix::fs::PermissionsExt, process::Command, time::Duration};
 
 use naru_linux_containers::{
-    Error, ExecSpec, Mount, Namespace, NamespacesSpec, Resources, RootFs, Seccomp, State, Stdin,
+    ContainerState, Error, ExecSpec, Mount, Namespace, NamespacesSpec, Resources, RootFs, Seccomp, Stdin,
     TerminalSize, User,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,18 +17,18 @@ use world::{World, eventually, processes_with};
 const LIMIT: usize = 1 << 16;
 
 #[tokio::test]
-async fn a_container_ends_with_its_code_and_its_log() {
+async fn a_container_exits_with_its_code_and_its_log() {
     let Some(world) = World::open().await else { return };
     let container = world
         .containers
         .create(world.script("one", "echo out; echo err >&2; printf half; exit 7"))
         .await
         .unwrap();
-    assert_eq!(container.status().await.unwrap().state, State::Created);
+    assert_eq!(container.status().await.unwrap().state, ContainerState::Created);
     container.start().await.unwrap();
     let exit = container.wait().await.unwrap();
     assert_eq!((exit.code, exit.signal, exit.is_oom_killed, exit.is_lost), (7, None, false, false));
-    assert_eq!(container.status().await.unwrap().state, State::Exited(exit));
+    assert_eq!(container.status().await.unwrap().state, ContainerState::Exited(exit));
     assert_eq!(container.wait().await.unwrap(), exit);
     let log = world.log("one");
     for line in ["stdout F out\n", "stderr F err\n", "stdout P half\n"] {
@@ -87,7 +87,7 @@ async fn processes_run_beside_the_first_one() {
     let process = container.exec(ExecSpec::new(["sleep", "4242"])).await.unwrap();
     eventually("the process", || processes_with("sleep\u{0}4242").len() == 1).await;
     drop(process);
-    eventually("the end of the process", || processes_with("sleep\u{0}4242").is_empty()).await;
+    eventually("the exit of the process", || processes_with("sleep\u{0}4242").is_empty()).await;
 
     // Background children of an exec process do not delay its output.
     let output = container
@@ -158,7 +158,7 @@ async fn input_ends_with_the_first_user_who_attached() {
 }
 
 #[tokio::test]
-async fn too_much_memory_is_told_from_other_ends() {
+async fn too_much_memory_is_told_from_other_exits() {
     let Some(world) = World::open().await else { return };
     let mut spec = world.script("one", "tail /dev/zero");
     spec.resources.memory_limit = Some(16 << 20);
@@ -170,7 +170,7 @@ async fn too_much_memory_is_told_from_other_ends() {
 }
 
 #[tokio::test]
-async fn stopping_asks_first_and_kills_then() {
+async fn stopping_signals_first_and_kills_then() {
     let Some(world) = World::open().await else { return };
     let deaf =
         world.run(world.script("deaf", "trap '' TERM; echo ready; while true; do sleep 1; done")).await;
@@ -325,7 +325,7 @@ async fn containers_share_namespaces_without_one_another() {
 }
 
 #[tokio::test]
-async fn the_first_process_of_shared_pids_shows_nothing_of_the_machine() {
+async fn the_first_process_of_shared_pids_shows_nothing_of_the_host() {
     let Some(world) = World::open().await else { return };
     let spec = NamespacesSpec { name: "pod".into(), pid: true, ..NamespacesSpec::default() };
     let namespaces = world.containers.create_namespaces(spec).await.unwrap();
@@ -349,12 +349,12 @@ async fn the_first_process_of_shared_pids_shows_nothing_of_the_machine() {
     let is_alive = || fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
     assert!(is_alive());
     namespaces.remove().await.unwrap();
-    eventually("the end of the first process", || !is_alive()).await;
+    eventually("the exit of the first process", || !is_alive()).await;
     world.close().await;
 }
 
 #[tokio::test]
-async fn folders_are_measured_and_removed_however_deep_a_container_nests_them() {
+async fn directories_are_measured_and_removed_however_deep_a_container_nests_them() {
     let Some(world) = World::open().await else { return };
     // Directories nested too deeply for any path, and for recursion on a thread's stack.
     let script = "path=$(yes d | head -n 1900 | tr '\\n' /); mkdir top
@@ -418,8 +418,8 @@ async fn a_user_who_does_not_read_holds_a_container_up_only_for_a_while() {
 async fn crun_does_the_same() {
     // crun rejects hybrid cgroups, so the v2 hierarchy is hidden from it.
     let script = "#!/bin/sh\nexec unshare -m sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec crun \"$@\"' crun \"$@\"\n";
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("crun");
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("crun");
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     let Some(world) = World::open_with(|settings| settings.oci_runtime = Some(program)).await else { return };
@@ -438,7 +438,7 @@ async fn crun_does_the_same() {
     let error = world.containers.create(spec).await.unwrap_err().to_string();
     assert!(error.contains("missing"), "{error}");
     let mut spec = world.script("three", "");
-    spec.rootfs = RootFs::Folder(world.dir.join("base"));
+    spec.rootfs = RootFs::Dir(world.dir.join("base"));
     assert_eq!(world.run(spec).await.stop(Duration::from_secs(20)).await.unwrap().code, 0);
     world.close().await;
 }

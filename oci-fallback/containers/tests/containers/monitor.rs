@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     match std::env::args_os().next_back() {
-        Some(folder) => naru_linux_containers::monitor::run(folder.as_ref()),
+        Some(dir) => naru_linux_containers::monitor::run(dir.as_ref()),
         None => ExitCode::FAILURE,
     }
 }

@@ -81,15 +81,15 @@ impl World {
         let dir = self.dir.to_str().unwrap();
         eventually("no process of a container", || processes_with(dir).is_empty()).await;
         assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(dir), "a mount is left");
-        for folder in ["containers", "namespaces"] {
-            assert_eq!(fs::read_dir(self.dir.join("state").join(folder)).unwrap().count(), 0, "{folder}");
+        for subdir in ["containers", "namespaces"] {
+            assert_eq!(fs::read_dir(self.dir.join("state").join(subdir)).unwrap().count(), 0, "{subdir}");
         }
         let cgroup = cgroup(&self.dir);
         for hierarchy in ["memory", "pids", "unified", "."] {
             let path = Path::new("/sys/fs/cgroup").join(hierarchy).join(cgroup.strip_prefix("/").unwrap());
-            let folders =
+            let dirs =
                 fs::read_dir(path).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
-            assert_eq!(folders.count(), 0, "a cgroup is left in {hierarchy}");
+            assert_eq!(dirs.count(), 0, "a cgroup is left in {hierarchy}");
         }
         Cgroups::find().unwrap().cgroup(&cgroup).remove().unwrap();
         fs::remove_dir_all(&self.dir).unwrap();

@@ -10,17 +10,17 @@ use std::{
 use super::Index;
 use crate::{
     Image, PullError,
-    record::{Folders, Record},
+    record::{Record, StoreDirs},
 };
 
 /// Saves an entry whose names changed. If it has none left and no lease, removes the image.
-pub(super) fn save_or_remove(folders: &Folders, index: &mut Index, digest: &str) -> Result<(), PullError> {
+pub(super) fn save_or_remove(dirs: &StoreDirs, index: &mut Index, digest: &str) -> Result<(), PullError> {
     let Some(record) = index.records.get(digest) else { return Ok(()) };
     if !record.names.is_empty() || index.leased.contains_key(digest) {
-        record.write(folders)?;
+        record.write(dirs)?;
         return Ok(());
     }
-    remove_file(&folders.record(digest))?;
+    remove_file(&dirs.record(digest))?;
     let Some(record) = index.records.remove(digest) else { return Ok(()) };
     index.used.remove(digest);
     let needed = index.needed();
@@ -29,17 +29,17 @@ pub(super) fn save_or_remove(folders: &Folders, index: &mut Index, digest: &str)
     let layers: Vec<_> = record.diff_ids().filter(|layer| !needed.contains(layer)).collect();
     for file in files {
         index.verified.remove(file);
-        remove_file(&folders.blob(file))?;
+        remove_file(&dirs.blob(file))?;
     }
     for layer in layers {
-        discard(&folders.layer(layer), folders, &mut index.trash)?;
+        discard(&dirs.layer(layer), dirs, &mut index.trash)?;
     }
     Ok(())
 }
 
 /// Removes images that lost their names while a container used them, and are now unused.
 pub(super) fn remove_nameless(
-    folders: &Folders,
+    dirs: &StoreDirs,
     index: &mut Index,
     kept: &HashSet<String>,
 ) -> Result<(), PullError> {
@@ -48,26 +48,26 @@ pub(super) fn remove_nameless(
     digests
         .iter()
         .filter(|digest| !kept.contains(*digest))
-        .try_for_each(|digest| save_or_remove(folders, index, digest))
+        .try_for_each(|digest| save_or_remove(dirs, index, digest))
 }
 
 /// Removes files and layers that no image needs. An interrupted import, pull or removal leaves them behind.
-pub(super) fn remove_orphans(folders: &Folders, index: &mut Index) -> Result<(), PullError> {
+pub(super) fn remove_orphans(dirs: &StoreDirs, index: &mut Index) -> Result<(), PullError> {
     let needed = index.needed();
     let mut trash = Vec::new();
-    for path in unneeded(&folders.blobs, &needed)? {
+    for path in unneeded(&dirs.blobs, &needed)? {
         remove_file(&path)?;
     }
-    for path in unneeded(&folders.layers, &needed)? {
-        discard(&path, folders, &mut trash)?;
+    for path in unneeded(&dirs.layers, &needed)? {
+        discard(&path, dirs, &mut trash)?;
     }
     index.trash.extend(trash);
     Ok(())
 }
 
 /// Removes interrupted downloads that no pull is resuming.
-pub(super) fn remove_partials(index: &mut Index, folders: &Folders) -> Result<(), PullError> {
-    for path in unneeded(&folders.partials, &index.leased.keys().map(String::as_str).collect())? {
+pub(super) fn remove_partials(index: &mut Index, dirs: &StoreDirs) -> Result<(), PullError> {
+    for path in unneeded(&dirs.partials, &index.leased.keys().map(String::as_str).collect())? {
         remove_file(&path)?;
     }
     Ok(())
@@ -76,7 +76,7 @@ pub(super) fn remove_partials(index: &mut Index, folders: &Folders) -> Result<()
 /// Removes the least recently used image, unless it is in use.
 pub(super) fn remove_oldest(
     index: &mut Index,
-    folders: &Folders,
+    dirs: &StoreDirs,
     kept: &HashSet<String>,
     least_age: Duration,
 ) -> Result<Option<Image>, PullError> {
@@ -90,16 +90,16 @@ pub(super) fn remove_oldest(
         record.sequence.max(index.used.get(&record.digest).map_or(0, |last_use| last_use.order))
     };
     let Some(record) = index.records.values().filter(is_free).min_by_key(last_use) else { return Ok(None) };
-    let (digest, image) = (record.digest.clone(), record.image(folders));
+    let (digest, image) = (record.digest.clone(), record.image(dirs));
     index.set_names(&digest, Vec::new());
-    save_or_remove(folders, index, &digest)?;
+    save_or_remove(dirs, index, &digest)?;
     Ok(Some(image))
 }
 
 /// The entries of a directory that aren't `needed`. Names are digests without `sha256:`, and may have an extension.
-fn unneeded(folder: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBuf>> {
+fn unneeded(dir: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let digest = format!("sha256:{}", path.file_stem().unwrap_or_default().to_string_lossy());
         if !needed.contains(digest.as_str()) {
@@ -110,8 +110,8 @@ fn unneeded(folder: &Path, needed: &HashSet<&str>) -> std::io::Result<Vec<PathBu
 }
 
 /// Moves an unpacked layer away, so that it can be deleted later.
-fn discard(layer: &Path, folders: &Folders, trash: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    let temporary = folders.temporary();
+fn discard(layer: &Path, dirs: &StoreDirs, trash: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    let temporary = dirs.temporary();
     match fs::rename(layer, &temporary) {
         Ok(()) => trash.push(temporary),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

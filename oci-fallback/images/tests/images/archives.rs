@@ -16,8 +16,8 @@ fn layers() -> [Vec<u8>; 2] {
 fn check(store: &ImageStore, image: &Image, names: &[&str]) {
     assert_eq!(image.names, names);
     assert_eq!((linux(image).layers.len(), image.cmd.as_slice()), (2, ["sh".to_owned()].as_slice()));
-    for (folder, layer) in linux(image).layers.iter().zip(layers()) {
-        assert_eq!(format!("sha256:{}", folder.file_name().unwrap().display()), digest(&layer));
+    for (dir, layer) in linux(image).layers.iter().zip(layers()) {
+        assert_eq!(format!("sha256:{}", dir.file_name().unwrap().display()), digest(&layer));
     }
     if is_able_to_unpack(store) {
         assert_eq!(fs::read(linux(image).layers[1].join("b")).unwrap(), b"2");

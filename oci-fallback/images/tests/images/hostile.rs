@@ -30,15 +30,15 @@ fn check(items: impl FnOnce(&str) -> Vec<Item>, expected: &str) {
     }
     let error = result.map(|image| image.digest).unwrap_err().to_string();
     assert!(error.contains(expected), "{error}");
-    for folder in ["layers", "tmp", "images", "blobs/sha256"] {
-        assert_eq!(entries(&dir.path().join("store").join(folder)), 0, "something is left in {folder}");
+    for directory in ["layers", "tmp", "images", "blobs/sha256"] {
+        assert_eq!(entries(&dir.path().join("store").join(directory)), 0, "something is left in {directory}");
     }
 }
 
 #[test]
 fn paths_lead_nowhere_but_into_the_layer() {
     check(|_| vec![file("../../../outside/pwned", b"x")], "leads out of the layer");
-    check(|_| vec![folder("a/../../..")], "leads out of the layer");
+    check(|_| vec![directory("a/../../..")], "leads out of the layer");
     check(|outside| vec![file(&format!("{outside}/secret"), b"x")], "");
     check(|_| vec![file(".wh...", b"")], "removes no file");
     check(|_| vec![file("a/.wh..", b"")], "removes no file");
@@ -52,7 +52,7 @@ fn links_are_followed_inside_the_layer_at_most() {
     check(|_| vec![symlink("a", "/"), symlink("b", "a/.."), file("b/secret", b"x")], "");
     // A file replaces a link of the same name.
     check(|outside| vec![symlink("out", &format!("{outside}/secret")), file("out", b"x")], "");
-    check(|outside| vec![symlink("out", outside), folder("out"), file("out/pwned", b"x")], "");
+    check(|outside| vec![symlink("out", outside), directory("out"), file("out/pwned", b"x")], "");
     check(|_| vec![symlink("loop", "loop"), file("loop/x", b"x")], "loop/x");
 }
 
@@ -75,7 +75,7 @@ fn hard_links_stay_in_the_layer() {
 fn layers_cannot_borrow_files_of_others() {
     let redirect = |_: &str| {
         let attribute = "SCHILY.xattr.trusted.overlay.redirect";
-        vec![folder("etc").attribute(attribute, b"/root")]
+        vec![directory("etc").attribute(attribute, b"/root")]
     };
     check(redirect, "");
     let dir = tempfile::tempdir().unwrap();
@@ -91,7 +91,7 @@ fn layers_cannot_borrow_files_of_others() {
 fn what_unpacks_to_too_much_ends_at_a_limit() {
     let zeros = |count: usize| vec![0; count];
     check(|_| vec![file("bomb", &zeros(65 << 20))], "more than 67108864 bytes");
-    check(|_| (0..=1000).map(|number| folder(&number.to_string())).collect(), "more than 1000 entries");
+    check(|_| (0..=1000).map(|number| directory(&number.to_string())).collect(), "more than 1000 entries");
     check(|_| vec![file("x", b"").attribute("SCHILY.xattr.user.a", &zeros(2 << 20))], "header has more than");
     // A file of a terabyte that needs no byte in the archive.
     let sparse = |_: &str| {
@@ -107,12 +107,12 @@ fn what_unpacks_to_too_much_ends_at_a_limit() {
 
 /// Each step costs time, so these are limits for the time that a layer takes.
 #[test]
-fn deep_folders_and_long_links_end_at_a_limit() {
+fn deep_directories_and_long_links_end_at_a_limit() {
     let deep =
         |top: usize| file("x", b"").attribute("path", format!("{top}/{}x", "a/".repeat(300)).as_bytes());
     // The steps for new directories are linear in their number, not quadratic.
     check(|_| (0..3).map(deep).collect(), "");
-    check(|_| (0..4).map(deep).collect(), "more than 1000 folders");
+    check(|_| (0..4).map(deep).collect(), "more than 1000 directories");
     let again = |_: &str| {
         let below =
             |name: usize| file("x", b"").attribute("path", format!("{}{name}", "a/".repeat(900)).as_bytes());

@@ -25,7 +25,8 @@ fn a_layer_has_all_that_an_archive_can_say() {
         })
     };
     let archive = tar_of(&[
-        folder("srv").with(|header| (header.set_mode(0o2750), header.set_gid(33), header.set_mtime(1000)).0),
+        directory("srv")
+            .with(|header| (header.set_mode(0o2750), header.set_gid(33), header.set_mtime(1000)).0),
         file("srv/su", b"x").with(|header| header.set_mode(0o4755)).attribute("mtime", b"1700000000.25"),
         file("srv/data", b"y").with(|header| header.set_uid(70_000)).attribute("SCHILY.xattr.user.a", b"b"),
         file("short", b"")
@@ -39,7 +40,7 @@ fn a_layer_has_all_that_an_archive_can_say() {
         device("disk", 8, 0),
         file("tmp/deep/file", b"z"),
         symlink("lib", "usr/lib"),
-        folder("usr/lib"),
+        directory("usr/lib"),
         file("lib/through", b"inside"),
         file("twice", b"first"),
         file("twice", b"second"),
@@ -102,9 +103,9 @@ fn upper_layers_remove_and_replace_what_lower_ones_have() {
         file("old/c", b"2"),
         // Removed and made anew, in either order.
         file(".wh.new", b""),
-        folder("new"),
+        directory("new"),
         file("new/b", b"2"),
-        folder("new2"),
+        directory("new2"),
         file("new2/b", b"2"),
         file(".wh.new2", b""),
     ]);

@@ -2,9 +2,9 @@
 //! root.
 
 mod archives; // OCI layouts and `docker save` archives, read and written by skopeo, too.
+mod disk_space; // Image garbage collection on a full disk.
 mod hostile; // Archives that try to get out of their layer, or to fill the disk.
 mod layers; // Unpacked layers as overlayfs shows them.
 mod lying; // Registries that lie, disconnect or stall.
 mod registry; // Debian's `docker-registry`.
-mod room; // Image garbage collection on a full disk.
 mod support;

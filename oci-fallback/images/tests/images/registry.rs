@@ -147,6 +147,7 @@ fn run_zstd(bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn manifests_of_docker_are_pulled_and_so_is_its_list_of_platforms() {
+    naru_test_needs::programs(&["skopeo", "zstd"]);
     let (registry, dir) = (Registry::start(false), tempfile::tempdir().unwrap());
     let (store, layout) = (store(&dir.path().join("store")), dir.path().join("layout"));
     write_layout(&layout, &[tar_of(&[file("a", b"1")])]);
@@ -181,6 +182,7 @@ async fn manifests_of_docker_are_pulled_and_so_is_its_list_of_platforms() {
 
 #[tokio::test]
 async fn what_is_pushed_is_what_others_pull() {
+    naru_test_needs::programs(&["skopeo", "zstd"]);
     let (registry, dir) = (Registry::start(true), tempfile::tempdir().unwrap());
     let store = store(dir.path());
     let auth = || PullAuth::Basic { username: "naru".to_owned(), password: "secret".to_owned() };
@@ -215,11 +217,11 @@ async fn what_is_pushed_is_what_others_pull() {
 async fn a_mirror_serves_for_a_registry_that_is_out_of_reach() {
     let (registry, dir) = (Registry::start(false), tempfile::tempdir().unwrap());
     let digest = registry.push_artifact("shop/hello:v1").await;
-    let folder = dir.path().join("registries/registry.invalid");
-    fs::create_dir_all(&folder).unwrap();
+    let config_dir = dir.path().join("registries/registry.invalid");
+    fs::create_dir_all(&config_dir).unwrap();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let hosts = format!("[host.\"http://{closed}\"]\n[host.\"http://{}\"]\n", registry.address);
-    fs::write(folder.join("hosts.toml"), hosts).unwrap();
+    fs::write(config_dir.join("hosts.toml"), hosts).unwrap();
     let settings = Settings { registries: vec![dir.path().join("registries")], ..Settings::default() };
     let store = ImageStore::open_with(&dir.path().join("store"), settings).unwrap();
     let image = store.pull("registry.invalid/shop/hello:v1", PullAuth::Anonymous).await.unwrap();
@@ -228,7 +230,7 @@ async fn a_mirror_serves_for_a_registry_that_is_out_of_reach() {
 }
 
 #[tokio::test]
-async fn a_private_authority_is_trusted_where_the_settings_say_so() {
+async fn a_private_ca_is_trusted_where_the_settings_say_so() {
     let dir = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("key.pem"));
@@ -236,8 +238,8 @@ async fn a_private_authority_is_trusted_where_the_settings_say_so() {
     fs::write(&key, made.signing_key.serialize_pem()).unwrap();
     let tls = format!(", tls: {{certificate: '{}', key: '{}'}}", certificate.display(), key.display());
     let registry = Registry::start_with(false, &tls);
-    let folder = dir.path().join("registries").join(&registry.address);
-    fs::create_dir_all(&folder).unwrap();
+    let config_dir = dir.path().join("registries").join(&registry.address);
+    fs::create_dir_all(&config_dir).unwrap();
     let settings = Settings { registries: vec![dir.path().join("registries")], ..Settings::default() };
     let store = ImageStore::open_with(&dir.path().join("store"), settings).unwrap();
     let wasm = dir.path().join("hello.wasm");
@@ -247,10 +249,10 @@ async fn a_private_authority_is_trusted_where_the_settings_say_so() {
     let name = registry.name("hello:v1");
     let push = async || store.push("hello", &name, PullAuth::Anonymous, &Progress::default()).await;
     let hosts = format!("server = \"https://{}\"\n", registry.address);
-    fs::write(folder.join("hosts.toml"), &hosts).unwrap();
+    fs::write(config_dir.join("hosts.toml"), &hosts).unwrap();
     let error = push().await.unwrap_err();
     assert!(error.to_string().contains("certificate"), "{error}");
-    fs::write(folder.join("hosts.toml"), format!("{hosts}ca = \"{}\"\n", certificate.display())).unwrap();
+    fs::write(config_dir.join("hosts.toml"), format!("{hosts}ca = \"{}\"\n", certificate.display())).unwrap();
     push().await.unwrap();
     store.pull(&name, PullAuth::Anonymous).await.unwrap();
 }

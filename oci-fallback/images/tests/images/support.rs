@@ -187,7 +187,7 @@ pub fn file(path: &str, content: &[u8]) -> Item {
     Item::new(EntryType::Regular, path, "", content)
 }
 
-pub fn folder(path: &str) -> Item {
+pub fn directory(path: &str) -> Item {
     Item::new(EntryType::Directory, path, "", b"")
 }
 
@@ -254,6 +254,6 @@ pub fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-pub fn entries(folder: &Path) -> usize {
-    fs::read_dir(folder).unwrap().count()
+pub fn entries(dir: &Path) -> usize {
+    fs::read_dir(dir).unwrap().count()
 }

@@ -14,7 +14,7 @@ impl wasip2::exports::http::incoming_handler::Guest for Back {
     fn handle(_request: IncomingRequest, response_out: ResponseOutparam) {
         // Usually the client has disconnected.
         if let Err(error) = respond(response_out, STOCK) {
-            eprintln!("the answer was cut short: {error}");
+            eprintln!("the response was cut short: {error}");
         }
     }
 }

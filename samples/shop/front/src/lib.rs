@@ -20,11 +20,11 @@ impl wasip2::exports::http::incoming_handler::Guest for Front {
         let back = std::env::var("BACK_URL").unwrap_or_else(|_| "back".into());
         let (status, text) = match stock(&back) {
             Ok(stock) => (200, format!("Welcome to {shop}! In stock: {stock}\n")),
-            Err(why) => (502, format!("{shop} is closed: {back} does not answer: {why}\n")),
+            Err(why) => (502, format!("{shop} is closed: {back} does not respond: {why}\n")),
         };
         // Usually the client has disconnected.
         if let Err(error) = respond(response_out, status, text.as_bytes()) {
-            eprintln!("the answer was cut short: {error}");
+            eprintln!("the response was cut short: {error}");
         }
     }
 }
@@ -49,7 +49,7 @@ fn stock(back: &str) -> Result<String, String> {
     let body = response.consume().map_err(|()| "no body")?;
     let mut stream = body.stream().map_err(|()| "no stream")?;
     let mut text = String::new();
-    stream.read_to_string(&mut text).map_err(|error| format!("its answer broke off: {error}"))?;
+    stream.read_to_string(&mut text).map_err(|error| format!("its response broke off: {error}"))?;
     Ok(text)
 }
 

@@ -10,7 +10,7 @@ use naru_tests::{Cluster, Kubectl, eventually, https::HttpsServer};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::{authority, register};
+use super::{ca, register};
 
 const SHOP: &str = "/apis/shop.example.com/v1";
 const CONTROLLER: &str = "system:serviceaccount:kube-system:namespace-controller";
@@ -32,7 +32,7 @@ struct Shop {
     heard: Vec<(String, Method, String)>,
 }
 
-fn answer(request: &Request<Incoming>, shop: &watch::Sender<Shop>) -> (StatusCode, Value) {
+fn handle(request: &Request<Incoming>, shop: &watch::Sender<Shop>) -> (StatusCode, Value) {
     if !shop.borrow().works {
         return (StatusCode::INTERNAL_SERVER_ERROR, Value::Null);
     }
@@ -78,11 +78,11 @@ async fn until_told(kubectl: &Kubectl, namespace: &str, condition: &str, expecte
         "jsonpath={{.status.phase}} {{range .status.conditions[?(@.type=='{condition}')]}}{{.status}} {{.reason}}: {{.message}}{{end}}"
     );
     eventually(&format!("{condition} of {namespace}"), async || {
-        let answer = kubectl.run(&["get", "namespace", namespace, "-o", &path]);
-        if answer.stdout == format!("Terminating True {expected}") {
+        let response = kubectl.run(&["get", "namespace", namespace, "-o", &path]);
+        if response.stdout == format!("Terminating True {expected}") {
             Ok(())
         } else {
-            Err(answer.stdout + &answer.stderr)
+            Err(response.stdout + &response.stderr)
         }
     })
     .await;
@@ -90,8 +90,8 @@ async fn until_told(kubectl: &Kubectl, namespace: &str, condition: &str, expecte
 
 async fn until_gone(kubectl: &Kubectl, namespace: &str) {
     eventually(&format!("namespace {namespace} is gone"), async || {
-        let answer = kubectl.run(&["get", "namespace", namespace, "-o", "yaml"]);
-        if answer.stderr.contains("NotFound") { Ok(()) } else { Err(answer.stdout) }
+        let response = kubectl.run(&["get", "namespace", namespace, "-o", "yaml"]);
+        if response.stderr.contains("NotFound") { Ok(()) } else { Err(response.stdout) }
     })
     .await;
 }
@@ -105,10 +105,10 @@ async fn a_namespace_waits_for_its_objects_on_aggregated_servers() {
     let (shop, mut news) = watch::channel(Shop { works: true, carts: vec![plain, held], heard: Vec::new() });
     let shop = Arc::new(shop);
     let serving = shop.clone();
-    let https = HttpsServer::start("shop.default.svc", Some(&authority(&kubectl)), move |request| {
+    let https = HttpsServer::start("shop.default.svc", Some(&ca(&kubectl)), move |request| {
         let shop = serving.clone();
         async move {
-            let (status, value) = answer(&request, &shop);
+            let (status, value) = handle(&request, &shop);
             let mut response = Response::new(Full::from(Bytes::from(value.to_string())));
             *response.status_mut() = status;
             response

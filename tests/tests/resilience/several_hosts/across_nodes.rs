@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use naru_tests::{Kubectl, eventually, machines::Machine};
+use naru_tests::{Kubectl, eventually, hosts::Host};
 use nix::sched::{CloneFlags, setns};
 
 use super::{pods_are_ready, targets};
@@ -50,54 +50,55 @@ const POLICIES: [(&str, bool); 4] = [
     ("{podSelector: SERVERS, ingress: [{from: [{podSelector: CLIENTS}]}]}", true),
 ];
 
-pub async fn check(kubectl: &Kubectl, one: &Machine, other: &Machine) {
+pub async fn check(kubectl: &Kubectl, one: &Host, other: &Host) {
     let servers = [one, other].map(|node| NAMING_SERVER.replace("NODE", &node.name));
     kubectl.apply(&(servers.concat() + NAMING_SERVICE));
     pods_are_ready(kubectl);
     let ipv6 = kubectl.pod_field(&format!("naming-{}", other.name), ".status.podIPs[1].ip");
-    answers_are("by IPv6", kubectl, one, &format!("[{ipv6}]"), |nodes| nodes == [other.name.as_str()]).await;
+    responses_are("by IPv6", kubectl, one, &format!("[{ipv6}]"), |nodes| nodes == [other.name.as_str()])
+        .await;
     check_choice_of_endpoints(kubectl, one, other).await;
     check_udp(kubectl, one, other).await;
     check_policies(kubectl, one, other).await;
 }
 
 /// Waits until the expected nodes respond to twenty requests of a Linux container on `from`.
-async fn answers_are(
+async fn responses_are(
     how: &str,
     kubectl: &Kubectl,
-    from: &Machine,
+    from: &Host,
     target: &str,
     are_right: impl Fn(&[&str]) -> bool,
 ) {
     let client = format!("linux-{}", from.name);
     let script = format!("for _ in $(seq 20); do timeout 5 wget -qO- http://{target}/ || exit; done");
-    eventually(&format!("{client} gets the right answers of {target} {how}"), async || {
-        let answer = kubectl.run(&["exec", &client, "--", "sh", "-c", &script]);
-        let nodes = Vec::from_iter(answer.stdout.lines().collect::<BTreeSet<_>>());
-        if answer.code == 0 && are_right(&nodes) { Ok(()) } else { Err(format!("{answer:?}")) }
+    eventually(&format!("{client} gets the right responses from {target} {how}"), async || {
+        let response = kubectl.run(&["exec", &client, "--", "sh", "-c", &script]);
+        let nodes = Vec::from_iter(response.stdout.lines().collect::<BTreeSet<_>>());
+        if response.code == 0 && are_right(&nodes) { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
 }
 
-async fn check_choice_of_endpoints(kubectl: &Kubectl, one: &Machine, other: &Machine) {
+async fn check_choice_of_endpoints(kubectl: &Kubectl, one: &Host, other: &Host) {
     let set =
         |spec: &str| kubectl.run(&["patch", "service/naming", "-p", &format!("{{\"spec\": {spec}}}")]).ok();
-    answers_are("at first", kubectl, one, "naming", |nodes| nodes.len() == 2).await;
+    responses_are("at first", kubectl, one, "naming", |nodes| nodes.len() == 2).await;
     set(r#"{"sessionAffinity": "ClientIP"}"#);
-    answers_are("with affinity", kubectl, one, "naming", |nodes| nodes.len() == 1).await;
+    responses_are("with affinity", kubectl, one, "naming", |nodes| nodes.len() == 1).await;
     set(r#"{"sessionAffinity": "None"}"#);
     for node in [one, other] {
-        answers_are("without affinity", kubectl, node, "naming", |nodes| nodes.len() == 2).await;
+        responses_are("without affinity", kubectl, node, "naming", |nodes| nodes.len() == 2).await;
     }
     set(r#"{"internalTrafficPolicy": "Local"}"#);
     for node in [one, other] {
-        answers_are("from its own node", kubectl, node, "naming", |nodes| nodes == [node.name.as_str()])
+        responses_are("from its own node", kubectl, node, "naming", |nodes| nodes == [node.name.as_str()])
             .await;
     }
 }
 
 /// A socket in the network of the node's naming server. Busybox has no program for UDP.
-fn socket_in_pod(node: &Machine, port: u16) -> UdpSocket {
+fn socket_in_pod(node: &Host, port: u16) -> UdpSocket {
     let last_argument = format!("\0naming-{}\0", node.name);
     let socket = node.inside(|| {
         let mut processes = fs::read_dir("/proc").expect("processes").flatten().map(|process| process.path());
@@ -113,11 +114,11 @@ fn socket_in_pod(node: &Machine, port: u16) -> UdpSocket {
 }
 
 /// A datagram of several packets goes through a Service and back, and the server sees the client's own address.
-async fn check_udp(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_udp(kubectl: &Kubectl, from: &Host, to: &Host) {
     let service = format!("service/udp-{}", to.name);
     let address = kubectl.run(&["get", &service, "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let server = socket_in_pod(to, 9000);
-    let (seen, size) = eventually(&format!("{service} answers"), async || {
+    let (seen, size) = eventually(&format!("{service} responds"), async || {
         let (client, mut datagram) = (socket_in_pod(from, 0), [0; 4000]);
         client.connect((address.as_str(), 5353))?;
         client.send(&datagram)?;
@@ -130,7 +131,7 @@ async fn check_udp(kubectl: &Kubectl, from: &Machine, to: &Machine) {
 }
 
 /// Policies apply to wasm and Linux clients and servers, by address and through Services.
-async fn check_policies(kubectl: &Kubectl, from: &Machine, to: &Machine) {
+async fn check_policies(kubectl: &Kubectl, from: &Host, to: &Host) {
     let targets = targets(kubectl, to);
     let linux = format!("linux-{}", from.name);
     let wasm: Vec<_> = (0..targets.len()).map(|number| format!("client-{}-{number}", from.name)).collect();
@@ -140,14 +141,14 @@ async fn check_policies(kubectl: &Kubectl, from: &Machine, to: &Machine) {
     let wasm: Vec<_> = wasm.iter().map(|pod| kubectl.pod_field(pod, ".status.podIP") + ":8080").collect();
     let reaches = |client: &str, number: usize| {
         let (target, expected) = &targets[number];
-        let answer = if client == linux {
+        let response = if client == linux {
             kubectl
                 .run(&["exec", client, "--", "timeout", "2", "wget", "-qO-", &format!("http://{target}/")])
                 .stdout
         } else {
             from.get(&wasm[number]).unwrap_or_default()
         };
-        answer.contains(expected)
+        response.contains(expected)
     };
     let pairs: Vec<_> =
         (0..targets.len()).flat_map(|number| [(linux.as_str(), number), ("wasm", number)]).collect();
@@ -168,8 +169,8 @@ async fn check_policies(kubectl: &Kubectl, from: &Machine, to: &Machine) {
                     (reaches(client, number) != expected)
                         .then(|| format!("{client} to {}", targets[number].0))
                 };
-                let asking: Vec<_> = pairs.iter().map(|pair| scope.spawn(move || is_wrong(pair))).collect();
-                asking.into_iter().filter_map(|thread| thread.join().expect("no panic")).collect()
+                let querying: Vec<_> = pairs.iter().map(|pair| scope.spawn(move || is_wrong(pair))).collect();
+                querying.into_iter().filter_map(|thread| thread.join().expect("no panic")).collect()
             });
             if wrong.is_empty() { Ok(()) } else { Err(wrong.join(", ")) }
         })

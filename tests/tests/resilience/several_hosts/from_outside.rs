@@ -1,7 +1,7 @@
 //! Load balancers, Ingresses and `externalIPs` on the nodes' own addresses. The client is a member of the control plane that is no
 //! node, and so has no routes or rules of the cluster. The Deployment `web` has a pod on each of two nodes.
 
-use naru_tests::{Kubectl, eventually, machines::Machine};
+use naru_tests::{Kubectl, eventually, hosts::Host};
 
 use super::OF_WASM;
 
@@ -12,10 +12,10 @@ metadata: {name: web}
 spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 ";
 
-pub async fn check(client: &Machine, one: &Machine, other: &Machine) {
+pub async fn check(client: &Host, one: &Host, other: &Host) {
     let kubectl = client.kubectl();
     kubectl.apply(INGRESS);
-    ingress_answers_at(client, &[one, other]).await;
+    ingress_responds_at(client, &[one, other]).await;
     check_taken_ports(client, one, other).await;
 
     // Only one node has an endpoint, and the other one forwards to it unless the policy forbids that.
@@ -23,32 +23,32 @@ pub async fn check(client: &Machine, one: &Machine, other: &Machine) {
     kubectl.run(&["label", "pods", &on_one, "chosen=one"]).ok();
     let only_one = "selector: {chosen: one}, ports: [{port: 82, targetPort: 8080}]";
     apply_service(&kubectl, "single", &format!("type: LoadBalancer, {only_one}"));
-    answers_at(client, "service/single", 82, &[one, other]).await;
+    responds_at(client, "service/single", 82, &[one, other]).await;
     apply_service(
         &kubectl,
         "single",
         &format!("type: LoadBalancer, externalTrafficPolicy: Local, {only_one}"),
     );
-    answers_at(client, "service/single", 82, &[one]).await;
+    responds_at(client, "service/single", 82, &[one]).await;
 
     balance(&kubectl, "pinned", 83, &format!("loadBalancerIP: {}", other.address));
-    answers_at(client, "service/pinned", 83, &[other]).await;
+    responds_at(client, "service/pinned", 83, &[other]).await;
 
     // No host has this address: the client routes it to a node.
     apply_service(&kubectl, "external", &format!("externalIPs: [192.0.2.1], {only_one}"));
     client.run("ip", &["route", "add", "192.0.2.1", "via", &other.address.to_string()]).ok();
-    answers(client, "192.0.2.1:82").await;
+    responds(client, "192.0.2.1:82").await;
 }
 
 /// Waits until the Ingress has the addresses of exactly these nodes, and each of them responds.
-pub async fn ingress_answers_at(client: &Machine, nodes: &[&Machine]) {
-    answers_at(client, "ingress/web", 80, nodes).await;
+pub async fn ingress_responds_at(client: &Host, nodes: &[&Host]) {
+    responds_at(client, "ingress/web", 80, nodes).await;
 }
 
-async fn check_taken_ports(client: &Machine, one: &Machine, other: &Machine) {
+async fn check_taken_ports(client: &Host, one: &Host, other: &Host) {
     let kubectl = client.kubectl();
     balance(&kubectl, "first", 81, "");
-    answers_at(client, "service/first", 81, &[one, other]).await;
+    responds_at(client, "service/first", 81, &[one, other]).await;
     for (name, port, owner) in [("api", 6443, "the API server"), ("again", 81, "the Service default/first")] {
         balance(&kubectl, name, port, "");
         let address =
@@ -59,10 +59,10 @@ async fn check_taken_ports(client: &Machine, one: &Machine, other: &Machine) {
                 if is_told && address.contains(".128.") { Ok(address) } else { Err(events + &address) }
             })
             .await;
-        answers(one, &format!("{address}:{port}")).await;
+        responds(one, &format!("{address}:{port}")).await;
     }
     kubectl.run(&["delete", "service/first"]).ok();
-    answers_at(client, "service/again", 81, &[one, other]).await;
+    responds_at(client, "service/again", 81, &[one, other]).await;
 }
 
 fn balance(kubectl: &Kubectl, name: &str, port: u16, more: &str) {
@@ -82,7 +82,7 @@ fn addresses(kubectl: &Kubectl, object: &str) -> String {
     kubectl.run(&["get", object, "-o", "jsonpath={.status.loadBalancer.ingress[*].ip}"]).ok()
 }
 
-async fn answers_at(client: &Machine, object: &str, port: u16, nodes: &[&Machine]) {
+async fn responds_at(client: &Host, object: &str, port: u16, nodes: &[&Host]) {
     let kubectl = client.kubectl();
     let expected: Vec<_> = nodes.iter().map(|node| node.address.to_string()).collect();
     eventually(&format!("{object} has the addresses {expected:?}"), async || {
@@ -91,22 +91,22 @@ async fn answers_at(client: &Machine, object: &str, port: u16, nodes: &[&Machine
     })
     .await;
     for address in expected {
-        answers(client, &format!("{address}:{port}")).await;
+        responds(client, &format!("{address}:{port}")).await;
     }
 }
 
-async fn answers(client: &Machine, authority: &str) {
+async fn responds(client: &Host, authority: &str) {
     eventually(&format!("{} reaches {authority}", client.name), async || {
-        let answer = client.get(authority)?;
-        if answer.contains(OF_WASM) { Ok(()) } else { Err(answer) }
+        let response = client.get(authority)?;
+        if response.contains(OF_WASM) { Ok(()) } else { Err(response) }
     })
     .await;
 }
 
 #[tokio::test]
 async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
-    let mut network = naru_tests::machines::Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.machine(name));
+    let mut network = naru_tests::hosts::Network::start();
+    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     amber.serve(&[]).await;
     let (url, token) = (amber.url(), amber.token("node"));
     // The API server's requests to birch pass the rules of both nodes.
@@ -134,7 +134,7 @@ async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
     apply_service(&kubectl, "external", &format!("externalIPs: [{}], {ports}", birch.address));
     let address = kubectl.run(&["get", "service/external", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     for node in [&amber, &birch] {
-        answers(node, &format!("{address}:{port}")).await;
+        responds(node, &format!("{address}:{port}")).await;
     }
     assert_eq!(kubectl.run(&["get", "--raw", "/api/v1/nodes/birch/proxy/healthz"]).ok().trim(), "ok");
 }

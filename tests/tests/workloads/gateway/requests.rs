@@ -20,7 +20,7 @@ use super::{Entrance, GATEWAY, route};
 const TO_ONE: &str = "backendRefs: [{name: one, port: 80}]";
 const TO_TWO: &str = "backendRefs: [{name: two, port: 80}]";
 
-struct Scene {
+struct Fixture {
     kubectl: Kubectl,
     entrance: Entrance,
     one: Echo,
@@ -33,26 +33,26 @@ async fn requests_go_as_their_routes_say() {
     let kubectl = cluster.kubectl();
     let (one, two) = (Echo::start("one").await, Echo::start("two").await);
     kubectl.apply(&[&one.service("one"), &two.service("two"), GATEWAY].concat());
-    let scene = Scene { entrance: Entrance::of(&cluster, &kubectl, 80), kubectl, one, two };
-    methods_and_expressions_match(&scene).await;
-    the_oldest_of_equal_routes_wins(&scene).await;
-    other_namespaces_need_permission(&scene).await;
-    unusable_backends_and_expressions_are_reported(&scene).await;
-    backends_get_the_protocol_that_they_speak(&scene).await;
-    bodies_stream_both_ways(&scene).await;
-    grpc_calls_have_their_trailers_and_are_mirrored(&scene).await;
-    timeouts_include_the_body(&scene).await;
-    failed_requests_are_repeated_with_their_bodies(&scene).await;
-    mirrors_get_their_share_and_delay_nothing(&scene).await;
-    filters_of_a_backend_act(&scene).await;
-    a_request_with_two_lengths_smuggles_nothing(&scene).await;
-    filters_that_would_be_unsafe_are_refused(&scene).await;
-    requests_with_two_readings_are_refused(&scene).await;
-    the_chunks_of_an_answer_count_and_not_its_length(&scene).await;
-    slow_clients_delay_nobody(&scene).await;
+    let fixture = Fixture { entrance: Entrance::of(&cluster, &kubectl, 80), kubectl, one, two };
+    methods_and_expressions_match(&fixture).await;
+    the_oldest_of_equal_routes_wins(&fixture).await;
+    other_namespaces_need_permission(&fixture).await;
+    unusable_backends_and_expressions_are_reported(&fixture).await;
+    backends_get_the_protocol_that_they_speak(&fixture).await;
+    bodies_stream_both_ways(&fixture).await;
+    grpc_calls_have_their_trailers_and_are_mirrored(&fixture).await;
+    timeouts_include_the_body(&fixture).await;
+    failed_requests_are_repeated_with_their_bodies(&fixture).await;
+    mirrors_get_their_share_and_delay_nothing(&fixture).await;
+    filters_of_a_backend_act(&fixture).await;
+    a_request_with_two_lengths_smuggles_nothing(&fixture).await;
+    filters_that_would_be_unsafe_are_refused(&fixture).await;
+    requests_with_two_readings_are_refused(&fixture).await;
+    the_chunks_of_a_response_count_and_not_its_length(&fixture).await;
+    slow_clients_delay_nobody(&fixture).await;
 }
 
-impl Scene {
+impl Fixture {
     /// Adds a route for the host `name`, and waits until it takes effect and both backends respond.
     async fn add(&self, name: &str, rules: &str) {
         let probe =
@@ -64,9 +64,9 @@ impl Scene {
     }
 
     async fn until_status(&self, host: &str, path: &str, expected: u16) {
-        eventually(&format!("{host}{path} answers {expected}"), async || {
-            let answer = self.entrance.get(host, path).await?;
-            if answer.0 == expected { Ok(()) } else { Err(format!("{answer:?}")) }
+        eventually(&format!("{host}{path} returns {expected}"), async || {
+            let response = self.entrance.get(host, path).await?;
+            if response.0 == expected { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
     }
@@ -102,9 +102,9 @@ impl Scene {
     /// The whole response to a GET that is sent verbatim. Each of `headers` ends with a line break.
     async fn get_raw(&self, host: &str, path: &str, headers: &str) -> String {
         let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n{headers}\r\n");
-        let mut answer = String::new();
-        self.send_raw(&request).await.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        self.send_raw(&request).await.read_to_string(&mut response).await.unwrap();
+        response
     }
 }
 
@@ -128,7 +128,7 @@ async fn until_received(echo: &Echo, text: &str) {
     .await;
 }
 
-async fn methods_and_expressions_match(scene: &Scene) {
+async fn methods_and_expressions_match(fixture: &Fixture) {
     let rules = format!(
         "{{{TO_ONE}}}, \
          {{matches: [{{method: DELETE}}], {TO_TWO}}}, \
@@ -136,7 +136,7 @@ async fn methods_and_expressions_match(scene: &Scene) {
          {{matches: [{{path: {{value: /v1/a-longer-prefix}}}}], {TO_ONE}}}, \
          {{matches: [{{queryParams: [{{type: RegularExpression, name: id, value: '[a-f]+'}}]}}], {TO_TWO}}}"
     );
-    scene.add("matches", &rules).await;
+    fixture.add("matches", &rules).await;
     for (method, path, expected) in [
         ("GET", "/", "one"),
         ("DELETE", "/", "two"),
@@ -146,103 +146,104 @@ async fn methods_and_expressions_match(scene: &Scene) {
         ("GET", "/?id=abc", "two"),
         ("GET", "/?id=abcx", "one"),
     ] {
-        assert_eq!(scene.seen(method, "matches", path).await["server"], expected, "{method} {path}");
+        assert_eq!(fixture.seen(method, "matches", path).await["server"], expected, "{method} {path}");
     }
 }
 
-async fn the_oldest_of_equal_routes_wins(scene: &Scene) {
+async fn the_oldest_of_equal_routes_wins(fixture: &Fixture) {
     // By name, the newer route would win.
-    scene.add("rival", &format!("{{{TO_ONE}}}")).await;
+    fixture.add("rival", &format!("{{{TO_ONE}}}")).await;
     let created = jiff::Timestamp::now().as_second();
     eventually("times of creation differ", async || {
         if jiff::Timestamp::now().as_second() > created { Ok(()) } else { Err("the same second") }
     })
     .await;
     let rules = format!("[{{{TO_TWO}}}, {{matches: [{{path: {{value: /newer}}}}]}}]");
-    scene.kubectl.apply(&route("a-rival", "rival", &rules));
-    scene.until_status("rival", "/newer", 500).await;
-    assert_eq!(scene.seen("GET", "rival", "/").await["server"], "one");
-    scene.kubectl.run(&["delete", "httproute", "rival"]).ok();
+    fixture.kubectl.apply(&route("a-rival", "rival", &rules));
+    fixture.until_status("rival", "/newer", 500).await;
+    assert_eq!(fixture.seen("GET", "rival", "/").await["server"], "one");
+    fixture.kubectl.run(&["delete", "httproute", "rival"]).ok();
     eventually("the newer route takes over", async || {
-        let seen = scene.seen("GET", "rival", "/").await;
+        let seen = fixture.seen("GET", "rival", "/").await;
         if seen["server"] == "two" { Ok(()) } else { Err(seen) }
     })
     .await;
 }
 
-async fn other_namespaces_need_permission(scene: &Scene) {
-    let kubectl = &scene.kubectl;
+async fn other_namespaces_need_permission(fixture: &Fixture) {
+    let kubectl = &fixture.kubectl;
     let in_bank = |yaml: &str| kubectl.run_with(&["apply", "-n", "bank", "-f", "-"], yaml).ok();
     kubectl.run(&["create", "namespace", "bank"]).ok();
-    in_bank(&scene.two.service("safe"));
-    scene.add("across", "{backendRefs: [{name: safe, namespace: bank, port: 80}]}").await;
-    scene.until_condition("default", "across", "ResolvedRefs=False RefNotPermitted").await;
-    assert_eq!(scene.entrance.get("across", "/").await.unwrap().0, 500);
+    in_bank(&fixture.two.service("safe"));
+    fixture.add("across", "{backendRefs: [{name: safe, namespace: bank, port: 80}]}").await;
+    fixture.until_condition("default", "across", "ResolvedRefs=False RefNotPermitted").await;
+    assert_eq!(fixture.entrance.get("across", "/").await.unwrap().0, 500);
     in_bank(
         "{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {name: open}, spec: {\
          from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: default}], to: [{group: '', kind: Service}]}}",
     );
-    scene.until_status("across", "/", 200).await;
-    scene.until_condition("default", "across", "ResolvedRefs=True").await;
+    fixture.until_status("across", "/", 200).await;
+    fixture.until_condition("default", "across", "ResolvedRefs=True").await;
     kubectl.run(&["delete", "referencegrant", "open", "-n", "bank"]).ok();
-    scene.until_status("across", "/", 500).await;
+    fixture.until_status("across", "/", 500).await;
 
     let guest = route("guest", "guest", "[{backendRefs: [{name: safe, port: 80}]}]");
     in_bank(&guest.replace("{name: edge}", "{name: edge, namespace: default}"));
-    scene.until_condition("bank", "guest", "Accepted=False NotAllowedByListeners").await;
-    assert_eq!(scene.entrance.get("guest", "/").await.unwrap().0, 404);
+    fixture.until_condition("bank", "guest", "Accepted=False NotAllowedByListeners").await;
+    assert_eq!(fixture.entrance.get("guest", "/").await.unwrap().0, 404);
     let allowed = "allowedRoutes: {namespaces: {from: Selector, selector: {matchExpressions: [\
                    {key: kubernetes.io/metadata.name, operator: In, values: [default, bank]}]}}}";
     kubectl.apply(&GATEWAY.replace("protocol: HTTP", &format!("protocol: HTTP, {allowed}")));
-    scene.until_status("guest", "/", 200).await;
-    scene.until_condition("bank", "guest", "Accepted=True").await;
+    fixture.until_status("guest", "/", 200).await;
+    fixture.until_condition("bank", "guest", "Accepted=True").await;
 }
 
-async fn unusable_backends_and_expressions_are_reported(scene: &Scene) {
-    scene.kubectl.apply(
+async fn unusable_backends_and_expressions_are_reported(fixture: &Fixture) {
+    fixture.kubectl.apply(
         "{apiVersion: v1, kind: Service, metadata: {name: empty}, spec: {selector: {app: none}, ports: [{port: 80}]}}\n---\n\
          {apiVersion: v1, kind: Service, metadata: {name: outside}, \
           spec: {type: ExternalName, externalName: example.invalid, ports: [{port: 80}]}}",
     );
     let rules = "{backendRefs: [{name: empty, port: 80}]}, \
                  {matches: [{path: {value: /outside}}], backendRefs: [{name: outside, port: 80}]}";
-    scene.add("unusable", rules).await;
-    scene.until_status("unusable", "/", 503).await;
-    scene.until_condition("default", "unusable", "ResolvedRefs=False InvalidKind").await;
-    assert_eq!(scene.entrance.get("unusable", "/outside").await.unwrap().0, 500);
+    fixture.add("unusable", rules).await;
+    fixture.until_status("unusable", "/", 503).await;
+    fixture.until_condition("default", "unusable", "ResolvedRefs=False InvalidKind").await;
+    assert_eq!(fixture.entrance.get("unusable", "/outside").await.unwrap().0, 500);
 
     let rules = format!("[{{matches: [{{path: {{type: RegularExpression, value: '/(a'}}}}], {TO_ONE}}}]");
-    scene.kubectl.apply(&route("invalid", "invalid", &rules));
-    scene.until_condition("default", "invalid", "Accepted=False UnsupportedValue").await;
+    fixture.kubectl.apply(&route("invalid", "invalid", &rules));
+    fixture.until_condition("default", "invalid", "Accepted=False UnsupportedValue").await;
 }
 
-async fn backends_get_the_protocol_that_they_speak(scene: &Scene) {
-    let service = scene.two.service("h2c");
-    scene.kubectl.apply(&service.replacen("{port: 80}", "{port: 80, appProtocol: kubernetes.io/h2c}", 1));
+async fn backends_get_the_protocol_that_they_speak(fixture: &Fixture) {
+    let service = fixture.two.service("h2c");
+    fixture.kubectl.apply(&service.replacen("{port: 80}", "{port: 80, appProtocol: kubernetes.io/h2c}", 1));
     let rules = format!(
         "{{{TO_ONE}}}, {{matches: [{{path: {{value: /h2c}}}}], backendRefs: [{{name: h2c, port: 80}}]}}"
     );
-    scene.add("protocols", &rules).await;
-    scene.until_status("protocols", "/h2c", 200).await;
-    assert_eq!(scene.seen("GET", "protocols", "/h2c").await["version"], "HTTP/2.0");
+    fixture.add("protocols", &rules).await;
+    fixture.until_status("protocols", "/h2c", 200).await;
+    assert_eq!(fixture.seen("GET", "protocols", "/h2c").await["version"], "HTTP/2.0");
     for (kind, version) in
         [("application/grpc+proto", "HTTP/2.0"), ("application/grpc-web+proto", "HTTP/1.1")]
     {
-        let request = scene.post_by_http2("protocols", "/").header("content-type", kind);
-        assert_eq!(scene.entrance.seen(request).await["version"], version, "{kind}");
+        let request = fixture.post_by_http2("protocols", "/").header("content-type", kind);
+        assert_eq!(fixture.entrance.seen(request).await["version"], version, "{kind}");
     }
-    let request = scene.post_by_http2("protocols", "/").header("cookie", "a=1").header("cookie", "b=2");
-    assert_eq!(scene.entrance.seen(request).await["headers"]["cookie"], "a=1; b=2");
+    let request = fixture.post_by_http2("protocols", "/").header("cookie", "a=1").header("cookie", "b=2");
+    assert_eq!(fixture.entrance.seen(request).await["headers"]["cookie"], "a=1; b=2");
 }
 
 /// Each chunk is only sent when the previous one has come back. Retries and mirrors must not wait for the end.
-async fn bodies_stream_both_ways(scene: &Scene) {
+async fn bodies_stream_both_ways(fixture: &Fixture) {
     let kept = format!("retry: {{attempts: 1}}, filters: [{}]", mirror_to("two", 100));
-    scene
+    fixture
         .add("streams", &format!("{{{TO_ONE}}}, {{matches: [{{path: {{value: /kept}}}}], {TO_ONE}, {kept}}}"))
         .await;
     for path in ["/back", "/kept/back"] {
-        for request in [scene.entrance.request("POST", "streams", path), scene.post_by_http2("streams", path)]
+        for request in
+            [fixture.entrance.request("POST", "streams", path), fixture.post_by_http2("streams", path)]
         {
             let (sender, parts) = mpsc::unbounded::<&str>();
             sender.unbounded_send("0").unwrap();
@@ -259,42 +260,42 @@ async fn bodies_stream_both_ways(scene: &Scene) {
     }
 }
 
-async fn grpc_calls_have_their_trailers_and_are_mirrored(scene: &Scene) {
-    scene.kubectl.apply(&format!(
+async fn grpc_calls_have_their_trailers_and_are_mirrored(fixture: &Fixture) {
+    fixture.kubectl.apply(&format!(
         "{{apiVersion: gateway.networking.k8s.io/v1, kind: GRPCRoute, metadata: {{name: carts}}, \
          spec: {{parentRefs: [{{name: edge}}], hostnames: [carts], rules: [\
          {{matches: [{{method: {{service: shop.Carts}}}}], {TO_ONE}, filters: [{}]}}, \
          {{matches: [{{method: {{method: back}}}}], {TO_TWO}}}]}}}}",
         mirror_to("two", 100),
     ));
-    scene.until_status("carts", "/shop.Carts/Any", 200).await;
-    let endpoint = Endpoint::try_from(format!("http://{}", scene.entrance.address)).unwrap();
+    fixture.until_status("carts", "/shop.Carts/Any", 200).await;
+    let endpoint = Endpoint::try_from(format!("http://{}", fixture.entrance.address)).unwrap();
     let mut client = Grpc::new(endpoint.origin("http://carts".parse().unwrap()).connect().await.unwrap());
     client.ready().await.unwrap();
     let (sender, messages) = mpsc::unbounded::<String>();
     let (path, codec) = ("/shop.Carts/back".parse().unwrap(), ProstCodec::<String, String>::default());
-    let mut answers =
+    let mut responses =
         client.streaming(tonic::Request::new(messages), path, codec).await.unwrap().into_inner();
     for message in ["apples", "pears"] {
         sender.unbounded_send(message.to_owned()).unwrap();
-        assert_eq!(answers.message().await.unwrap().unwrap(), message);
+        assert_eq!(responses.message().await.unwrap().unwrap(), message);
     }
     drop(sender);
-    let trailers = answers.trailers().await.unwrap().expect("the call has trailers");
+    let trailers = responses.trailers().await.unwrap().expect("the call has trailers");
     assert_eq!(trailers.get("x-server").unwrap(), "one", "a service counts more than a method");
-    until_received(&scene.two, "pears").await;
+    until_received(&fixture.two, "pears").await;
 }
 
-async fn timeouts_include_the_body(scene: &Scene) {
+async fn timeouts_include_the_body(fixture: &Fixture) {
     let rule = |kind: &str| {
         format!("{{matches: [{{path: {{value: /{kind}}}}}], {TO_ONE}, timeouts: {{{kind}: 1s}}}}")
     };
-    scene.add("late", &[rule("request"), rule("backendRequest")].join(", ")).await;
+    fixture.add("late", &[rule("request"), rule("backendRequest")].join(", ")).await;
     let check = async |kind: &str| {
-        assert_eq!(scene.entrance.get("late", &format!("/{kind}/slow")).await.unwrap().0, 504, "{kind}");
+        assert_eq!(fixture.entrance.get("late", &format!("/{kind}/slow")).await.unwrap().0, 504, "{kind}");
         for end in ["stall", "drip"] {
             let path = format!("/{kind}/{end}");
-            let response = scene.entrance.request("GET", "late", &path).send().await.unwrap();
+            let response = fixture.entrance.request("GET", "late", &path).send().await.unwrap();
             assert_eq!(response.status(), 200, "{path}");
             assert!(!response.text().await.expect_err(&path).is_timeout(), "the gateway ends {path}");
         }
@@ -302,35 +303,39 @@ async fn timeouts_include_the_body(scene: &Scene) {
     tokio::join!(check("request"), check("backendRequest"));
 }
 
-async fn failed_requests_are_repeated_with_their_bodies(scene: &Scene) {
+async fn failed_requests_are_repeated_with_their_bodies(fixture: &Fixture) {
     let rules = format!(
         "{{{TO_ONE}, retry: {{codes: [500], attempts: 1, backoff: 1ms}}, timeouts: {{backendRequest: 2s}}}}"
     );
-    scene.add("again", &rules).await;
-    let post = |path: &str| scene.entrance.request("POST", "again", path);
+    fixture.add("again", &rules).await;
+    let post = |path: &str| fixture.entrance.request("POST", "again", path);
     for failure in ["status", "close", "slow"] {
         for body in ["all of it".into(), chunked(&["all ", "of it"])] {
-            let before = scene.one.requests();
-            scene.one.fail_next();
-            let seen = scene.entrance.seen(post("/").header("x-failure", failure).body(body)).await;
-            assert_eq!((&seen["body"], scene.one.requests() - before), (&"all of it".into(), 2), "{failure}");
+            let before = fixture.one.requests();
+            fixture.one.fail_next();
+            let seen = fixture.entrance.seen(post("/").header("x-failure", failure).body(body)).await;
+            assert_eq!(
+                (&seen["body"], fixture.one.requests() - before),
+                (&"all of it".into(), 2),
+                "{failure}"
+            );
         }
     }
-    scene.one.fail_next();
+    fixture.one.fail_next();
     let long = post("/").header("x-failure", "status").body("a".repeat(100_000));
     assert_eq!(long.send().await.unwrap().status(), 500, "a long body is not kept");
-    let before = scene.one.requests();
+    let before = fixture.one.requests();
     assert_eq!(post("/status/503").send().await.unwrap().status(), 503);
-    assert_eq!(scene.one.requests() - before, 1, "the route does not name this status");
+    assert_eq!(fixture.one.requests() - before, 1, "the route does not name this status");
 }
 
-async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
+async fn mirrors_get_their_share_and_delay_nothing(fixture: &Fixture) {
     let copies = Echo::start("copies").await;
     // The kernel accepts this listener's connections, and nobody reads from them.
     let deaf = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ports =
         [copies.address, deaf.local_addr().unwrap()].map(|address| format!("port: {}", address.port()));
-    scene
+    fixture
         .kubectl
         .apply(&[copies.service("deaf").replace(&ports[0], &ports[1]), copies.service("copies")].concat());
     let rules = format!(
@@ -340,9 +345,9 @@ async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
         mirror_to("copies", 25),
         mirror_to("deaf", 100),
     );
-    scene.add("mirrors", &rules).await;
-    scene.until_status("mirrors", "/direct", 200).await;
-    let post = |path: &str| scene.entrance.request("POST", "mirrors", path);
+    fixture.add("mirrors", &rules).await;
+    fixture.until_status("mirrors", "/direct", 200).await;
+    let post = |path: &str| fixture.entrance.request("POST", "mirrors", path);
     let upload = post("/deaf/back").body(vec![0; 16 << 20]).send().await.unwrap();
     assert_eq!(upload.bytes().await.unwrap().len(), 16 << 20);
     // More requests than the gateway queues for one mirror, or for all.
@@ -351,7 +356,10 @@ async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
     }
     let before = copies.requests();
     for _ in 0..40 {
-        assert_eq!(scene.entrance.seen(post("/").body(chunked(&["in ", "parts"]))).await["body"], "in parts");
+        assert_eq!(
+            fixture.entrance.seen(post("/").body(chunked(&["in ", "parts"]))).await["body"],
+            "in parts"
+        );
     }
     eventually("a quarter is mirrored", async || match copies.requests() - before {
         10 => Ok(()),
@@ -361,7 +369,7 @@ async fn mirrors_get_their_share_and_delay_nothing(scene: &Scene) {
     until_received(&copies, "in parts").await;
 }
 
-async fn filters_of_a_backend_act(scene: &Scene) {
+async fn filters_of_a_backend_act(fixture: &Fixture) {
     let rule = |path: &str, of_rule: &str, of_backend: &str| {
         format!(
             "{{matches: [{{path: {{value: {path}}}}}], filters: [{of_rule}], \
@@ -379,40 +387,40 @@ async fn filters_of_a_backend_act(scene: &Scene) {
         rule("/copied", "", &mirror_to("two", 100)),
         rule("/rewritten-twice", &rewrite("/"), &rewrite("/new")),
     ];
-    scene.add("filters", &rules.join(", ")).await;
+    fixture.add("filters", &rules.join(", ")).await;
     let mut moved = String::new();
     let request = "GET /moved?a HTTP/1.1\r\nhost: filters\r\nconnection: close\r\n\r\n";
-    scene.send_raw(request).await.read_to_string(&mut moved).await.unwrap();
+    fixture.send_raw(request).await.read_to_string(&mut moved).await.unwrap();
     assert!(moved.starts_with("HTTP/1.1 302") && moved.contains("http://elsewhere/moved?a"), "{moved}");
     let preflight =
-        scene.entrance.request("OPTIONS", "filters", "/cors").header("origin", "https://site.org");
+        fixture.entrance.request("OPTIONS", "filters", "/cors").header("origin", "https://site.org");
     let allowed = preflight.header("access-control-request-method", "PUT").send().await.unwrap();
     assert_eq!(allowed.headers()["access-control-allow-methods"], "PUT");
-    scene.entrance.seen(scene.entrance.request("POST", "filters", "/copied").body("of a backend")).await;
-    until_received(&scene.two, "of a backend").await;
-    assert_eq!(scene.seen("GET", "filters", "/rewritten-twice/x").await["path"], "/new/x");
+    fixture.entrance.seen(fixture.entrance.request("POST", "filters", "/copied").body("of a backend")).await;
+    until_received(&fixture.two, "of a backend").await;
+    assert_eq!(fixture.seen("GET", "filters", "/rewritten-twice/x").await["path"], "/new/x");
 }
 
 /// Transfer-Encoding takes precedence, the backend sees no length, and the connection is closed (RFC 9112, section
 /// 6.1).
-async fn a_request_with_two_lengths_smuggles_nothing(scene: &Scene) {
-    scene.add("lengths", &format!("{{{TO_ONE}}}")).await;
+async fn a_request_with_two_lengths_smuggles_nothing(fixture: &Fixture) {
+    fixture.add("lengths", &format!("{{{TO_ONE}}}")).await;
     let body = "2\r\nok\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nhost: lengths\r\n\r\n";
     let (length, encoding) =
         (format!("content-length: {}\r\n", body.len()), "transfer-encoding: chunked\r\n");
     for headers in [format!("{length}{encoding}"), format!("{encoding}{length}")] {
-        let before = scene.one.requests();
+        let before = fixture.one.requests();
         let mut stream =
-            scene.send_raw(&format!("POST / HTTP/1.1\r\nhost: lengths\r\n{headers}\r\n{body}")).await;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let seen: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).expect(&answer);
+            fixture.send_raw(&format!("POST / HTTP/1.1\r\nhost: lengths\r\n{headers}\r\n{body}")).await;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let seen: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).expect(&response);
         assert_eq!((&seen["body"], &seen["headers"]["content-length"]), (&"ok".into(), &Value::Null));
-        assert_eq!(scene.one.requests() - before, 1);
+        assert_eq!(fixture.one.requests() - before, 1);
     }
 }
 
-async fn filters_that_would_be_unsafe_are_refused(scene: &Scene) {
+async fn filters_that_would_be_unsafe_are_refused(fixture: &Fixture) {
     for (name, filter) in [
         (
             "smuggler",
@@ -428,24 +436,24 @@ async fn filters_that_would_be_unsafe_are_refused(scene: &Scene) {
         ),
         ("space", "URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: '/a b'}}"),
     ] {
-        scene.kubectl.apply(&route(name, name, &format!("[{{filters: [{{type: {filter}}}], {TO_ONE}}}]")));
-        scene.until_condition("default", name, "Accepted=False UnsupportedValue").await;
-        assert_eq!(scene.entrance.get(name, "/").await.unwrap().0, 404);
+        fixture.kubectl.apply(&route(name, name, &format!("[{{filters: [{{type: {filter}}}], {TO_ONE}}}]")));
+        fixture.until_condition("default", name, "Accepted=False UnsupportedValue").await;
+        assert_eq!(fixture.entrance.get(name, "/").await.unwrap().0, 404);
     }
     let login =
         "filters: [{type: ExtensionRef, extensionRef: {group: example.com, kind: Login, name: staff}}]";
-    scene
+    fixture
         .add(
             "guarded",
             &format!("{{{TO_ONE}}}, {{matches: [{{path: {{value: /admin}}}}], {login}, {TO_ONE}}}"),
         )
         .await;
-    scene.until_condition("default", "guarded", "ResolvedRefs=False InvalidKind").await;
-    assert_eq!(scene.entrance.get("guarded", "/admin").await.unwrap().0, 500);
+    fixture.until_condition("default", "guarded", "ResolvedRefs=False InvalidKind").await;
+    assert_eq!(fixture.entrance.get("guarded", "/admin").await.unwrap().0, 500);
 }
 
-async fn requests_with_two_readings_are_refused(scene: &Scene) {
-    scene
+async fn requests_with_two_readings_are_refused(fixture: &Fixture) {
+    fixture
         .add("readings", &format!("{{{TO_ONE}}}, {{matches: [{{path: {{value: /admin}}}}], {TO_TWO}}}"))
         .await;
     for (path, headers, status) in [
@@ -457,49 +465,49 @@ async fn requests_with_two_readings_are_refused(scene: &Scene) {
         ("/", "transfer-encoding: gzip, chunked\r\n\r\n0\r\n", 501),
         ("/", "transfer-encoding: chunked\r\n\r\n2\r\nok\r\nzz\r\n", 400),
     ] {
-        let answer = scene.get_raw("readings", path, headers).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {answer}");
+        let response = fixture.get_raw("readings", path, headers).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {response}");
     }
 }
 
-async fn the_chunks_of_an_answer_count_and_not_its_length(scene: &Scene) {
+async fn the_chunks_of_a_response_count_and_not_its_length(fixture: &Fixture) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let server = tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let _ = stream.read(&mut [0; 4096]).await;
-            let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let response = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    let own_port = format!("port: {}", scene.one.address.port());
-    scene.kubectl.apply(&scene.one.service("liar").replace(&own_port, &format!("port: {port}")));
-    scene.add("liar", "{backendRefs: [{name: liar, port: 80}]}").await;
-    scene.until_status("liar", "/", 200).await;
-    assert_eq!(scene.entrance.get("liar", "/").await.unwrap().1, "hello");
+    let own_port = format!("port: {}", fixture.one.address.port());
+    fixture.kubectl.apply(&fixture.one.service("liar").replace(&own_port, &format!("port: {port}")));
+    fixture.add("liar", "{backendRefs: [{name: liar, port: 80}]}").await;
+    fixture.until_status("liar", "/", 200).await;
+    assert_eq!(fixture.entrance.get("liar", "/").await.unwrap().1, "hello");
     server.abort();
 }
 
-async fn slow_clients_delay_nobody(scene: &Scene) {
-    scene.add("crowded", &format!("{{{TO_ONE}}}")).await;
+async fn slow_clients_delay_nobody(fixture: &Fixture) {
+    fixture.add("crowded", &format!("{{{TO_ONE}}}")).await;
     let head =
         |path: &str| format!("POST {path} HTTP/1.1\r\nhost: crowded\r\ncontent-length: 1000000000\r\n");
     let mut slow = Vec::new();
     for _ in 0..50 {
-        slow.push(scene.send_raw(&head("/")).await);
-        slow.push(scene.send_raw(&format!("{}\r\nthe beginning", head("/"))).await);
+        slow.push(fixture.send_raw(&head("/")).await);
+        slow.push(fixture.send_raw(&format!("{}\r\nthe beginning", head("/"))).await);
     }
     // This client reads nothing of its response. The gateway stops reading, too, instead of buffering it all.
-    let mut deaf = scene.send_raw(&format!("{}\r\n", head("/back"))).await;
+    let mut deaf = fixture.send_raw(&format!("{}\r\n", head("/back"))).await;
     let (part, mut sent) = (vec![0; 1 << 20], 0);
     while let Ok(written) = tokio::time::timeout(Duration::from_secs(1), deaf.write_all(&part)).await {
         written.unwrap();
         sent += part.len();
-        assert!(sent < 256 << 20, "the gateway keeps the answer");
+        assert!(sent < 256 << 20, "the gateway keeps the response");
     }
     let started = Instant::now();
     for _ in 0..50 {
-        assert_eq!(scene.entrance.get("crowded", "/").await.unwrap().0, 200);
+        assert_eq!(fixture.entrance.get("crowded", "/").await.unwrap().0, 200);
     }
     assert!(started.elapsed() < Duration::from_secs(20), "they waited for the timeouts of the slow ones");
 }

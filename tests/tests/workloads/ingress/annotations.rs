@@ -7,7 +7,7 @@ use naru_tests::{Kubectl, eventually};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Map, Value, json};
 
-struct Scene<'a> {
+struct Fixture<'a> {
     kubectl: &'a Kubectl,
     port: u16,
     client: reqwest::Client,
@@ -16,18 +16,18 @@ struct Scene<'a> {
 /// Needs the echoing Services `one` and `two`, and an Ingress `wild` with the default backend `one`, which it deletes.
 pub async fn check(kubectl: &Kubectl, port: u16) {
     let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    let scene = Scene { kubectl, port, client: client.timeout(Duration::from_secs(10)).build().unwrap() };
+    let fixture = Fixture { kubectl, port, client: client.timeout(Duration::from_secs(10)).build().unwrap() };
     kubectl.run(&["delete", "ingress", "wild"]).ok();
-    scene.until("unknown", "/", "404").await;
+    fixture.until("unknown", "/", "404").await;
     // The events of faulty Ingresses take a while, so the other checks run in between.
-    add_faulty(&scene);
-    the_longest_path_wins_also_among_expressions(&scene).await;
-    a_rewrite_does_not_lead_out_of_its_folder(&scene).await;
-    a_canary_gets_its_share(&scene).await;
-    cors_protocols_and_redirects_apply(&scene).await;
-    the_read_timeout_is_for_each_pause(&scene).await;
-    faults_are_reported_and_admit_nobody(&scene).await;
-    the_default_backend_comes_last_and_is_not_rewritten(&scene).await;
+    add_faulty(&fixture);
+    the_longest_path_wins_also_among_expressions(&fixture).await;
+    a_rewrite_does_not_lead_out_of_its_directory(&fixture).await;
+    a_canary_gets_its_share(&fixture).await;
+    cors_protocols_and_redirects_apply(&fixture).await;
+    the_read_timeout_is_for_each_pause(&fixture).await;
+    faults_are_reported_and_admit_nobody(&fixture).await;
+    the_default_backend_comes_last_and_is_not_rewritten(&fixture).await;
     the_status_has_the_address(kubectl).await;
 }
 
@@ -54,13 +54,13 @@ fn for_host(host: &str, mut ingress: Value) -> Value {
     ingress
 }
 
-impl Scene<'_> {
+impl Fixture<'_> {
     /// Returns the warnings.
     fn apply(&self, ingresses: &[Value]) -> String {
         let list = json!({ "apiVersion": "v1", "kind": "List", "items": ingresses });
-        let answer = self.kubectl.run_with(&["apply", "-f", "-"], &list.to_string());
-        answer.clone().ok();
-        answer.stderr
+        let response = self.kubectl.run_with(&["apply", "-f", "-"], &list.to_string());
+        response.clone().ok();
+        response.stderr
     }
 
     fn request(&self, method: Method, host: &str, path: &str) -> RequestBuilder {
@@ -86,12 +86,12 @@ impl Scene<'_> {
     }
 }
 
-fn add_faulty(scene: &Scene<'_>) {
-    scene
+fn add_faulty(fixture: &Fixture<'_>) {
+    fixture
         .kubectl
         .run(&["create", "service", "externalname", "outside", "--external-name=example.invalid"])
         .ok();
-    let warnings = scene.apply(&[
+    let warnings = fixture.apply(&[
         ingress("typo", &[("whitelist-source-range", "10.0.0.0/33")], "/", "one"),
         ingress("blank", &[("allowlist-source-range", "")], "/", "one"),
         ingress("partly", &[("allowlist-source-range", "office, 127.0.0.1")], "/", "one"),
@@ -102,62 +102,62 @@ fn add_faulty(scene: &Scene<'_>) {
     assert!(warnings.contains("server-snippet"), "{warnings}");
 }
 
-async fn faults_are_reported_and_admit_nobody(scene: &Scene<'_>) {
-    scene.until("typo", "/", "403").await;
-    scene.until("blank", "/", "403").await;
-    scene.until("partly", "/", "one /").await;
-    scene.kubectl.eventually_event("typo", "\"10.0.0.0/33\" is invalid").await;
-    scene.kubectl.eventually_event("pattern", "unclosed group").await;
-    scene.kubectl.eventually_event("external", "of type ExternalName").await;
+async fn faults_are_reported_and_admit_nobody(fixture: &Fixture<'_>) {
+    fixture.until("typo", "/", "403").await;
+    fixture.until("blank", "/", "403").await;
+    fixture.until("partly", "/", "one /").await;
+    fixture.kubectl.eventually_event("typo", "\"10.0.0.0/33\" is invalid").await;
+    fixture.kubectl.eventually_event("pattern", "unclosed group").await;
+    fixture.kubectl.eventually_event("external", "of type ExternalName").await;
 }
 
-async fn the_longest_path_wins_also_among_expressions(scene: &Scene<'_>) {
-    scene.apply(&[
+async fn the_longest_path_wins_also_among_expressions(fixture: &Fixture<'_>) {
+    fixture.apply(&[
         ingress("shared", &[("rewrite-target", "/front")], "/", "one"),
         for_host("shared", ingress("api", &[], "/api", "two")),
         for_host("shared", ingress("versions", &[("use-regex", "true")], "/api/v[0-9]+", "one")),
     ]);
-    scene.until("shared", "/API/v2", "one /API/v2").await;
-    scene.until("shared", "/page", "one /front").await;
-    scene.until("shared", "/api/vx", "two /api/vx").await;
-    assert_eq!(scene.outcome("shared", "/api/v2/x").await, "one /api/v2/x");
+    fixture.until("shared", "/API/v2", "one /API/v2").await;
+    fixture.until("shared", "/page", "one /front").await;
+    fixture.until("shared", "/api/vx", "two /api/vx").await;
+    assert_eq!(fixture.outcome("shared", "/api/v2/x").await, "one /api/v2/x");
 }
 
-async fn a_rewrite_does_not_lead_out_of_its_folder(scene: &Scene<'_>) {
-    scene.apply(&[ingress("files", &[("rewrite-target", "/public/$1")], "/static(.*)", "one")]);
-    scene.until("files", "/static.css", "one /public/.css").await;
-    assert_eq!(scene.outcome("files", "/static../secret").await, "400");
+async fn a_rewrite_does_not_lead_out_of_its_directory(fixture: &Fixture<'_>) {
+    fixture.apply(&[ingress("files", &[("rewrite-target", "/public/$1")], "/static(.*)", "one")]);
+    fixture.until("files", "/static.css", "one /public/.css").await;
+    assert_eq!(fixture.outcome("files", "/static../secret").await, "400");
 }
 
-async fn a_canary_gets_its_share(scene: &Scene<'_>) {
+async fn a_canary_gets_its_share(fixture: &Fixture<'_>) {
     let canary = ingress("canary", &[("canary", "true"), ("canary-weight", "20")], "/", "two");
-    scene.apply(&[ingress("stable", &[], "/", "one"), for_host("stable", canary)]);
-    scene.until("stable", "/", "two /").await;
+    fixture.apply(&[ingress("stable", &[], "/", "one"), for_host("stable", canary)]);
+    fixture.until("stable", "/", "two /").await;
     let mut to_canary = 0;
     for _ in 0..200 {
-        to_canary += i32::from(scene.outcome("stable", "/").await == "two /");
+        to_canary += i32::from(fixture.outcome("stable", "/").await == "two /");
     }
     assert!((38..=42).contains(&to_canary), "{to_canary}");
 }
 
-async fn cors_protocols_and_redirects_apply(scene: &Scene<'_>) {
+async fn cors_protocols_and_redirects_apply(fixture: &Fixture<'_>) {
     let mut with_tls = ingress("with-tls", &[("ssl-redirect", "true")], "/", "one");
     with_tls["spec"]["tls"] = json!([{ "hosts": ["with-tls"] }]);
-    scene.apply(&[
+    fixture.apply(&[
         with_tls,
         ingress("without-tls", &[("ssl-redirect", "true")], "/", "one"),
         ingress("cors", &[("enable-cors", "true"), ("cors-allow-origin", "https://site.org")], "/", "one"),
         ingress("grpc", &[("backend-protocol", "GRPC")], "/", "one"),
     ]);
-    scene.until("with-tls", "/", "308").await;
+    fixture.until("with-tls", "/", "308").await;
     for host in ["without-tls", "cors", "grpc"] {
-        scene.until(host, "/", "one /").await;
+        fixture.until(host, "/", "one /").await;
     }
-    let seen: Value = scene.request(Method::GET, "grpc", "/").send().await.unwrap().json().await.unwrap();
+    let seen: Value = fixture.request(Method::GET, "grpc", "/").send().await.unwrap().json().await.unwrap();
     assert_eq!(seen["version"], "HTTP/2.0");
     for (method, status) in [(Method::OPTIONS, 204), (Method::GET, 200)] {
         for (origin, is_allowed) in [("https://site.org", true), ("https://evil.org", false)] {
-            let request = scene.request(method.clone(), "cors", "/").header("origin", origin);
+            let request = fixture.request(method.clone(), "cors", "/").header("origin", origin);
             let response = request.header("access-control-request-method", "PUT").send().await.unwrap();
             let allowed =
                 response.headers().get("access-control-allow-origin").map(|of| of.to_str().unwrap());
@@ -166,31 +166,31 @@ async fn cors_protocols_and_redirects_apply(scene: &Scene<'_>) {
     }
 }
 
-async fn the_read_timeout_is_for_each_pause(scene: &Scene<'_>) {
-    scene.apply(&[ingress("late", &[("proxy-read-timeout", "2")], "/", "one")]);
-    scene.until("late", "/", "one /").await;
-    let text = async |path| scene.request(Method::GET, "late", path).send().await.unwrap().text().await;
+async fn the_read_timeout_is_for_each_pause(fixture: &Fixture<'_>) {
+    fixture.apply(&[ingress("late", &[("proxy-read-timeout", "2")], "/", "one")]);
+    fixture.until("late", "/", "one /").await;
+    let text = async |path| fixture.request(Method::GET, "late", path).send().await.unwrap().text().await;
     let dots = futures::stream::iter(0..30).then(|_| async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         Ok::<_, Infallible>(".")
     });
-    let upload = scene.request(Method::POST, "late", "/").body(reqwest::Body::wrap_stream(dots)).send();
+    let upload = fixture.request(Method::POST, "late", "/").body(reqwest::Body::wrap_stream(dots)).send();
     let (silent, stalled, dripping, upload) =
-        tokio::join!(scene.outcome("late", "/slow"), text("/stall"), text("/drip"), upload);
+        tokio::join!(fixture.outcome("late", "/slow"), text("/stall"), text("/drip"), upload);
     assert_eq!(silent, "504");
     assert!(!stalled.unwrap_err().is_timeout(), "the gateway ends it");
     assert_eq!(dripping.unwrap().len(), 30);
     assert_eq!(upload.unwrap().status(), 200);
 }
 
-async fn the_default_backend_comes_last_and_is_not_rewritten(scene: &Scene<'_>) {
+async fn the_default_backend_comes_last_and_is_not_rewritten(fixture: &Fixture<'_>) {
     let mut fallback = ingress("fallback", &[("rewrite-target", "/$2")], "/api(/|$)(.*)", "two");
     fallback["spec"]["defaultBackend"] = backend("one");
-    scene.apply(&[fallback]);
-    scene.until("fallback", "/api/x", "two /x").await;
-    assert_eq!(scene.outcome("fallback", "/page").await, "one /page");
-    scene.apply(&[for_host("", ingress("newer", &[], "/", "two"))]);
-    scene.until("unknown", "/page", "two /page").await;
+    fixture.apply(&[fallback]);
+    fixture.until("fallback", "/api/x", "two /x").await;
+    assert_eq!(fixture.outcome("fallback", "/page").await, "one /page");
+    fixture.apply(&[for_host("", ingress("newer", &[], "/", "two"))]);
+    fixture.until("unknown", "/page", "two /page").await;
 }
 
 async fn the_status_has_the_address(kubectl: &Kubectl) {

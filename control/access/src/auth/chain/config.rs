@@ -19,7 +19,7 @@ use crate::{
 
 const WEBHOOK: &str = "Webhook";
 const TYPES: [&str; 5] = ["AlwaysAllow", "AlwaysDeny", "Node", "RBAC", WEBHOOK];
-const MAX_PATIENCE: SignedDuration = SignedDuration::from_secs(30);
+const MAX_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 const ALLOWED_FOR: SignedDuration = SignedDuration::from_mins(5);
 const REFUSED_FOR: SignedDuration = SignedDuration::from_secs(30);
 
@@ -194,7 +194,7 @@ impl WebhookConfiguration {
         let timeout = self.timeout.0;
         if timeout.is_zero() {
             errors.required(&path.child("timeout"), "");
-        } else if timeout.is_negative() || timeout > MAX_PATIENCE {
+        } else if timeout.is_negative() || timeout > MAX_TIMEOUT {
             let detail = "must be > 0s and <= 30s";
             errors.invalid(&path.child("timeout"), duration::go(timeout), detail);
         }
@@ -243,7 +243,7 @@ impl WebhookConfiguration {
             on_failure: if self.failure_policy == "Deny" { Decision::Deny } else { Decision::NoOpinion },
             allowed_for: kept_for(self.cache_authorized_requests, self.authorized_ttl, ALLOWED_FOR),
             refused_for: kept_for(self.cache_unauthorized_requests, self.unauthorized_ttl, REFUSED_FOR),
-            answers: ResponseCache::default(),
+            responses: ResponseCache::default(),
             failures: LogLimiter::default(),
         })
     }

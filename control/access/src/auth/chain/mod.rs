@@ -16,7 +16,7 @@ use std::{
 use arc_swap::ArcSwap;
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
-use super::{Attributes, Authorizer, User, config as files, rbac::everything, refusal};
+use super::{Attributes, Authorizer, User, config as files, rbac::everything, rejection};
 use config::AuthorizationConfiguration;
 use naru_model::ApiError;
 use webhook::AccessReviews;
@@ -54,7 +54,7 @@ impl AuthorizationDecision {
         if self.is_allowed() {
             Ok(())
         } else if self.error.is_empty() {
-            Err(refusal(user, attributes, &self.reason))
+            Err(rejection(user, attributes, &self.reason))
         } else {
             Err(ApiError::Internal(self.error))
         }
@@ -153,10 +153,10 @@ impl Chain {
         let mut undecided = Undecided::default();
         for Member { name, decider } in members.iter() {
             let said = match decider {
-                Decider::Node => rules.ask_for_node(user, attributes),
-                Decider::Roles => rules.ask_roles(user, attributes),
+                Decider::Node => rules.authorize_node(user, attributes),
+                Decider::Roles => rules.authorize_by_roles(user, attributes),
                 Decider::Always(decision) => decision.clone(),
-                Decider::Webhook(webhook) => webhook.ask(user, attributes).await,
+                Decider::Webhook(webhook) => webhook.call(user, attributes).await,
             };
             if let Some(decision) = undecided.add(name, said) {
                 return decision;
@@ -253,9 +253,10 @@ mod tests {
     }
 
     /// Checks whether `user` may list pods. Returns `Allow`, `Deny` or `None`, with the reason or error.
-    async fn ask(authorizer: &Authorizer, user: &User) -> String {
-        let asked = Attributes { verb: "get", resource: "pods", namespace: "shop", ..Attributes::default() };
-        let AuthorizationDecision { outcome, reason, error } = authorizer.decide(user, &asked).await;
+    async fn call(authorizer: &Authorizer, user: &User) -> String {
+        let attributes =
+            Attributes { verb: "get", resource: "pods", namespace: "shop", ..Attributes::default() };
+        let AuthorizationDecision { outcome, reason, error } = authorizer.decide(user, &attributes).await;
         format!("{outcome:?} {reason}{error}").trim_end().to_owned()
     }
 
@@ -271,25 +272,25 @@ mod tests {
             json!({ "apiVersion": review["apiVersion"], "kind": review["kind"], "status": status })
         })
         .await;
-        let folder = tempfile::tempdir().expect("a folder");
-        let kubeconfig = server.kubeconfig(folder.path(), "/");
+        let dir = tempfile::tempdir().expect("a directory");
+        let kubeconfig = server.kubeconfig(dir.path(), "/");
         let of = |name: &str| User::new(name, vec![]);
-        let ask_all = async |authorizers: Value, users: &[(&str, &str)]| {
+        let query_all = async |authorizers: Value, users: &[(&str, &str)]| {
             let authorizer = open(authorizers);
             for (name, expected) in users {
-                let said = ask(&authorizer, &of(name)).await;
+                let said = call(&authorizer, &of(name)).await;
                 assert!(said.starts_with(*expected), "{name}: {said}");
             }
         };
         let hook = |failure_policy| webhook("kitchen", &kubeconfig, failure_policy);
-        ask_all(
+        query_all(
             json!([hook("NoOpinion"), local("AlwaysAllow")]),
             &[("jane", "Allow she cooks"), ("joe", "Deny he eats"), ("other", "Allow"), ("broken", "Allow")],
         )
         .await;
-        ask_all(json!([local("AlwaysAllow"), hook("Deny")]), &[("joe", "Allow")]).await;
-        ask_all(json!([hook("Deny"), local("AlwaysAllow")]), &[("broken", "Deny Post \"https://")]).await;
-        ask_all(
+        query_all(json!([local("AlwaysAllow"), hook("Deny")]), &[("joe", "Allow")]).await;
+        query_all(json!([hook("Deny"), local("AlwaysAllow")]), &[("broken", "Deny Post \"https://")]).await;
+        query_all(
             json!([hook("NoOpinion"), local("RBAC"), local("AlwaysDeny")]),
             &[
                 ("other", "NoOpinion kitchen: who is that?\nalwaysdeny: Everything is forbidden."),
@@ -307,28 +308,28 @@ mod tests {
             json!({ "apiVersion": review["apiVersion"], "kind": review["kind"], "status": { "allowed": true } })
         })
         .await;
-        let folder = tempfile::tempdir().expect("a folder");
-        let hook = webhook("kitchen", &server.kubeconfig(folder.path(), "/"), "NoOpinion");
+        let dir = tempfile::tempdir().expect("a directory");
+        let hook = webhook("kitchen", &server.kubeconfig(dir.path(), "/"), "NoOpinion");
         let (authorizer, jane) = (open(json!([hook])), User::new("jane", vec![]));
-        let asked = |verb| Attributes { verb, resource: "pods", ..Attributes::default() };
-        assert!(authorizer.is_allowed(&jane, &asked("get")));
+        let attributes = |verb| Attributes { verb, resource: "pods", ..Attributes::default() };
+        assert!(authorizer.is_allowed(&jane, &attributes("get")));
         let taken: Vec<_> = std::iter::from_fn(|| BLOCKING_PERMITS.try_acquire().ok()).collect();
-        let refused = authorizer.explain(&jane, &asked("list"));
+        let refused = authorizer.explain(&jane, &attributes("list"));
         assert!(!refused.is_allowed() && refused.error.starts_with("too many requests"), "{refused:?}");
         // Callers that await the response do not need a permit.
-        assert!(authorizer.authorize(&jane, &asked("list")).await.is_ok());
+        assert!(authorizer.authorize(&jane, &attributes("list")).await.is_ok());
         drop(taken);
     }
 
     #[tokio::test]
     async fn admins_and_the_control_plane_are_allowed_even_if_all_authorizers_deny() {
         let authorizer = open(json!([local("AlwaysDeny")]));
-        assert_eq!(ask(&authorizer, &User::new("root", vec![MASTERS.into()])).await, "Allow");
+        assert_eq!(call(&authorizer, &User::new("root", vec![MASTERS.into()])).await, "Allow");
         let scheduler = User::internal("system:kube-scheduler");
-        assert!(ask(&authorizer, &scheduler).await.starts_with("Allow RBAC: allowed by"));
+        assert!(call(&authorizer, &scheduler).await.starts_with("Allow RBAC: allowed by"));
         // A user from outside with the scheduler's name is not part of the control plane.
         let named_so = User::new("system:kube-scheduler", vec![]);
-        assert_eq!(ask(&authorizer, &named_so).await, "NoOpinion alwaysdeny: Everything is forbidden.");
+        assert_eq!(call(&authorizer, &named_so).await, "NoOpinion alwaysdeny: Everything is forbidden.");
     }
 
     #[tokio::test]
@@ -341,9 +342,9 @@ mod tests {
             file(json!([local("AlwaysAllow")])), // `AlwaysDeny` is missing.
         ] {
             chain.take_over(&wrong);
-            assert!(ask(&authorizer, &jane).await.starts_with("NoOpinion"), "{wrong}");
+            assert!(call(&authorizer, &jane).await.starts_with("NoOpinion"), "{wrong}");
         }
         chain.take_over(&file(json!([local("AlwaysAllow"), local("AlwaysDeny")])));
-        assert_eq!(ask(&authorizer, &jane).await, "Allow");
+        assert_eq!(call(&authorizer, &jane).await, "Allow");
     }
 }

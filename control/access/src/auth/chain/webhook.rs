@@ -27,12 +27,12 @@ pub struct AccessReviews {
     pub allowed_for: Duration,
     pub refused_for: Duration,
     /// Cached responses, by a digest of the request.
-    pub answers: ResponseCache<[u8; 32], SubjectAccessReviewStatus>,
+    pub responses: ResponseCache<[u8; 32], SubjectAccessReviewStatus>,
     pub failures: LogLimiter,
 }
 
 impl AccessReviews {
-    pub async fn ask(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
+    pub async fn call(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
         let spec = spec(user, attributes);
         let status = match self.conditions.hold(&spec) {
             Ok(false) => return AuthorizationDecision::new(Decision::NoOpinion, ""),
@@ -53,14 +53,14 @@ impl AccessReviews {
     async fn status(&self, spec: &Value) -> Result<SubjectAccessReviewStatus, String> {
         let question = Sha256::digest(spec.to_string()).into();
         let now = Instant::now();
-        if let Some(status) = self.answers.get(&question, now) {
+        if let Some(status) = self.responses.get(&question, now) {
             return Ok(status);
         }
         let status = self.reviewer.review(spec).await?;
         let status: SubjectAccessReviewStatus =
             naru_model::json::from_value(&status).map_err(|error| error.to_string())?;
         let period = if status.allowed { self.allowed_for } else { self.refused_for };
-        self.answers.keep(question, status.clone(), now, period);
+        self.responses.keep(question, status.clone(), now, period);
         Ok(status)
     }
 
@@ -180,11 +180,11 @@ mod tests {
             json!({ "apiVersion": review["apiVersion"], "kind": "SubjectAccessReview", "status": status })
         })
         .await;
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let version = if is_beta { "authorization.k8s.io/v1beta1" } else { "authorization.k8s.io/v1" };
-        let kubeconfig = server.kubeconfig(folder.path(), "/");
-        let patience = Duration::from_secs(5);
-        let reviewer = Reviewer::open(&kubeconfig, version.into(), "SubjectAccessReview", patience);
+        let kubeconfig = server.kubeconfig(dir.path(), "/");
+        let timeout = Duration::from_secs(5);
+        let reviewer = Reviewer::open(&kubeconfig, version.into(), "SubjectAccessReview", timeout);
         let mut errors = FieldErrors::default();
         let conditions = Conditions::compile(conditions, &Path::new("c"), &mut errors);
         assert!(errors.is_empty(), "{errors:?}");
@@ -195,7 +195,7 @@ mod tests {
             on_failure: Decision::Deny,
             allowed_for: Duration::from_mins(1),
             refused_for: Duration::ZERO,
-            answers: ResponseCache::default(),
+            responses: ResponseCache::default(),
             failures: LogLimiter::default(),
         };
         (sent, webhook)
@@ -218,9 +218,9 @@ mod tests {
         let jane = User::new("jane", vec!["devs".into()]);
         for (is_beta, groups) in [(false, "groups"), (true, "group")] {
             let (sent, webhook) = webhook(&[], is_beta).await;
-            assert_eq!(webhook.ask(&jane, &list()).await, AuthorizationDecision::new(Decision::Allow, ""));
+            assert_eq!(webhook.call(&jane, &list()).await, AuthorizationDecision::new(Decision::Allow, ""));
             let path = Attributes { verb: "get", path: "/metrics", ..Attributes::default() };
-            assert!(webhook.ask(&jane, &path).await.is_allowed());
+            assert!(webhook.call(&jane, &path).await.is_allowed());
             let by = json!(["devs", "system:authenticated"]);
             let of_resource = json!({
                 "namespace": "shop", "verb": "list", "version": "v1", "resource": "pods",
@@ -239,24 +239,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn webhook_answers_are_cached_for_their_configured_time() {
+    async fn webhook_responses_are_cached_for_their_configured_time() {
         let (sent, webhook) = webhook(&["request.resourceAttributes.resource == 'pods'"], false).await;
-        let asked = || std::mem::take(&mut *sent.lock().expect("no panic")).len();
+        let calls = || std::mem::take(&mut *sent.lock().expect("no panic")).len();
         let (jane, joe) = (User::new("jane", vec![]), User::new("joe", vec![]));
         for _ in 0..2 {
-            assert!(webhook.ask(&jane, &list()).await.is_allowed());
+            assert!(webhook.call(&jane, &list()).await.is_allowed());
         }
-        assert_eq!(asked(), 1);
+        assert_eq!(calls(), 1);
         for _ in 0..2 {
-            assert_eq!(webhook.ask(&joe, &list()).await, AuthorizationDecision::new(Decision::NoOpinion, ""));
+            assert_eq!(
+                webhook.call(&joe, &list()).await,
+                AuthorizationDecision::new(Decision::NoOpinion, "")
+            );
         }
-        assert_eq!(asked(), 2);
+        assert_eq!(calls(), 2);
         let other = Attributes { resource: "nodes", ..list() };
-        assert_eq!(webhook.ask(&jane, &other).await, AuthorizationDecision::new(Decision::NoOpinion, ""));
+        assert_eq!(webhook.call(&jane, &other).await, AuthorizationDecision::new(Decision::NoOpinion, ""));
         // The condition fails, as non-resource requests lack the field that it reads.
         let path = Attributes { verb: "get", path: "/metrics", ..Attributes::default() };
-        assert_eq!(webhook.ask(&jane, &path).await.outcome, Decision::Deny);
-        assert_eq!(asked(), 0);
+        assert_eq!(webhook.call(&jane, &path).await.outcome, Decision::Deny);
+        assert_eq!(calls(), 0);
     }
 
     #[test]

@@ -67,13 +67,13 @@ impl Rbac {
         self.policy.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn is_allowed(&self, user: &User, asked: &Attributes<'_>) -> bool {
-        self.read().find(user, asked).is_some()
+    pub fn is_allowed(&self, user: &User, attributes: &Attributes<'_>) -> bool {
+        self.read().find(user, attributes).is_some()
     }
 
     /// The reason why the request is allowed, as in Kubernetes' audit annotations; `None` if it is not.
-    pub fn why_allowed(&self, user: &User, asked: &Attributes<'_>) -> Option<String> {
-        self.read().find(user, asked).map(|grant| format!("RBAC: allowed by {}", grant.describe()))
+    pub fn why_allowed(&self, user: &User, attributes: &Attributes<'_>) -> Option<String> {
+        self.read().find(user, attributes).map(|grant| format!("RBAC: allowed by {}", grant.describe()))
     }
 
     /// The bindings of `user` to roles that do not exist; "" for none.
@@ -216,13 +216,13 @@ mod tests {
     fn service_accounts_may_list_cluster_trust_bundles() {
         let defaults = Rbac::of_defaults();
         let may_read = |group: &str| {
-            let asked = Attributes {
+            let attributes = Attributes {
                 verb: "list",
                 group: "certificates.k8s.io",
                 resource: "clustertrustbundles",
                 ..Attributes::default()
             };
-            defaults.is_allowed(&User::new("somebody", vec![group.into()]), &asked)
+            defaults.is_allowed(&User::new("somebody", vec![group.into()]), &attributes)
         };
         assert!(may_read("system:serviceaccounts") && !may_read("devs"));
     }
@@ -235,10 +235,11 @@ mod tests {
         let (follower, ends) = (rbac.clone(), shutdown.clone());
         let task = tokio::spawn(async move { follower.follow(&store, ends).await });
         let jane = User::new("jane", vec![]);
-        let asked = Attributes { verb: "get", resource: "pods", namespace: "shop", ..Attributes::default() };
+        let attributes =
+            Attributes { verb: "get", resource: "pods", namespace: "shop", ..Attributes::default() };
         let becomes = async |expected: bool| {
             let seen = async {
-                while rbac.is_allowed(&jane, &asked) != expected {
+                while rbac.is_allowed(&jane, &attributes) != expected {
                     tokio::task::yield_now().await;
                 }
             };

@@ -159,8 +159,9 @@ impl Policy {
     }
 
     /// The first grant that allows the request.
-    pub fn find<'a>(&'a self, user: &'a User, asked: &Attributes<'_>) -> Option<&'a Arc<Grant>> {
-        self.grants(user, asked.namespace).find(|grant| grant.rules().iter().any(|rule| rule.allows(asked)))
+    pub fn find<'a>(&'a self, user: &'a User, attributes: &Attributes<'_>) -> Option<&'a Arc<Grant>> {
+        self.grants(user, attributes.namespace)
+            .find(|grant| grant.rules().iter().any(|rule| rule.allows(attributes)))
     }
 }
 
@@ -233,8 +234,8 @@ mod tests {
         let policy = policy();
         for (name, group, namespace, expected) in cases {
             let user = User::new(name, vec![group.into()]);
-            let asked = Attributes { verb: "get", resource: "pods", namespace, ..Attributes::default() };
-            let found = policy.find(&user, &asked).map(|grant| grant.describe());
+            let attributes = Attributes { verb: "get", resource: "pods", namespace, ..Attributes::default() };
+            let found = policy.find(&user, &attributes).map(|grant| grant.describe());
             assert_eq!(found.as_deref(), expected, "{name} {group} {namespace}");
         }
     }

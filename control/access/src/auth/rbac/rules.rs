@@ -26,17 +26,17 @@ impl Rule {
     }
 
     /// Whether this rule allows the request.
-    pub fn allows(&self, asked: &Attributes<'_>) -> bool {
-        if !self.allows_verb(asked.verb) {
+    pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        if !self.allows_verb(attributes.verb) {
             return false;
         }
         let rule = &self.source;
-        if asked.resource.is_empty() {
-            return list(rule.non_resource_urls.as_ref()).iter().any(|url| url_covers(url, asked.path));
+        if attributes.resource.is_empty() {
+            return list(rule.non_resource_urls.as_ref()).iter().any(|url| url_covers(url, attributes.path));
         }
-        has(list(rule.api_groups.as_ref()), asked.group)
-            && list(rule.resources.as_ref()).iter().any(|resource| is_resource(resource, asked))
-            && allows_name(list(rule.resource_names.as_ref()), asked.name)
+        has(list(rule.api_groups.as_ref()), attributes.group)
+            && list(rule.resources.as_ref()).iter().any(|resource| is_resource(resource, attributes))
+            && allows_name(list(rule.resource_names.as_ref()), attributes.name)
     }
 
     fn allows_verb(&self, verb: &str) -> bool {
@@ -47,10 +47,10 @@ impl Rule {
     }
 }
 
-fn is_resource(rule: &str, asked: &Attributes<'_>) -> bool {
+fn is_resource(rule: &str, attributes: &Attributes<'_>) -> bool {
     rule == ANY
-        || asked.is_of(rule)
-        || (!asked.subresource.is_empty() && rule.strip_prefix("*/") == Some(asked.subresource))
+        || attributes.is_of(rule)
+        || (!attributes.subresource.is_empty() && rule.strip_prefix("*/") == Some(attributes.subresource))
 }
 
 fn allows_name(names: &[String], name: &str) -> bool {
@@ -198,17 +198,17 @@ mod tests {
     }
 
     /// Parses the request `VERB GROUP RESOURCE[/SUBRESOURCE] [NAME]`, or `VERB url PATH`.
-    fn allows(policy: &str, asked: &str) -> bool {
-        let words: Vec<&str> = asked.split(' ').collect();
+    fn allows(policy: &str, attributes: &str) -> bool {
+        let words: Vec<&str> = attributes.split(' ').collect();
         let (resource, subresource) = words[2].split_once('/').unwrap_or((words[2], ""));
-        let asked = if words[1] == "url" {
+        let attributes = if words[1] == "url" {
             Attributes { verb: words[0], path: words[2], ..Attributes::default() }
         } else {
             let group = if words[1] == "-" { "" } else { words[1] };
             let name = words.get(3).copied().unwrap_or_default();
             Attributes { verb: words[0], group, resource, subresource, name, ..Attributes::default() }
         };
-        Rule::new(rule(policy)).allows(&asked)
+        Rule::new(rule(policy)).allows(&attributes)
     }
 
     #[test]
@@ -240,8 +240,8 @@ mod tests {
             ("* * *", "get url /metrics", false),
             ("* url *", "get - pods", false),
         ];
-        for (policy, asked, expected) in cases {
-            assert_eq!(allows(policy, asked), expected, "{policy} | {asked}");
+        for (policy, attributes, expected) in cases {
+            assert_eq!(allows(policy, attributes), expected, "{policy} | {attributes}");
         }
     }
 

@@ -77,7 +77,7 @@ pub fn read(path: &Path) -> Result<ExternalServer, String> {
 }
 
 impl Kubeconfig {
-    fn server(&self, folder: &Path) -> Result<ExternalServer, String> {
+    fn server(&self, dir: &Path) -> Result<ExternalServer, String> {
         let context = find(&self.contexts, &self.current_context, "context")?;
         let cluster = find(&self.clusters, &context.cluster, "cluster")?;
         let nobody = Credentials::default();
@@ -104,7 +104,7 @@ impl Kubeconfig {
         Ok(ExternalServer {
             uri,
             server_name: Some(cluster.tls_server_name.clone()).filter(|name| !name.is_empty()),
-            tls: tls(cluster, credentials, folder)?,
+            tls: tls(cluster, credentials, dir)?,
             authorization: credentials.authorization()?,
         })
     }
@@ -121,11 +121,11 @@ impl Credentials {
     }
 }
 
-fn tls(cluster: &Cluster, credentials: &Credentials, folder: &Path) -> Result<ClientConfig, String> {
-    let authority = content(&cluster.certificate_authority_data, &cluster.certificate_authority, folder)?;
-    let certificate = content(&credentials.client_certificate_data, &credentials.client_certificate, folder)?;
-    let key = content(&credentials.client_key_data, &credentials.client_key, folder)?;
-    let tls = client_tls(&authority).map_err(|why| format!("certificate-authority: {why}"))?;
+fn tls(cluster: &Cluster, credentials: &Credentials, dir: &Path) -> Result<ClientConfig, String> {
+    let ca = content(&cluster.certificate_authority_data, &cluster.certificate_authority, dir)?;
+    let certificate = content(&credentials.client_certificate_data, &credentials.client_certificate, dir)?;
+    let key = content(&credentials.client_key_data, &credentials.client_key, dir)?;
+    let tls = client_tls(&ca).map_err(|why| format!("certificate-authority: {why}"))?;
     if certificate.is_empty() && key.is_empty() {
         return Ok(tls.with_no_client_auth());
     }
@@ -136,14 +136,14 @@ fn tls(cluster: &Cluster, credentials: &Credentials, folder: &Path) -> Result<Cl
 }
 
 /// Reads a value from base64 or, failing that, from a file; empty if neither is given.
-fn content(data: &str, file: &str, folder: &Path) -> Result<Vec<u8>, String> {
+fn content(data: &str, file: &str, dir: &Path) -> Result<Vec<u8>, String> {
     if !data.is_empty() {
         return BASE64.decode(data).map_err(|error| format!("what should be base64 is not: {error}"));
     }
     if file.is_empty() {
         return Ok(Vec::new());
     }
-    fs::read(folder.join(file)).map_err(|error| format!("{file}: {error}"))
+    fs::read(dir.join(file)).map_err(|error| format!("{file}: {error}"))
 }
 
 fn find<'a, T>(all: &'a [Named<T>], name: &str, kind: &str) -> Result<&'a T, String> {
@@ -159,9 +159,9 @@ mod tests {
 
     /// Reads a kubeconfig with these fields for server and user.
     fn read_with(cluster: Value, user: Value) -> Result<ExternalServer, String> {
-        let folder = tempfile::tempdir().expect("a folder");
-        let authority = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).expect("a certificate");
-        fs::write(folder.path().join("ca.pem"), authority.cert.pem()).expect("written");
+        let dir = tempfile::tempdir().expect("a directory");
+        let ca = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).expect("a certificate");
+        fs::write(dir.path().join("ca.pem"), ca.cert.pem()).expect("written");
         let mut fields = json!({ "server": "https://a.example/review", "certificate-authority": "ca.pem" });
         json_patch::merge(&mut fields, &cluster);
         let config = json!({
@@ -170,7 +170,7 @@ mod tests {
             "clusters": [{ "name": "c", "cluster": fields }],
             "users": [{ "name": "u", "user": user }],
         });
-        let path = folder.path().join("config");
+        let path = dir.path().join("config");
         fs::write(&path, config.to_string()).expect("written");
         read(&path)
     }

@@ -35,15 +35,15 @@ impl Reviewer {
     /// Why the call failed.
     pub async fn review(&self, spec: &Value) -> Result<Value, String> {
         let review = json!({ "apiVersion": self.version, "kind": self.kind, "metadata": {}, "spec": spec });
-        let mut answer = self.webhook.call_patiently(&review).await?;
-        if answer["kind"] != self.kind || answer["apiVersion"] != self.version.as_str() {
-            let (kind, version) = (&answer["kind"], &answer["apiVersion"]);
+        let mut response = self.webhook.call_with_retries(&review).await?;
+        if response["kind"] != self.kind || response["apiVersion"] != self.version.as_str() {
+            let (kind, version) = (&response["kind"], &response["apiVersion"]);
             return Err(format!(
                 "expected webhook response of {}, Kind={}, got {version}, Kind={kind}",
                 self.version, self.kind
             ));
         }
-        Ok(answer["status"].take())
+        Ok(response["status"].take())
     }
 }
 
@@ -53,24 +53,24 @@ mod tests {
     use crate::auth::testing::Server;
 
     #[tokio::test]
-    async fn a_review_answered_with_another_kind_is_an_error() {
+    async fn a_review_response_of_another_kind_is_an_error() {
         let server = Server::start(|path, review| match path {
             "/echo" => json!({ "kind": review["kind"], "apiVersion": review["apiVersion"], "status": review["spec"] }),
             "/other" => json!({ "kind": "Status", "apiVersion": "v1" }),
             _ => Value::Null,
         })
         .await;
-        let folder = tempfile::tempdir().expect("a folder");
-        let ask = async |path: &str| {
-            let file = server.kubeconfig(folder.path(), path);
+        let dir = tempfile::tempdir().expect("a directory");
+        let query = async |path: &str| {
+            let file = server.kubeconfig(dir.path(), path);
             let version = "authentication.k8s.io/v1".to_owned();
             let reviewer = Reviewer::open(&file, version, "TokenReview", Duration::from_secs(5));
             reviewer.expect("usable").review(&json!({ "token": "a" })).await
         };
-        assert_eq!(ask("/echo").await, Ok(json!({ "token": "a" })));
+        assert_eq!(query("/echo").await, Ok(json!({ "token": "a" })));
         let other = "expected webhook response of authentication.k8s.io/v1, Kind=TokenReview, got \"v1\", Kind=\"Status\"";
-        assert_eq!(ask("/other").await, Err(other.into()));
-        let refused = ask("/none").await.expect_err("no answer");
+        assert_eq!(query("/other").await, Err(other.into()));
+        let refused = query("/none").await.expect_err("no response");
         let said = "the server responded with the status code 400 but did not return more information";
         assert_eq!(refused, format!("Post \"{}/none?timeout=5s\": {said}", server.url));
     }

@@ -29,12 +29,12 @@ impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
     /// The cached response, if it is still valid at `now`.
     pub fn get(&self, question: &Q, now: Instant) -> Option<A> {
         let kept = self.kept();
-        let (ends, answer) = kept.get(question)?;
-        (now < *ends).then(|| answer.clone())
+        let (ends, response) = kept.get(question)?;
+        (now < *ends).then(|| response.clone())
     }
 
     /// Caches a response from `now` on for `period`; not at all if that is zero.
-    pub fn keep(&self, question: Q, answer: A, now: Instant, period: Duration) {
+    pub fn keep(&self, question: Q, response: A, now: Instant, period: Duration) {
         let Some(ends) = now.checked_add(period).filter(|ends| *ends > now) else { return };
         let mut kept = self.kept();
         if kept.len() >= MAX_KEPT {
@@ -43,7 +43,7 @@ impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
         if kept.len() >= MAX_KEPT {
             kept.clear();
         }
-        kept.insert(question, (ends, answer));
+        kept.insert(question, (ends, response));
     }
 }
 

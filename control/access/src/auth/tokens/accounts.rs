@@ -148,9 +148,9 @@ pub struct TokenIssuer {
 }
 
 impl TokenIssuer {
-    /// Opens the signing key in `folder`, or creates one. `domain` is the cluster's DNS domain.
-    pub fn open(folder: &Path, domain: &str) -> Result<Self, PkiError> {
-        let path = folder.join("service-account.key");
+    /// Opens the signing key in `dir`, or creates one. `domain` is the cluster's DNS domain.
+    pub fn open(dir: &Path, domain: &str) -> Result<Self, PkiError> {
+        let path = dir.join("service-account.key");
         let pem = match fs::read_to_string(&path) {
             Ok(pem) => pem,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -329,7 +329,7 @@ impl TokenIssuer {
         if secret.metadata.deletion_timestamp.is_some() || held.is_none_or(|held| held.0 != text.as_bytes()) {
             return Err(gone.into());
         }
-        self.uses.note(&secret, now);
+        self.uses.record(&secret, now);
         let labels = secret.metadata.labels.as_ref();
         if labels.and_then(|labels| labels.get(INVALID_SINCE)).is_some_and(|since| !since.is_empty()) {
             return Err(format!(
@@ -430,7 +430,7 @@ mod tests {
         client: ApiClient,
         issuer: TokenIssuer,
         account: ServiceAccount,
-        _folder: tempfile::TempDir,
+        _dir: tempfile::TempDir,
     }
 
     fn object<T: Object>(value: Value) -> T {
@@ -451,10 +451,10 @@ mod tests {
                 .expect("created");
             let account = json!({ "metadata": { "name": "default", "namespace": "shop" } });
             let entry = client.create(&object::<ServiceAccount>(account)).await.expect("created");
-            let folder = tempfile::tempdir().expect("a folder");
-            let issuer = TokenIssuer::open(folder.path(), "cluster.local").expect("a key");
+            let dir = tempfile::tempdir().expect("a directory");
+            let issuer = TokenIssuer::open(dir.path(), "cluster.local").expect("a key");
             let account = ServiceAccount::clone(&entry.typed().expect("typed"));
-            Self { client, issuer, account, _folder: folder }
+            Self { client, issuer, account, _dir: dir }
         }
 
         fn issue(&self, binding: Binding) -> String {
@@ -603,8 +603,8 @@ mod tests {
 
     #[test]
     fn the_signing_key_is_the_same_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let open = || TokenIssuer::open(folder.path(), "cluster.local").expect("a key").key_set();
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || TokenIssuer::open(dir.path(), "cluster.local").expect("a key").key_set();
         assert_eq!(open(), open());
     }
 }

@@ -159,8 +159,8 @@ impl Issuer {
             check_url(discovery_url, &at, errors);
         }
         self.check_audiences(path, errors);
-        let authority = self.certificate_authority.as_bytes();
-        if !authority.is_empty() && client_tls(authority).is_err() {
+        let ca = self.certificate_authority.as_bytes();
+        if !ca.is_empty() && client_tls(ca).is_err() {
             let detail = "data does not contain any valid RSA or ECDSA certificates";
             errors.invalid(&path.child("certificateAuthority"), "<omitted>", detail);
         }

@@ -82,8 +82,8 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// A new token for the cluster with this CA certificate (in DER).
-    pub fn random(authority: &[u8]) -> Self {
-        Self { id: random_word(ID_LENGTH), secret: random_word(SECRET_LENGTH), pin: pin_of(authority) }
+    pub fn random(ca: &[u8]) -> Self {
+        Self { id: random_word(ID_LENGTH), secret: random_word(SECRET_LENGTH), pin: pin_of(ca) }
     }
 
     /// `ID.SECRET`, the bearer token for the API server.
@@ -92,8 +92,8 @@ impl JoinToken {
     }
 
     /// Whether this is a token of the cluster with this CA certificate (in DER).
-    pub fn is_of(&self, authority: &[u8]) -> bool {
-        self.pin == pin_of(authority)
+    pub fn is_of(&self, ca: &[u8]) -> bool {
+        self.pin == pin_of(ca)
     }
 
     /// The Secret by which the cluster accepts the token.
@@ -229,13 +229,13 @@ impl StoredToken {
     }
 
     /// The token as users copy it, for the cluster with this CA certificate (in DER).
-    pub fn to_join_token(&self, authority: &[u8]) -> JoinToken {
-        JoinToken { id: self.id.clone(), secret: self.secret.clone(), pin: pin_of(authority) }
+    pub fn to_join_token(&self, ca: &[u8]) -> JoinToken {
+        JoinToken { id: self.id.clone(), secret: self.secret.clone(), pin: pin_of(ca) }
     }
 }
 
-fn pin_of(authority: &[u8]) -> String {
-    URL_SAFE_NO_PAD.encode(Sha256::digest(authority))
+fn pin_of(ca: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(Sha256::digest(ca))
 }
 
 fn random_word(length: usize) -> String {
@@ -285,8 +285,8 @@ mod tests {
         let for_one = stored(token.to_secret_for_one_member(Timestamp::MAX));
         let used = attempt.use_up(&for_one, "birch").expect("it is free").expect("a record");
         assert_eq!(attempt.use_up(&used, "birch"), Ok(None));
-        let refusal = JoinAttempt::random().use_up(&used, "birch").expect_err("another machine");
-        assert!(refusal.contains("birch has used it"), "{refusal}");
+        let rejection = JoinAttempt::random().use_up(&used, "birch").expect_err("another host");
+        assert!(rejection.contains("birch has used it"), "{rejection}");
         // Requests without an attempt cannot be told apart.
         let used = JoinAttempt::default().use_up(&for_one, "birch").expect("it is free").expect("a record");
         assert!(JoinAttempt::default().use_up(&used, "birch").is_err());

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{auth::User, trust::client_tls};
 
-const FETCH_PATIENCE: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_PACE: Duration = Duration::from_secs(5);
 const MAX_DOCUMENT: usize = 1 << 20;
 /// Tolerated difference between the provider's clock and ours.
@@ -72,7 +72,7 @@ impl OidcSettings {
             issuer: Issuer {
                 url: self.issuer.clone(),
                 audiences: vec![self.client_id.clone()],
-                certificate_authority: self.authority()?,
+                certificate_authority: self.ca()?,
                 ..Issuer::default()
             },
             claim_validation_rules: required.collect(),
@@ -95,9 +95,9 @@ impl OidcSettings {
     }
 
     /// The CA certificates as PEM; "" for this host's.
-    fn authority(&self) -> Result<String, String> {
+    fn ca(&self) -> Result<String, String> {
         let Some(path) = &self.ca_file else { return Ok(String::new()) };
-        let unusable = |why: &str| format!("cannot use the OIDC authority {}: {why}", path.display());
+        let unusable = |why: &str| format!("cannot use the OIDC CA {}: {why}", path.display());
         match std::fs::read_to_string(path) {
             // An empty file would select this host's CAs, which is not the intent of naming a file.
             Ok(pem) if pem.is_empty() => Err(unusable("it is empty")),
@@ -130,7 +130,7 @@ impl Oidc {
     /// The problem with the certificate authorities.
     pub fn new(issuer: &Issuer, mapping: Mapping, algorithms: Vec<String>) -> Result<Self, String> {
         let tls = client_tls(issuer.certificate_authority.as_bytes())
-            .map_err(|why| format!("cannot use the authority of {}: {why}", issuer.url))?;
+            .map_err(|why| format!("cannot use the CA of {}: {why}", issuer.url))?;
         let connector = hyper_rustls::HttpsConnectorBuilder::new()
             .with_tls_config(tls.with_no_client_auth())
             .https_only()
@@ -243,9 +243,9 @@ impl Oidc {
             let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
             serde_json::from_slice(&body).map_err(|error| failed(error.to_string()))
         };
-        tokio::time::timeout(FETCH_PATIENCE, exchange)
+        tokio::time::timeout(FETCH_TIMEOUT, exchange)
             .await
-            .map_err(|_| failed("no answer in time".into()))?
+            .map_err(|_| failed("no response in time".into()))?
     }
 }
 
@@ -274,7 +274,7 @@ mod tests {
         let issuer = json!({
             "url": "https://a.example",
             "discoveryURL": format!("{}/about", server.url),
-            "certificateAuthority": server.authority,
+            "certificateAuthority": server.ca,
             "audiences": ["naru", "other"],
             "audienceMatchPolicy": "MatchAny",
         });
@@ -294,13 +294,13 @@ mod tests {
         let (key, stranger) = (key(), key());
         let oidc = open_provider(Arc::new(ArcSwap::from_pointee(json!([key.jwk()])))).await;
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let ask = async |key: &SigningKey, changes: Value| {
+        let authenticate = async |key: &SigningKey, changes: Value| {
             let mut claims = json!({ "aud": "naru", "exp": now.as_second() + 60, "sub": "jane" });
             json_patch::merge(&mut claims, &changes);
             let text = key.sign(&claims);
             oidc.user(&Token::parse(&text).expect("well-formed"), now).await
         };
-        let user = ask(&key, json!({ "aud": ["x", "other"] })).await.expect("accepted");
+        let user = authenticate(&key, json!({ "aud": ["x", "other"] })).await.expect("accepted");
         assert_eq!(*user.name, *"a#jane");
         let refused = [
             (json!({ "aud": ["x"] }), "oidc: the token is for another audience"),
@@ -310,9 +310,12 @@ mod tests {
             (json!({ "sub": null }), "oidc: parse username claims \"sub\": claim not present"),
         ];
         for (changes, expected) in refused {
-            assert_eq!(ask(&key, changes).await.expect_err("refused"), expected);
+            assert_eq!(authenticate(&key, changes).await.expect_err("refused"), expected);
         }
-        assert_eq!(ask(&stranger, json!({})).await.expect_err("refused"), "oidc: failed to verify signature");
+        assert_eq!(
+            authenticate(&stranger, json!({})).await.expect_err("refused"),
+            "oidc: failed to verify signature"
+        );
     }
 
     #[tokio::test]
@@ -324,10 +327,10 @@ mod tests {
         let oidc = open_provider(keys.clone()).await;
         let text = new.sign(&json!({}));
         let is_authenticated =
-            async || oidc.has_signed(&Token::parse(&text).expect("well-formed")).await.expect("an answer");
+            async || oidc.has_signed(&Token::parse(&text).expect("well-formed")).await.expect("a response");
         assert!(!is_authenticated().await);
         keys.store(Arc::new(json!([new.jwk()])));
-        assert!(!is_authenticated().await, "it is too early to ask again");
+        assert!(!is_authenticated().await, "it is too early to retry");
         *oidc.fetched.lock().await = None;
         assert!(is_authenticated().await);
     }

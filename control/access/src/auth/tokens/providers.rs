@@ -203,7 +203,7 @@ mod tests {
             json!({
                 "url": format!("https://{name}"),
                 "discoveryURL": format!("{}/{name}", server.url),
-                "certificateAuthority": server.authority,
+                "certificateAuthority": server.ca,
                 "audiences": ["naru"],
             })
         };

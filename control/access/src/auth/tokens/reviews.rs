@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Timeout for a response, as in Kubernetes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The webhook for tokens that nothing else accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct TokenReviews {
     reviewer: Reviewer,
     period: Duration,
     /// Cached responses by a digest of token and audiences; `None` for a rejected token.
-    answers: ResponseCache<[u8; 32], Option<AuthenticatedToken>>,
+    responses: ResponseCache<[u8; 32], Option<AuthenticatedToken>>,
     failures: LogLimiter,
 }
 
@@ -47,9 +47,9 @@ impl TokenReviews {
     pub fn open(settings: &TokenReviewSettings) -> Result<Self, String> {
         let version = format!("authentication.k8s.io/{}", settings.version);
         Ok(Self {
-            reviewer: Reviewer::open(&settings.kubeconfig, version, "TokenReview", PATIENCE)?,
+            reviewer: Reviewer::open(&settings.kubeconfig, version, "TokenReview", TIMEOUT)?,
             period: settings.period,
-            answers: ResponseCache::default(),
+            responses: ResponseCache::default(),
             failures: LogLimiter::default(),
         })
     }
@@ -67,18 +67,18 @@ impl TokenReviews {
     ) -> Result<AuthenticatedToken, String> {
         let question = Sha256::digest(json!([token, audiences]).to_string()).into();
         let now = Instant::now();
-        let answer = match self.answers.get(&question, now) {
-            Some(answer) => answer,
+        let response = match self.responses.get(&question, now) {
+            Some(response) => response,
             None => {
-                let answer = self.ask(token, audiences, own).await?;
-                self.answers.keep(question, answer.clone(), now, self.period);
-                answer
+                let response = self.call(token, audiences, own).await?;
+                self.responses.keep(question, response.clone(), now, self.period);
+                response
             }
         };
-        answer.ok_or_else(|| "the token is of no known kind".into())
+        response.ok_or_else(|| "the token is of no known kind".into())
     }
 
-    async fn ask(
+    async fn call(
         &self,
         token: &str,
         audiences: &[String],
@@ -125,8 +125,8 @@ mod tests {
 
     #[tokio::test]
     async fn token_reviews_are_cached_unless_they_failed() {
-        let asked = Arc::new(AtomicU32::new(0));
-        let count = asked.clone();
+        let calls = Arc::new(AtomicU32::new(0));
+        let count = calls.clone();
         let server = Server::start(move |_, review| {
             count.fetch_add(1, Ordering::Relaxed);
             let status = match review["spec"]["token"].as_str().unwrap_or_default() {
@@ -141,9 +141,9 @@ mod tests {
             json!({ "apiVersion": review["apiVersion"], "kind": "TokenReview", "status": status })
         })
         .await;
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let reviews = TokenReviews::open(&TokenReviewSettings {
-            kubeconfig: server.kubeconfig(folder.path(), "/"),
+            kubeconfig: server.kubeconfig(dir.path(), "/"),
             version: "v1beta1".into(),
             period: Duration::from_mins(1),
         });
@@ -156,7 +156,7 @@ mod tests {
             ("nobody", Err("the token is of no known kind"), 1),
             ("ended", Err("it is over"), 2),
         ] {
-            let before = asked.load(Ordering::Relaxed);
+            let before = calls.load(Ordering::Relaxed);
             for _ in 0..2 {
                 let authenticated = reviews.authenticate(token, &own, &own).await.map(
                     |AuthenticatedToken { user, audiences }| {
@@ -165,7 +165,7 @@ mod tests {
                 );
                 assert_eq!(authenticated.as_deref().map_err(String::as_str), expected, "{token}");
             }
-            assert_eq!(asked.load(Ordering::Relaxed) - before, times, "{token}");
+            assert_eq!(calls.load(Ordering::Relaxed) - before, times, "{token}");
         }
         assert!(reviews.authenticate("failure", &own, &own).await.is_err());
     }

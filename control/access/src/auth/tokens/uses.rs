@@ -39,7 +39,7 @@ impl TokenUses {
     }
 
     /// Records that the token of `secret` was used at `now`, unless its label says so already.
-    pub fn note(&self, secret: &Secret, now: Timestamp) {
+    pub fn record(&self, secret: &Secret, now: Timestamp) {
         let day = now.strftime("%Y-%m-%d").to_string();
         let labels = secret.metadata.labels.as_ref();
         // Dates in this format sort correctly as strings.

@@ -8,7 +8,9 @@ use k8s_openapi::{
 };
 
 use super::{
-    parts::{Part, Violation, bad_seccomp, containers, named, plural, quoted, setters, those_with, uses},
+    common::{
+        AnyContainer, Violation, bad_seccomp, containers, named, plural, quoted, setters, those_with, uses,
+    },
     policy::Version,
 };
 
@@ -74,10 +76,10 @@ fn app_armor(meta: &ObjectMeta, spec: &PodSpec) -> Option<Violation> {
         of_pod.map(|profile| &*profile.type_).filter(|type_| is_bad(type_)).into_iter().collect();
     let is_pod = !types.is_empty();
     let mut names = Vec::new();
-    for part in containers(spec) {
-        let profile = part.security.and_then(|context| context.app_armor_profile.as_ref());
+    for container in containers(spec) {
+        let profile = container.security.and_then(|context| context.app_armor_profile.as_ref());
         if let Some(profile) = profile.filter(|profile| is_bad(&profile.type_)) {
-            names.push(part.name);
+            names.push(container.name);
             types.insert(&profile.type_);
         }
     }
@@ -106,12 +108,12 @@ fn is_allowed_annotation(profile: &str) -> bool {
 fn capabilities(spec: &PodSpec) -> Option<Violation> {
     let mut found = BTreeSet::new();
     let mut names = Vec::new();
-    for part in containers(spec) {
-        let added = part.security.and_then(|context| context.capabilities.as_ref()?.add.as_ref());
+    for container in containers(spec) {
+        let added = container.security.and_then(|context| context.capabilities.as_ref()?.add.as_ref());
         let bad: Vec<_> =
             added.into_iter().flatten().filter(|name| !CAPABILITIES.contains(&name.as_str())).collect();
         if !bad.is_empty() {
-            names.push(part.name);
+            names.push(container.name);
             found.extend(bad);
         }
     }
@@ -142,12 +144,12 @@ fn host_path(spec: &PodSpec) -> Option<Violation> {
 fn host_ports(spec: &PodSpec) -> Option<Violation> {
     let mut ports = BTreeSet::new();
     let mut names = Vec::new();
-    for part in containers(spec) {
+    for container in containers(spec) {
         let before = names.len();
-        for port in part.ports.iter().filter_map(|port| port.host_port).filter(|port| *port != 0) {
+        for port in container.ports.iter().filter_map(|port| port.host_port).filter(|port| *port != 0) {
             ports.insert(port.to_string());
             names.truncate(before);
-            names.push(part.name);
+            names.push(container.name);
         }
     }
     (!names.is_empty()).then(|| {
@@ -160,10 +162,10 @@ fn host_ports(spec: &PodSpec) -> Option<Violation> {
 fn probe_hosts(spec: &PodSpec) -> Option<Violation> {
     let mut hosts = BTreeSet::new();
     let mut names = Vec::new();
-    for part in containers(spec) {
-        let found: Vec<&str> = hosts_of(&part).filter(|host| !host.is_empty()).collect();
+    for container in containers(spec) {
+        let found: Vec<&str> = hosts_of(&container).filter(|host| !host.is_empty()).collect();
         if !found.is_empty() {
-            names.push(part.name);
+            names.push(container.name);
             hosts.extend(found);
         }
     }
@@ -174,8 +176,8 @@ fn probe_hosts(spec: &PodSpec) -> Option<Violation> {
     })
 }
 
-fn hosts_of<'a>(part: &Part<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
-    let probes = part.probes.into_iter().flatten().flat_map(|probe| {
+fn hosts_of<'a>(container: &AnyContainer<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let probes = container.probes.into_iter().flatten().flat_map(|probe| {
         let http = probe.http_get.as_ref().and_then(|action| action.host.as_deref());
         let tcp = probe.tcp_socket.as_ref().and_then(|action| action.host.as_deref());
         http.into_iter().chain(tcp)
@@ -185,7 +187,8 @@ fn hosts_of<'a>(part: &Part<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
         let tcp = handler.tcp_socket.as_ref().and_then(|action| action.host.as_deref());
         http.into_iter().chain(tcp)
     };
-    let hooks = part.lifecycle.into_iter().flat_map(|hooks| hooks.post_start.iter().chain(&hooks.pre_stop));
+    let hooks =
+        container.lifecycle.into_iter().flat_map(|hooks| hooks.post_start.iter().chain(&hooks.pre_stop));
     probes.chain(hooks.flat_map(of))
 }
 
@@ -205,10 +208,10 @@ fn proc_mount(version: Version, spec: &PodSpec) -> Option<Violation> {
     }
     let mut found = BTreeSet::new();
     let mut names = Vec::new();
-    for part in containers(spec) {
-        let mount = part.security.and_then(|context| context.proc_mount.as_deref());
+    for container in containers(spec) {
+        let mount = container.security.and_then(|context| context.proc_mount.as_deref());
         if let Some(mount) = mount.filter(|mount| *mount != "Default") {
-            names.push(part.name);
+            names.push(container.name);
             found.insert(mount);
         }
     }
@@ -237,9 +240,9 @@ fn se_linux(version: Version, spec: &PodSpec) -> Option<Violation> {
     let of_pod = spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref());
     let is_pod = of_pod.is_some_and(&mut is_bad);
     let mut names = Vec::new();
-    for part in containers(spec) {
-        if part.security.and_then(|context| context.se_linux_options.as_ref()).is_some_and(&mut is_bad) {
-            names.push(part.name);
+    for container in containers(spec) {
+        if container.security.and_then(|context| context.se_linux_options.as_ref()).is_some_and(&mut is_bad) {
+            names.push(container.name);
         }
     }
     let who = setters(is_pod, &names);

@@ -4,7 +4,7 @@
 //! warned.
 
 mod baseline;
-mod parts;
+mod common;
 mod policy;
 mod restricted;
 
@@ -27,7 +27,7 @@ use naru_model::{
 use naru_store::{Key, Scope};
 
 use self::{
-    parts::Violation,
+    common::Violation,
     policy::{Level, Policy, Rule},
 };
 use super::chain::{Plugin, Write};
@@ -130,8 +130,8 @@ fn template_of(object: &dyn AnyObject) -> Option<&PodTemplateSpec> {
 fn is_significant(new: &Pod, old: &Pod) -> bool {
     let images = |pod: &Pod| -> Vec<(String, Option<String>)> {
         let spec = pod.spec.iter();
-        spec.flat_map(parts::containers)
-            .map(|part| (part.name.to_owned(), part.image.map(Into::into)))
+        spec.flat_map(common::containers)
+            .map(|container| (container.name.to_owned(), container.image.map(Into::into)))
             .collect()
     };
     images(new) != images(old)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{PodSpec, Volume};
 
 use super::{
-    parts::{Violation, bad_seccomp, containers, named, plural, quoted, setters, those_with, uses},
+    common::{Violation, bad_seccomp, containers, named, plural, quoted, setters, those_with, uses},
     policy::Version,
 };
 
@@ -39,16 +39,16 @@ fn privilege_escalation(spec: &PodSpec) -> Option<Violation> {
 
 fn capabilities(spec: &PodSpec) -> Option<Violation> {
     let (mut keeping, mut adding, mut added) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for part in containers(spec) {
-        let given = part.security.and_then(|context| context.capabilities.as_ref());
+    for container in containers(spec) {
+        let given = container.security.and_then(|context| context.capabilities.as_ref());
         let dropped = given.and_then(|given| given.drop.as_ref());
         if !dropped.into_iter().flatten().any(|name| name == "ALL") {
-            keeping.push(part.name);
+            keeping.push(container.name);
         }
         let more = given.and_then(|given| given.add.as_ref()).into_iter().flatten();
         let more: Vec<_> = more.filter(|name| *name != "NET_BIND_SERVICE").collect();
         if !more.is_empty() {
-            adding.push(part.name);
+            adding.push(container.name);
             added.extend(more);
         }
     }

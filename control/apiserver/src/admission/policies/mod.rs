@@ -32,7 +32,7 @@ pub(super) struct PolicyContext<'a> {
 
 /// The error that rejects a request, with `messages` as its causes. The first one is also the main text, after `pods
 /// "web" is forbidden: ` if `is_prefixed`.
-fn refusal(request: &AdmissionRequest<'_>, name: &str, messages: &[String], is_prefixed: bool) -> Status {
+fn rejection(request: &AdmissionRequest<'_>, name: &str, messages: &[String], is_prefixed: bool) -> Status {
     let first = messages.first().cloned().unwrap_or_default();
     let error = ApiError::Refused {
         resource: request.call.served.qualified.clone(),

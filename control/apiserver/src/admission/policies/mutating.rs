@@ -14,7 +14,7 @@ use serde_json::{Map, Value as Json};
 use super::{
     PolicyContext,
     hook::{Hook, Invocation, Misconfigured, invocations},
-    refusal,
+    rejection,
 };
 use crate::admission::webhooks::{AdmissionRequest, Mutable, Reinvocations, Shape, facts};
 
@@ -202,16 +202,16 @@ pub(in crate::admission) fn mutate(
             match mutable.put(request, served, after) {
                 Ok(()) => {
                     is_changed = true;
-                    reinvocations.note_change();
+                    reinvocations.record_change();
                 }
                 Err(problem) => misbehaves(problem.to_string()),
             }
         }
         if policy.rules.is_reinvocable {
-            reinvocations.note_done(key);
+            reinvocations.record_done(key);
         }
     }
-    reinvocations.note_result(mutable.content());
+    reinvocations.record_result(mutable.content());
     if broken.is_empty() {
         return Ok(is_changed);
     }
@@ -238,7 +238,7 @@ fn denied(request: &AdmissionRequest<'_>, name: &str, broken: &[Misconfigured<'_
         None => format!("policy {:?} denied request: {}", of.policy, of.problem),
     };
     let messages: Vec<String> = broken.iter().map(tell).collect();
-    let mut status = refusal(request, name, &messages, false);
+    let mut status = rejection(request, name, &messages, false);
     if broken.first().is_some_and(|of| !of.problem.starts_with("failed to configure ")) {
         status.reason = Some("Invalid".into());
     }

@@ -8,11 +8,11 @@ use serde::Serialize;
 use super::{
     PolicyContext,
     hook::{Hook, Invocation, invocations},
-    refusal,
+    rejection,
 };
 use naru_access::{
     audit::Level,
-    expressions::{Environment, Expression, Failure, Input, POLICY_STEPS},
+    expressions::{Environment, Expression, ExpressionError, Input, POLICY_STEPS},
 };
 use naru_cel::{Budget, Type, Value};
 use naru_model::ApiError;
@@ -83,7 +83,8 @@ impl Rules {
         let mut budget = Budget::new(POLICY_STEPS);
         let mut violations = Vec::new();
         for (index, rule) in self.validations.iter().enumerate() {
-            let failed = |failure: &Failure| Violation { message: failure.to_string(), reason: None, index };
+            let failed =
+                |failure: &ExpressionError| Violation { message: failure.to_string(), reason: None, index };
             match rule.expression.evaluate(input, &mut budget) {
                 Ok(Value::Bool(true)) => (),
                 Ok(_) => match rule.message(input, &mut budget) {
@@ -94,7 +95,7 @@ impl Rules {
                         violations.push(Violation { message, reason: None, index });
                     }
                 },
-                Err(failure @ Failure::OutOfBudget) => {
+                Err(failure @ ExpressionError::OutOfBudget) => {
                     return if is_optional { Vec::new() } else { vec![failed(&failure)] };
                 }
                 Err(_) if is_optional => (),
@@ -125,13 +126,13 @@ impl Rules {
 
 impl Rule {
     /// The message for a client whose request violates the rule.
-    fn message(&self, input: &Input, budget: &mut Budget) -> Result<String, Failure> {
+    fn message(&self, input: &Input, budget: &mut Budget) -> Result<String, ExpressionError> {
         let evaluated = match &self.message_expression {
             None => None,
             Some(expression) => match expression.evaluate(input, budget) {
                 Ok(Value::String(text)) => Some(text.trim().to_owned()),
-                Err(failure @ Failure::OutOfBudget) => return Err(failure),
-                Ok(_) | Err(Failure::Failed(_)) => None,
+                Err(failure @ ExpressionError::OutOfBudget) => return Err(failure),
+                Ok(_) | Err(ExpressionError::Failed(_)) => None,
             },
         };
         let fits =
@@ -217,7 +218,7 @@ pub(in crate::admission) fn validate(
     denials.extend(broken);
     let Some((message, reason)) = denials.into_iter().next() else { return Ok(()) };
     let name = content.name().unwrap_or(&request.name);
-    let mut status = refusal(request, name, &[message], true);
+    let mut status = rejection(request, name, &[message], true);
     let reason = reason.filter(|reason| !reason.is_empty()).unwrap_or_else(|| "Invalid".into());
     status.code = Some(match reason.as_str() {
         "Unauthorized" => 401,

@@ -64,15 +64,15 @@ pub fn charge(
         return Ok(charges);
     }
     let resource = &*call.served.storage;
-    let mut asked = usage::measure(resource, new, now);
+    let mut requested = usage::measure(resource, new, now);
     if let Some(old) = old {
         let before = usage::measure(resource, old, now);
-        for (name, quantity) in &mut asked {
+        for (name, quantity) in &mut requested {
             *quantity -= before.get(name).copied().unwrap_or_default();
         }
     }
-    asked.retain(|_, quantity| !quantity.is_zero() && !quantity.is_negative());
-    if asked.is_empty() {
+    requested.retain(|_, quantity| !quantity.is_zero() && !quantity.is_negative());
+    if requested.is_empty() {
         return Ok(charges);
     }
     for entry in view.range(&Scope::namespace(QUOTAS, call.namespace), None) {
@@ -86,7 +86,7 @@ pub fn charge(
                 (&*stored, Precondition::At(entry.revision))
             }
         };
-        let charged = charged(view, resource, quota, new, &asked, old.is_none(), now);
+        let charged = charged(view, resource, quota, new, &requested, old.is_none(), now);
         let charged = charged.map_err(|message| ApiError::Refused {
             resource: call.served.qualified.clone(),
             name: new.name().into(),
@@ -113,13 +113,13 @@ pub fn may_grow(object: &dyn AnyObject) -> bool {
         || object.get::<PersistentVolumeClaim>().is_some()
 }
 
-/// The quota with `asked` added to its usage; `None` if that does not change it.
+/// The quota with `requested` added to its usage; `None` if that does not change it.
 fn charged(
     view: &Snapshot,
     resource: &str,
     quota: &ResourceQuota,
     object: &dyn AnyObject,
-    asked: &Resources,
+    requested: &Resources,
     is_new: bool,
     now: Timestamp,
 ) -> Result<Option<ResourceQuota>, String> {
@@ -141,7 +141,7 @@ fn charged(
     }
     let mut exceeded = Vec::new();
     let before = used.clone();
-    for (name, amount) in asked.iter().filter(|(name, _)| hard.contains_key(*name)) {
+    for (name, amount) in requested.iter().filter(|(name, _)| hard.contains_key(*name)) {
         let total = used.entry(name.clone()).or_default();
         *total += *amount;
         if *total > hard[name] {
@@ -156,7 +156,7 @@ fn charged(
         };
         return Err(format!(
             "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            of(asked),
+            of(requested),
             of(&before),
             of(&hard)
         ));

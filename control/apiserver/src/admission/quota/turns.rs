@@ -76,13 +76,13 @@ impl Default for QuotaQueues {
 }
 
 impl QuotaQueues {
-    /// Waits for a turn in the namespace of `call`. Returns `None` at once if no quota applies. With `is_patient`, a
+    /// Waits for a turn in the namespace of `call`. Returns `None` at once if no quota applies. With `may_wait`, a
     /// rejection that depends on in-flight writes is not final: the writer gives up its turn and retries.
     pub async fn take_turn(
         &self,
         view: &Snapshot,
         call: &ApiCall<'_>,
-        is_patient: bool,
+        may_wait: bool,
     ) -> Option<QuotaTurn<'_>> {
         if call.dry_run || !is_rationed(view, call) {
             return None;
@@ -90,7 +90,7 @@ impl QuotaQueues {
         let queue = &self.queues[self.hasher.hash_one(call.namespace) as usize % QUEUES];
         let guard = queue.turn.lock().await;
         let pending = queue.chain().quotas.clone();
-        Some(QuotaTurn { _guard: guard, queue, pending, is_patient })
+        Some(QuotaTurn { _guard: guard, queue, pending, may_wait })
     }
 }
 
@@ -100,7 +100,7 @@ pub struct QuotaTurn<'a> {
     queue: &'a Arc<Queue>,
     /// The quotas when the turn began. A view taken later also shows all writes that had finished by then.
     pending: BTreeMap<Key, Arc<PendingQuota>>,
-    is_patient: bool,
+    may_wait: bool,
 }
 
 impl QuotaTurn<'_> {
@@ -117,7 +117,7 @@ impl QuotaTurn<'_> {
 
     /// Whether the writer should retry after a rejection, because it depends on in-flight writes.
     pub fn would_step_back(&self) -> bool {
-        self.is_patient && !self.pending.is_empty()
+        self.may_wait && !self.pending.is_empty()
     }
 
     /// Gives up the turn, and waits until all transactions proposed so far have finished.

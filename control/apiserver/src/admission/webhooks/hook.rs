@@ -165,7 +165,7 @@ impl Hook {
     }
 
     /// Calls the webhook, with the request in the resource and version of `served`.
-    pub(super) async fn ask(
+    pub(super) async fn call(
         &self,
         request: &AdmissionRequest<'_>,
         served: &Served,
@@ -184,16 +184,16 @@ impl Hook {
         let uid = uuid::Uuid::new_v4().to_string();
         let review =
             review::admission_review(request, served, content, self.version, &uid, self.is_mutating)?;
-        let answer = client.call(&review).await;
-        let answer = answer.map_err(|problem| failed(format!("failed to call webhook: {problem}")))?;
-        let mut response = review::read_response(answer, self.version, &uid, self.is_mutating)
+        let reply = client.call(&review).await;
+        let reply = reply.map_err(|problem| failed(format!("failed to call webhook: {problem}")))?;
+        let mut response = review::read_response(reply, self.version, &uid, self.is_mutating)
             .map_err(|problem| failed(problem.to_string()))?;
-        response.note(&self.name, request);
+        response.record(&self.name, request);
         Ok(response)
     }
 
-    /// Handles a call without a response. If `failurePolicy` is `Ignore`, the request proceeds and `note` records that.
-    pub(super) fn apply_failure_policy(&self, why: CallError, note: impl FnOnce()) -> Result<(), ApiError> {
+    /// Handles a call without a response. If `failurePolicy` is `Ignore`, the request proceeds and `record` records that.
+    pub(super) fn apply_failure_policy(&self, why: CallError, record: impl FnOnce()) -> Result<(), ApiError> {
         match why {
             CallError::Refused(error) => Err(error),
             CallError::Failed(problem) if self.is_optional => {
@@ -202,7 +202,7 @@ impl Hook {
                     problem,
                     "a webhook failed and is ignored"
                 );
-                note();
+                record();
                 Ok(())
             }
             CallError::Failed(problem) => Err(ApiError::Internal(problem)),
@@ -226,8 +226,8 @@ fn client(spec: &Spec<'_>, store: &Store) -> Result<Webhook, String> {
         path: service.path.as_deref().unwrap_or_default(),
         port: service.port.and_then(|port| u16::try_from(port).ok()).unwrap_or(DEFAULT_PORT),
     });
-    let authority = client.ca_bundle.as_ref().map_or(&[][..], |bundle| &bundle.0);
-    Webhook::new(&WebhookAddress { url: client.url.as_deref(), service, authority }, timeout, store.clone())
+    let ca = client.ca_bundle.as_ref().map_or(&[][..], |bundle| &bundle.0);
+    Webhook::new(&WebhookAddress { url: client.url.as_deref(), service, ca }, timeout, store.clone())
 }
 
 #[cfg(test)]

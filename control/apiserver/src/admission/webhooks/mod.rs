@@ -90,17 +90,17 @@ pub(super) struct Reinvocations<K = usize> {
 
 impl<K: Ord> Reinvocations<K> {
     /// Records a change of the object: the webhooks or policies recorded so far are due for reinvocation.
-    pub fn note_change(&mut self) {
+    pub fn record_change(&mut self) {
         self.due.extend(self.done.drain(..));
     }
 
     /// Records a webhook or policy that wants to see later changes.
-    pub fn note_done(&mut self, hook: K) {
+    pub fn record_done(&mut self, hook: K) {
         self.done.push(hook);
     }
 
     /// Records the state at the end of a round.
-    pub fn note_result(&mut self, content: Content<'_>) {
+    pub fn record_result(&mut self, content: Content<'_>) {
         self.left = json(content);
     }
 
@@ -112,7 +112,7 @@ impl<K: Ord> Reinvocations<K> {
     pub fn begin_again(&mut self, content: Content<'_>) {
         self.is_second = true;
         if json(content) != self.left {
-            self.note_change();
+            self.record_change();
         }
     }
 }
@@ -131,7 +131,7 @@ pub(super) async fn mutate(
         }
         let Some(served) = hook.applies(request, mutable.content())? else { continue };
         let position = CallPosition { round: usize::from(reinvocations.is_second), index };
-        let done = match hook.ask(request, served, mutable.content()).await {
+        let done = match hook.call(request, served, mutable.content()).await {
             Err(why) => hook
                 .apply_failure_policy(why, || annotations::failed_open(request, hook, "mutation", position))
                 .map(|()| false),
@@ -142,13 +142,13 @@ pub(super) async fn mutate(
         done?;
         if has_mutated {
             is_changed = true;
-            reinvocations.note_change();
+            reinvocations.record_change();
         }
         if hook.is_reinvocable {
-            reinvocations.note_done(index);
+            reinvocations.record_done(index);
         }
     }
-    reinvocations.note_result(mutable.content());
+    reinvocations.record_result(mutable.content());
     Ok(is_changed)
 }
 
@@ -162,7 +162,7 @@ fn apply_response(
     position: CallPosition,
 ) -> Result<bool, ApiError> {
     if !response.is_allowed {
-        return Err(response.refusal(&hook.name));
+        return Err(response.rejection(&hook.name));
     }
     let Some(patch) = response.patch else { return Ok(false) };
     let is_changed = apply(&hook.name, request, served, &patch, mutable)?;
@@ -213,21 +213,21 @@ pub(super) async fn validate(
     let mut due = Vec::new();
     for hook in hooks {
         if let Some(served) = hook.applies(request, content)? {
-            due.push(async move { (hook, hook.ask(request, served, content).await) });
+            due.push(async move { (hook, hook.call(request, served, content).await) });
         }
     }
-    let mut refusal = None;
-    for (index, (hook, answer)) in join_all(due).await.into_iter().enumerate() {
-        let outcome = match answer {
+    let mut rejection = None;
+    for (index, (hook, result)) in join_all(due).await.into_iter().enumerate() {
+        let outcome = match result {
             Err(why) => hook.apply_failure_policy(why, || {
                 annotations::failed_open(request, hook, "validating", CallPosition { round: 0, index });
             }),
             Ok(response) if response.is_allowed => Ok(()),
-            Ok(response) => Err(response.refusal(&hook.name)),
+            Ok(response) => Err(response.rejection(&hook.name)),
         };
-        refusal = refusal.or(outcome.err());
+        rejection = rejection.or(outcome.err());
     }
-    refusal.map_or(Ok(()), Err)
+    rejection.map_or(Ok(()), Err)
 }
 
 fn json(content: Content<'_>) -> Option<bytes::Bytes> {

@@ -158,22 +158,22 @@ fn user(user: &User) -> Value {
 /// # Errors
 /// The problem with the response, in Kubernetes' words.
 pub(super) fn read_response(
-    mut answer: Value,
+    mut review: Value,
     version: &str,
     uid: &str,
     is_mutating: bool,
 ) -> Result<AdmissionResponse, InvalidResponse> {
-    let Value::Object(mut response) = answer["response"].take() else {
+    let Value::Object(mut response) = review["response"].take() else {
         return Err("webhook response was absent".to_owned().into());
     };
     let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();
     // In v1beta1, type and uid of the response are not checked.
     if version == "v1" {
-        let answered = text(response.get("uid"));
-        if answered != uid {
-            return Err(format!("expected response.uid={uid:?}, got {answered:?}").into());
+        let response_uid = text(response.get("uid"));
+        if response_uid != uid {
+            return Err(format!("expected response.uid={uid:?}, got {response_uid:?}").into());
         }
-        let (api_version, kind) = (text(answer.get("apiVersion")), text(answer.get("kind")));
+        let (api_version, kind) = (text(review.get("apiVersion")), text(review.get("kind")));
         if api_version != format!("{GROUP}/v1") || kind != "AdmissionReview" {
             return Err(format!(
                 "expected webhook response of {GROUP}/v1, Kind=AdmissionReview, got {api_version}, Kind={kind}"
@@ -239,7 +239,7 @@ fn read_patch(patch: &str) -> Result<Option<Value>, InvalidResponse> {
 
 impl AdmissionResponse {
     /// Forwards the webhook's warnings to the client and its annotations to the audit log.
-    pub fn note(&mut self, webhook: &str, request: &AdmissionRequest<'_>) {
+    pub fn record(&mut self, webhook: &str, request: &AdmissionRequest<'_>) {
         request.call.warn(std::mem::take(&mut self.warnings));
         for (key, value) in &self.audit_annotations {
             let value = value.as_str().unwrap_or_default();
@@ -248,7 +248,7 @@ impl AdmissionResponse {
     }
 
     /// The rejection by the webhook `name`, with the status that it returned.
-    pub fn refusal(self, name: &str) -> ApiError {
+    pub fn rejection(self, name: &str) -> ApiError {
         const BAD_REQUEST: i32 = 400;
         let mut status = self.status.unwrap_or_default();
         let code = status.code.unwrap_or(0).max(BAD_REQUEST);
@@ -266,7 +266,7 @@ impl AdmissionResponse {
 mod tests {
     use super::*;
 
-    fn answer(response: Value) -> Value {
+    fn review_with(response: Value) -> Value {
         json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response })
     }
 
@@ -274,43 +274,43 @@ mod tests {
     fn a_webhook_response_with_a_wrong_uid_or_patch_is_an_error() {
         let patch = BASE64.encode(r#"[{"op":"remove","path":"/spec"}]"#);
         let undecodable = |text: &str| {
-            answer(json!({ "uid": "a", "patch": BASE64.encode(text), "patchType": "JSONPatch" }))
+            review_with(json!({ "uid": "a", "patch": BASE64.encode(text), "patchType": "JSONPatch" }))
         };
         let cases = [
             (json!({ "apiVersion": "admission.k8s.io/v1" }), true, "webhook response was absent"),
-            (answer(json!({ "uid": "b" })), true, r#"expected response.uid="a", got "b""#),
+            (review_with(json!({ "uid": "b" })), true, r#"expected response.uid="a", got "b""#),
             (
                 json!({ "apiVersion": "v1", "kind": "Pod", "response": { "uid": "a" } }),
                 true,
                 "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got v1, Kind=Pod",
             ),
             (
-                answer(json!({ "uid": "a", "patch": patch })),
+                review_with(json!({ "uid": "a", "patch": patch })),
                 true,
                 "webhook returned response.patch but not response.patchType",
             ),
             (
-                answer(json!({ "uid": "a", "patchType": "JSONPatch" })),
+                review_with(json!({ "uid": "a", "patchType": "JSONPatch" })),
                 true,
                 "webhook returned response.patchType but not response.patch",
             ),
             (
-                answer(json!({ "uid": "a", "patch": patch, "patchType": "Merge" })),
+                review_with(json!({ "uid": "a", "patch": patch, "patchType": "Merge" })),
                 true,
                 "unsupported patch type \"Merge\"",
             ),
             (
-                answer(json!({ "uid": "a", "patch": patch, "patchType": "JSONPatch" })),
+                review_with(json!({ "uid": "a", "patch": patch, "patchType": "JSONPatch" })),
                 false,
                 "validating webhook may not return response.patch",
             ),
-            (answer(json!({ "uid": "a", "patch": patch, "patchType": "JSONPatch" })), true, ""),
+            (review_with(json!({ "uid": "a", "patch": patch, "patchType": "JSONPatch" })), true, ""),
         ];
-        for (answer, is_mutating, expected) in cases {
-            let problem = read_response(answer.clone(), "v1", "a", is_mutating).err();
+        for (response, is_mutating, expected) in cases {
+            let problem = read_response(response.clone(), "v1", "a", is_mutating).err();
             let expected =
                 (!expected.is_empty()).then(|| format!("received invalid webhook response: {expected}"));
-            assert_eq!(problem.map(|problem| problem.to_string()), expected, "{answer}");
+            assert_eq!(problem.map(|problem| problem.to_string()), expected, "{response}");
         }
         for (text, expected) in [
             ("[{", "unexpected end of JSON input"),
@@ -325,20 +325,20 @@ mod tests {
     #[test]
     fn v1beta1_webhook_responses_need_no_uid_or_patch_type() {
         let patch = BASE64.encode(r#"[{"op":"remove","path":"/spec"}]"#);
-        let answer = json!({ "response": { "allowed": true, "patch": patch, "patchType": "Merge" } });
-        let of_mutating = read_response(answer.clone(), "v1beta1", "a", true).expect("it can be read");
+        let response = json!({ "response": { "allowed": true, "patch": patch, "patchType": "Merge" } });
+        let of_mutating = read_response(response.clone(), "v1beta1", "a", true).expect("it can be read");
         assert_eq!(of_mutating.patch, Some(json!([{ "op": "remove", "path": "/spec" }])));
-        let of_validating = read_response(answer, "v1beta1", "a", false).expect("it can be read");
+        let of_validating = read_response(response, "v1beta1", "a", false).expect("it can be read");
         assert!(of_validating.is_allowed && of_validating.patch.is_none());
     }
 
     #[test]
-    fn a_webhook_can_set_code_and_message_of_a_refusal() {
-        let refusal = |status: Value| {
+    fn a_webhook_can_set_code_and_message_of_a_rejection() {
+        let rejection = |status: Value| {
             let response = json!({ "uid": "a", "allowed": false, "status": status });
-            let response = read_response(answer(response), "v1", "a", false).expect("it can be read");
+            let response = read_response(review_with(response), "v1", "a", false).expect("it can be read");
             assert!(!response.is_allowed);
-            let status = response.refusal("x.example.com").to_status();
+            let status = response.rejection("x.example.com").to_status();
             (
                 status.code.unwrap_or_default(),
                 status.reason.unwrap_or_default(),
@@ -346,11 +346,11 @@ mod tests {
             )
         };
         let said = |text: &str| format!("admission webhook \"x.example.com\" denied the request{text}");
-        assert_eq!(refusal(Value::Null), (400, String::new(), said(" without explanation")));
+        assert_eq!(rejection(Value::Null), (400, String::new(), said(" without explanation")));
         assert_eq!(
-            refusal(json!({ "code": 403, "reason": "Forbidden", "message": "no" })),
+            rejection(json!({ "code": 403, "reason": "Forbidden", "message": "no" })),
             (403, "Forbidden".into(), said(": no"))
         );
-        assert_eq!(refusal(json!({ "code": 200, "reason": "Odd" })), (400, "Odd".into(), said(": Odd")));
+        assert_eq!(rejection(json!({ "code": 200, "reason": "Odd" })), (400, "Odd".into(), said(": Odd")));
     }
 }

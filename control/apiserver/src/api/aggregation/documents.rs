@@ -30,7 +30,7 @@ const PATH: &str = "/openapi/v2";
 /// The user that sends these requests, as in Kubernetes.
 const USER: &str = "system:aggregator";
 /// Timeout for a document. It describes everything that the server has, and may take long to make.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: usize = 64 << 20;
 
 /// The part of another server's document about one group and version.
@@ -101,12 +101,12 @@ impl Aggregator {
     pub(super) async fn follow_documents(&self, store: &Store, shutdown: &CancellationToken) {
         loop {
             let remotes = self.remotes();
-            let asked = remotes.iter().filter(|remote| remote.resources.is_ok());
-            let mut asked: FuturesUnordered<_> =
-                asked.map(|remote| self.refresh_part(remote, store, shutdown)).collect();
+            let pending = remotes.iter().filter(|remote| remote.resources.is_ok());
+            let mut pending: FuturesUnordered<_> =
+                pending.map(|remote| self.refresh_part(remote, store, shutdown)).collect();
             self.forget_parts(&remotes);
             let round = async {
-                while asked.next().await.is_some() {}
+                while pending.next().await.is_some() {}
                 if remotes.is_empty() {
                     std::future::pending::<()>().await;
                 }
@@ -127,19 +127,19 @@ impl Aggregator {
         let etag = known.as_ref().map_or("", |known| known.etag.as_str());
         let request = RemoteRequest {
             etag,
-            patience: PATIENCE,
+            timeout: TIMEOUT,
             max_bytes: MAX_BYTES,
             ..RemoteRequest::get(PATH, User::new(USER, Vec::new()))
         };
         let refused = |why: &str| {
             tracing::debug!(service = %remote.name, why, "an OpenAPI v2 document could not be taken in");
         };
-        let answer = match remote.fetch(request, store, shutdown).await {
-            Ok(answer) => answer,
+        let response = match remote.fetch(request, store, shutdown).await {
+            Ok(response) => response,
             Err(why) => return refused(&why.message),
         };
         let order = order(remote);
-        match answer.status {
+        match response.status {
             StatusCode::OK => (),
             StatusCode::NOT_MODIFIED => {
                 if let Some(known) = known.filter(|known| known.order != order) {
@@ -151,13 +151,13 @@ impl Aggregator {
             StatusCode::NOT_FOUND => return self.keep_part(&remote.name, None),
             status => return refused(status.as_str()),
         }
-        let digest = Sha256::digest(&answer.body).into();
+        let digest = Sha256::digest(&response.body).into();
         let is_same =
-            |known: &Part| known.digest == digest && known.etag == answer.etag && known.order == order;
+            |known: &Part| known.digest == digest && known.etag == response.etag && known.order == order;
         if known.is_some_and(|known| is_same(&known)) {
             return;
         }
-        let document = serde_json::from_slice::<Value>(&answer.body);
+        let document = serde_json::from_slice::<Value>(&response.body);
         let document = match document {
             Ok(document) => document,
             Err(error) => return refused(&error.to_string()),
@@ -166,7 +166,7 @@ impl Aggregator {
             return refused("it is no OpenAPI v2 document");
         };
         let (value, info) = (Arc::new(value), document["info"].clone());
-        let part = Part { etag: answer.etag, digest, order, value, info, upgraded: OnceLock::new() };
+        let part = Part { etag: response.etag, digest, order, value, info, upgraded: OnceLock::new() };
         self.keep_part(&remote.name, Some(part));
     }
 

@@ -12,7 +12,7 @@ use naru_access::auth::User;
 use naru_store::Store;
 
 /// Timeout for checking whether a server is available.
-const CHECK_PATIENCE: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_LIST_BYTES: usize = 4 << 20;
 
 /// A request, with the limits for its response.
@@ -26,7 +26,7 @@ pub struct RemoteRequest<'a> {
     pub user: User,
     /// The ETag of the response that is already known; "" for none.
     pub etag: &'a str,
-    pub patience: Duration,
+    pub timeout: Duration,
     pub max_bytes: usize,
 }
 
@@ -40,14 +40,14 @@ impl<'a> RemoteRequest<'a> {
             accept: "application/json",
             user,
             etag: "",
-            patience: CHECK_PATIENCE,
+            timeout: CHECK_TIMEOUT,
             max_bytes: MAX_LIST_BYTES,
         }
     }
 }
 
 /// A response with any status.
-pub struct Answer {
+pub struct RemoteResponse {
     /// The URL that was requested.
     pub url: String,
     pub status: StatusCode,
@@ -66,7 +66,7 @@ impl Remote {
         request: RemoteRequest<'_>,
         store: &Store,
         shutdown: &CancellationToken,
-    ) -> Result<Answer, Unavailable> {
+    ) -> Result<RemoteResponse, Unavailable> {
         let (server, authority) = self.server(store)?;
         let url = format!("https://{}{}", server.address(), request.path);
         let failed = |why: String| {
@@ -90,17 +90,17 @@ impl Remote {
             *http_request.headers_mut() = headers;
         }
         let http_request = http_request.map_err(|error| failed(error.to_string()))?;
-        let asked = async {
-            let answer =
+        let pending = async {
+            let response =
                 server.send(http_request, shutdown).await.map_err(|error| failed(error.to_string()))?;
-            let status = answer.status();
-            let etag = answer.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
+            let status = response.status();
+            let etag = response.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
             let etag = etag.unwrap_or_default().to_owned();
-            let body = Limited::new(answer.into_body(), request.max_bytes).collect().await;
+            let body = Limited::new(response.into_body(), request.max_bytes).collect().await;
             let body = body.map_err(|error| failed(error.to_string()))?.to_bytes();
-            Ok(Answer { url: url.clone(), status, etag, body })
+            Ok(RemoteResponse { url: url.clone(), status, etag, body })
         };
-        let timeout = |_| failed(format!("no answer within {:?}", request.patience));
-        tokio::time::timeout(request.patience, asked).await.map_err(timeout)?
+        let timeout = |_| failed(format!("no response within {:?}", request.timeout));
+        tokio::time::timeout(request.timeout, pending).await.map_err(timeout)?
     }
 }

@@ -160,12 +160,12 @@ impl Follower {
 
     /// Requests the server's list of resources, which also proves that it is available.
     async fn resources(&self, remote: &Remote) -> Result<Value, Unavailable> {
-        self.ask(remote, &format!("/{}", remote.path())).await
+        self.fetch_document(remote, &format!("/{}", remote.path())).await
     }
 
     /// The hash of the server's OpenAPI v3 document: its own, or that of its resources if it has none.
     async fn openapi_hash(&self, remote: &Remote, resources: &Value) -> Option<String> {
-        let index = self.ask(remote, "/openapi/v3").await.ok()?;
+        let index = self.fetch_document(remote, "/openapi/v3").await.ok()?;
         let entry = index["paths"].get(remote.path())?;
         let url = entry["serverRelativeURL"].as_str().unwrap_or_default();
         Some(match url.split_once("hash=").and_then(|(_, rest)| rest.split('&').next()) {
@@ -177,18 +177,18 @@ impl Follower {
     }
 
     /// Sends `GET path` to the server, and returns the JSON.
-    async fn ask(&self, remote: &Remote, path: &str) -> Result<Value, Unavailable> {
+    async fn fetch_document(&self, remote: &Remote, path: &str) -> Result<Value, Unavailable> {
         let user = User::new("system:kube-aggregator", vec!["system:masters".into()]);
         let request = RemoteRequest::get(path, user);
-        let answer = remote.fetch(request, self.client.store(), &self.shutdown).await?;
+        let response = remote.fetch(request, self.client.store(), &self.shutdown).await?;
         let failed = |why: String| {
-            let message = format!("failing or missing response from {}: {why}", answer.url);
+            let message = format!("failing or missing response from {}: {why}", response.url);
             Unavailable::new("FailedDiscoveryCheck", message)
         };
-        if !answer.status.is_success() {
-            return Err(failed(format!("bad status from {}: {}", answer.url, answer.status.as_u16())));
+        if !response.status.is_success() {
+            return Err(failed(format!("bad status from {}: {}", response.url, response.status.as_u16())));
         }
-        serde_json::from_slice(&answer.body).map_err(|error| failed(error.to_string()))
+        serde_json::from_slice(&response.body).map_err(|error| failed(error.to_string()))
     }
 
     /// Updates the condition `Available` of the APIService if it has changed.

@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::{Aggregator, fetch::RemoteRequest, namespaces::refusal};
+use super::{Aggregator, fetch::RemoteRequest, namespaces::rejection};
 use naru_access::auth::User;
 use naru_apimachinery::{
     other_servers::{MetricQuery, MetricsApis},
@@ -21,7 +21,7 @@ use crate::{
 /// The user that sends these requests, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:horizontal-pod-autoscaler";
 /// Timeout for a response; shorter than the time between two decisions.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_BYTES: usize = 64 << 20;
 
 /// The metrics of this cluster, and those of the servers of an [`Aggregator`].
@@ -49,26 +49,26 @@ impl MetricsApis for Metrics {
         Box::pin(self.usages.usages())
     }
 
-    fn ask<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
         Box::pin(async move {
             let mut versions = query.versions.iter();
             let remote = versions.find_map(|version| self.aggregator.find(query.group, version));
             let Some(remote) = remote else { return self.own(query).await };
             let path = format!("/apis/{}/{}/{}", remote.group(), remote.version(), query.path);
             let request = RemoteRequest {
-                patience: PATIENCE,
+                timeout: TIMEOUT,
                 max_bytes: MAX_BYTES,
                 ..RemoteRequest::get(&path, User::internal(USER))
             };
-            let answer = remote.fetch(request, self.registry.store(), &self.shutdown).await;
-            let answer = answer.map_err(|why| {
-                tracing::debug!(service = %remote.name, why = why.message, "no answer about metrics");
-                refusal(StatusCode::SERVICE_UNAVAILABLE, &[], "get", &query.resource)
+            let response = remote.fetch(request, self.registry.store(), &self.shutdown).await;
+            let response = response.map_err(|why| {
+                tracing::debug!(service = %remote.name, why = why.message, "no response about metrics");
+                rejection(StatusCode::SERVICE_UNAVAILABLE, &[], "get", &query.resource)
             })?;
-            if !answer.status.is_success() {
-                return Err(refusal(answer.status, &answer.body, "get", &query.resource));
+            if !response.status.is_success() {
+                return Err(rejection(response.status, &response.body, "get", &query.resource));
             }
-            serde_json::from_slice(&answer.body).map(Some).map_err(|error| error.to_string())
+            serde_json::from_slice(&response.body).map(Some).map_err(|error| error.to_string())
         })
     }
 }

@@ -199,7 +199,7 @@ fn ready(slice: &EndpointSlice, port_name: &str) -> Vec<(String, u16)> {
 ///
 /// The request takes a seat until the other server responds, except if it becomes a stream. A body that is long, or of
 /// unknown length, is forwarded as it arrives, and holds no seat during that time.
-pub async fn answer(mut exchange: Exchange<'_>, remote: &Remote) -> Result<Response<Body>, ApiError> {
+pub async fn handle(mut exchange: Exchange<'_>, remote: &Remote) -> Result<Response<Body>, ApiError> {
     enter(&mut exchange).await?;
     let (method, resource) = (&exchange.parts.method, resource_of(exchange.parts.uri.path()));
     exchange.label.verb = match *method {

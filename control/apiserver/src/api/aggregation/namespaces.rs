@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Aggregator, Remote, documents::order, fetch::RemoteRequest};
 use naru_access::auth::User;
-use naru_apimachinery::other_servers::{Found, OtherServers};
+use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
 use naru_model::Delete;
 use naru_store::Store;
 
 /// The user that sends these requests, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:namespace-controller";
 /// Timeout for one response.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: usize = 64 << 20;
 /// Requests metadata only, or whole objects from servers that cannot do that.
 const ACCEPT: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
@@ -73,7 +73,7 @@ impl RemoteNamespaces {
 
     /// The resources of `versions` that can be deleted in a namespace. A resource with several versions is
     /// listed once, in the preferred one. Versions that are not available are added to `found`.
-    fn deletable(&self, versions: &[String], found: &mut Found) -> Vec<Deletable> {
+    fn deletable(&self, versions: &[String], found: &mut RemainingContent) -> Vec<Deletable> {
         let mut remotes = Vec::new();
         for version in versions {
             let remote = version.split_once('/').and_then(|(group, name)| self.aggregator.find(group, name));
@@ -102,8 +102,8 @@ impl RemoteNamespaces {
     }
 
     /// Deletes all objects of one resource, and reports what remains.
-    async fn empty_one(&self, resource: &Deletable, namespace: &str) -> Found {
-        let mut found = Found::default();
+    async fn empty_one(&self, resource: &Deletable, namespace: &str) -> RemainingContent {
+        let mut found = RemainingContent::default();
         match self.delete_all(resource, namespace).await {
             Ok(items) => {
                 for finalizer in items.iter().flat_map(|item| &item.metadata.finalizers) {
@@ -146,14 +146,14 @@ impl RemoteNamespaces {
     async fn delete(&self, resource: &Deletable, path: &str) -> Result<Reply, String> {
         let options = Delete { propagation_policy: Some("Background".into()), ..Delete::default() };
         let body = options.to_value().to_string().into();
-        self.ask(resource, RemoteRequest { method: Method::DELETE, body, ..request(path) }).await
+        self.request_resource(resource, RemoteRequest { method: Method::DELETE, body, ..request(path) }).await
     }
 
     async fn list(&self, resource: &Deletable, path: &str) -> Result<Vec<Item>, String> {
         if !resource.can("list") {
             return Ok(Vec::new());
         }
-        match self.ask(resource, request(path)).await? {
+        match self.request_resource(resource, request(path)).await? {
             Reply::Unsupported => Ok(Vec::new()),
             Reply::Body(body) => serde_json::from_slice::<List>(&body)
                 .map(|list| list.items)
@@ -161,28 +161,32 @@ impl RemoteNamespaces {
         }
     }
 
-    async fn ask(&self, resource: &Deletable, request: RemoteRequest<'_>) -> Result<Reply, String> {
+    async fn request_resource(
+        &self,
+        resource: &Deletable,
+        request: RemoteRequest<'_>,
+    ) -> Result<Reply, String> {
         let verb = if request.method == Method::GET { "get" } else { "delete" };
-        let answer = resource.remote.fetch(request, &self.store, &self.shutdown).await;
-        let (status, body) = match answer {
-            Ok(answer) => (answer.status, answer.body),
+        let response = resource.remote.fetch(request, &self.store, &self.shutdown).await;
+        let (status, body) = match response {
+            Ok(response) => (response.status, response.body),
             Err(why) => {
-                tracing::debug!(service = %resource.remote.name, why = why.message, "no answer about a namespace");
+                tracing::debug!(service = %resource.remote.name, why = why.message, "no response about a namespace");
                 (StatusCode::SERVICE_UNAVAILABLE, Bytes::new())
             }
         };
         match status {
             status if status.is_success() => Ok(Reply::Body(body)),
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(Reply::Unsupported),
-            _ => Err(refusal(status, &body, verb, &resource.qualified())),
+            _ => Err(rejection(status, &body, verb, &resource.qualified())),
         }
     }
 }
 
 impl OtherServers for RemoteNamespaces {
-    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, Found> {
+    fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, RemainingContent> {
         Box::pin(async move {
-            let mut found = Found::default();
+            let mut found = RemainingContent::default();
             let resources = self.deletable(versions, &mut found);
             let mut told: FuturesUnordered<_> =
                 resources.iter().map(|resource| self.empty_one(resource, namespace)).collect();
@@ -216,14 +220,14 @@ impl Deletable {
 fn request(path: &str) -> RemoteRequest<'_> {
     RemoteRequest {
         accept: ACCEPT,
-        patience: PATIENCE,
+        timeout: TIMEOUT,
         max_bytes: MAX_BYTES,
         ..RemoteRequest::get(path, User::internal(USER))
     }
 }
 
 /// The message of a server's `Status`, or that of Go's client for other responses.
-pub(super) fn refusal(status: StatusCode, body: &[u8], verb: &str, resource: &str) -> String {
+pub(super) fn rejection(status: StatusCode, body: &[u8], verb: &str, resource: &str) -> String {
     let told: Value = serde_json::from_slice(body).unwrap_or_default();
     if told["kind"] == "Status"
         && let Some(message) = told["message"].as_str()
@@ -258,7 +262,7 @@ mod tests {
     #[test]
     fn a_refused_delete_has_the_message_of_the_server_or_that_of_go() {
         let status = br#"{"kind":"Status","message":"carts are locked"}"#;
-        let told = |code, body: &[u8]| refusal(code, body, "delete", "carts.shop.example.com");
+        let told = |code, body: &[u8]| rejection(code, body, "delete", "carts.shop.example.com");
         assert_eq!(told(StatusCode::FORBIDDEN, status), "carts are locked");
         assert_eq!(
             told(StatusCode::SERVICE_UNAVAILABLE, b"gone"),

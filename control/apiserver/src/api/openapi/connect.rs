@@ -16,7 +16,7 @@ const CONTAINER: Parameter = ("container", "string", "The container; the only on
 const STDIN: Parameter = ("stdin", "boolean", "Whether the client sends standard input.");
 const STDOUT: Parameter = ("stdout", "boolean", "Whether the client takes standard output.");
 const STDERR: Parameter = ("stderr", "boolean", "Whether the client takes standard error.");
-const TTY: Parameter = ("tty", "boolean", "Whether a terminal is asked for.");
+const TTY: Parameter = ("tty", "boolean", "Whether a terminal is requested.");
 const COMMAND: Parameter = ("command", "string", "The program and its arguments, one each.");
 const PORTS: Parameter = ("ports", "integer", "The ports to forward (WebSocket only).");
 const PATH: Parameter = ("path", "string", "The path of the request that is passed on.");
@@ -66,7 +66,7 @@ fn path_item(writer: &Writer<'_>, subresource: &str, methods: &[&str], has_path:
             "x-kubernetes-group-version-kind":
                 { "group": "", "version": "v1", "kind": format!("{}{options}Options", info.kind) },
         });
-        writer.set_text_answer(&mut operation);
+        writer.set_text_response(&mut operation);
         item.insert((*method).into(), operation);
     }
     let mut parameters = writer.path_parameters(info.namespaced, true);

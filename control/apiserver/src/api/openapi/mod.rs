@@ -232,11 +232,11 @@ mod tests {
                 assert!(names.insert(name), "{name} twice");
             }
         }
-        let check = |path: &str, method: &str, name: &str, answer: &str| {
+        let check = |path: &str, method: &str, name: &str, response: &str| {
             let operation = &document["paths"][path][method];
             assert_eq!(operation["operationId"], name, "{path}");
             let reference = operation["responses"]["200"]["schema"]["$ref"].as_str().unwrap_or_default();
-            assert_eq!(reference.rsplit('.').next(), Some(answer), "{path}");
+            assert_eq!(reference.rsplit('.').next(), Some(response), "{path}");
         };
         let (pod, node) = ("/api/v1/namespaces/{namespace}/pods", "/api/v1/nodes/{name}");
         check("/api/v1/pods", "get", "listCoreV1PodForAllNamespaces", "PodList");

@@ -122,13 +122,13 @@ impl Writer<'_> {
         let type_name = &self.resource.type_name;
         let mut item = Map::new();
         for action in actions.iter().filter(|action| self.is_allowed(action)) {
-            let answer = match *action {
+            let response = match *action {
                 "list" => &list_type(self.resource),
                 "deletecollection" => STATUS,
                 "delete" if !self.resource.kind.behavior().returns_deleted_object => STATUS,
                 _ => type_name,
             };
-            let mut operation = self.operation(action, "", type_name, answer);
+            let mut operation = self.operation(action, "", type_name, response);
             operation["operationId"] = self.operation_id(action, scope, "").into();
             item.insert(method(action).into(), operation);
         }
@@ -189,7 +189,7 @@ impl Writer<'_> {
     }
 
     /// An operation without its name.
-    fn operation(&self, action: &str, subresource: &str, body: &str, answer: &str) -> Value {
+    fn operation(&self, action: &str, subresource: &str, body: &str, response: &str) -> Value {
         let (info, is_custom) = (self.resource.info, self.resource.kind.is_custom());
         let parameters = parameters::of(action, subresource, is_custom);
         let mut operation = json!({
@@ -202,9 +202,9 @@ impl Writer<'_> {
         });
         self.add_body(&mut operation, action, body);
         let is_text = subresource == "log";
-        let schema = if is_text { json!({ "type": "string" }) } else { self.reference(answer) };
-        let types = if is_text { LOG_TYPES } else { self.answer_types(action) };
-        let answer = match self.dialect {
+        let schema = if is_text { json!({ "type": "string" }) } else { self.reference(response) };
+        let types = if is_text { LOG_TYPES } else { self.response_types(action) };
+        let response = match self.dialect {
             Dialect::V2 => {
                 operation["schemes"] = json!(["https"]);
                 operation["produces"] = json!(types);
@@ -214,9 +214,9 @@ impl Writer<'_> {
         };
         let mut responses = Map::new();
         for (code, description) in success(action, is_custom) {
-            let mut answer = answer.clone();
-            answer["description"] = (*description).into();
-            responses.insert((*code).into(), answer);
+            let mut response = response.clone();
+            response["description"] = (*description).into();
+            responses.insert((*code).into(), response);
         }
         responses.insert("401".into(), json!({ "description": "Unauthorized" }));
         operation["responses"] = responses.into();
@@ -272,7 +272,7 @@ impl Writer<'_> {
     }
 
     /// The media types of a response, the default one first.
-    fn answer_types(&self, action: &str) -> &'static [&'static str] {
+    fn response_types(&self, action: &str) -> &'static [&'static str] {
         let has_protobuf = !self.resource.kind.is_custom();
         match (action, has_protobuf) {
             ("list", true) => &[
@@ -300,9 +300,9 @@ impl Writer<'_> {
     }
 
     /// Sets a plain string as the response, in any media type.
-    pub(super) fn set_text_answer(&self, operation: &mut Value) {
+    pub(super) fn set_text_response(&self, operation: &mut Value) {
         let schema = json!({ "type": "string" });
-        let answer = match self.dialect {
+        let response = match self.dialect {
             Dialect::V3 => json!({ "description": "OK", "content": { "*/*": { "schema": schema } } }),
             Dialect::V2 => {
                 operation["produces"] = json!(["*/*"]);
@@ -310,7 +310,7 @@ impl Writer<'_> {
                 json!({ "description": "OK", "schema": schema })
             }
         };
-        operation["responses"] = json!({ "200": answer, "401": { "description": "Unauthorized" } });
+        operation["responses"] = json!({ "200": response, "401": { "description": "Unauthorized" } });
     }
 
     pub(super) fn path_parameters(&self, namespaced: bool, named: bool) -> Vec<Value> {

@@ -10,7 +10,7 @@ const FIELD_VALIDATION: Parameter =
     ("fieldValidation", "string", "What becomes of unknown and duplicate fields: Ignore, Warn or Strict.");
 
 const RESOURCE_VERSION: Parameter =
-    ("resourceVersion", "string", "How old the answer may be, or where a watch begins.");
+    ("resourceVersion", "string", "How old the response may be, or where a watch begins.");
 
 /// The query parameters of an action on a resource or subresource. As in Kubernetes, those of custom
 /// resources differ. Their order sets the order of arguments in generated clients.
@@ -54,7 +54,7 @@ const LIST: [Parameter; 9] = [
     ("continue", "string", "Where an earlier list stopped, as it said itself."),
     ("fieldSelector", "string", "Restricts the objects by their fields."),
     ("labelSelector", "string", "Restricts the objects by their labels."),
-    ("limit", "integer", "How many objects to answer at most; the rest follows by `continue`."),
+    ("limit", "integer", "How many objects to return at most; the rest follows by `continue`."),
     RESOURCE_VERSION,
     ("resourceVersionMatch", "string", "How resourceVersion is applied: NotOlderThan or Exact."),
     ("sendInitialEvents", "boolean", "Begins a watch with the objects that exist."),
@@ -63,18 +63,18 @@ const LIST: [Parameter; 9] = [
 ];
 
 const WATCH: [Parameter; 2] = [
-    ("allowWatchBookmarks", "boolean", "Asks for BOOKMARK events."),
-    ("watch", "boolean", "Answers changes as they happen, as a stream."),
+    ("allowWatchBookmarks", "boolean", "Requests BOOKMARK events."),
+    ("watch", "boolean", "Returns changes as they happen, as a stream."),
 ];
 
 const LOG: [Parameter; 9] = [
     ("container", "string", "The container; the only one where there is one."),
     ("follow", "boolean", "Goes on with what is written from now on."),
     ("insecureSkipTLSVerifyBackend", "boolean", "Whether the node may show any certificate."),
-    ("limitBytes", "integer", "How many bytes to answer at most."),
-    ("previous", "boolean", "Answers the log of the container's last run."),
+    ("limitBytes", "integer", "How many bytes to return at most."),
+    ("previous", "boolean", "Returns the log of the container's last run."),
     ("sinceSeconds", "integer", "How old, in seconds, the first line may be."),
     ("stream", "string", "Which output: All, Stdout or Stderr."),
-    ("tailLines", "integer", "How many lines from the end to answer."),
+    ("tailLines", "integer", "How many lines from the end to return."),
     ("timestamps", "boolean", "Begins each line with its time."),
 ];

@@ -28,25 +28,25 @@ struct Root {
     tag: String,
     description: &'static str,
     /// The type of the response; `None` for a string.
-    answer: Option<String>,
+    response: Option<String>,
     media_types: &'static [&'static str],
 }
 
 impl Root {
-    fn discovery(path: &str, operation_id: String, tag: String, answer: &str) -> Self {
+    fn discovery(path: &str, operation_id: String, tag: String, response: &str) -> Self {
         Self {
             path: path.into(),
             operation_id,
             tag,
             description: "what is served below this path",
-            answer: Some(format!("{META}.{answer}")),
+            response: Some(format!("{META}.{response}")),
             media_types: &["application/json", "application/yaml"],
         }
     }
 
     fn path_and_item(&self, dialect: Dialect) -> (String, Value) {
-        let schema = match &self.answer {
-            Some(answer) => json!({ "$ref": dialect.reference(answer) }),
+        let schema = match &self.response {
+            Some(response) => json!({ "$ref": dialect.reference(response) }),
             None => json!({ "type": "string" }),
         };
         let mut operation = json!({
@@ -69,7 +69,7 @@ impl Root {
             }
         }
         // The paths of the two documents about tokens, which have no type, do not end in a slash.
-        let end = if self.answer.is_some() { "/" } else { "" };
+        let end = if self.response.is_some() { "/" } else { "" };
         (format!("/{}{end}", self.path), json!({ "get": operation }))
     }
 }
@@ -91,7 +91,7 @@ fn of(served: &[Arc<Served>]) -> Vec<Root> {
         operation_id: "getCodeVersion".into(),
         tag: "version".into(),
         description: "the version of the server",
-        answer: Some("io.k8s.apimachinery.pkg.version.Info".into()),
+        response: Some("io.k8s.apimachinery.pkg.version.Info".into()),
         media_types: JSON,
     });
     for (path, name, tag, media_types, description) in [
@@ -115,7 +115,7 @@ fn of(served: &[Arc<Served>]) -> Vec<Root> {
             operation_id: format!("getServiceAccountIssuerOpenID{name}"),
             tag: tag.into(),
             description,
-            answer: None,
+            response: None,
             media_types,
         });
     }

@@ -55,9 +55,9 @@ fn operation(operation: &Value, part: &Value) -> Value {
                 parameters(value, part)
             }
             "responses" => {
-                let answers = entries(value)
+                let responses = entries(value)
                     .map(|(code, of)| (code.clone(), response(resolved(of, part), &operation["produces"])));
-                Value::Object(answers.collect())
+                Value::Object(responses.collect())
             }
             _ => value.clone(),
         };
@@ -230,9 +230,9 @@ mod tests {
         let v2 = super::super::v2_document(kinds.all());
         let apps = super::super::merge::part(&v2, "apps", "v1").expect("a part");
         let v3 = to_v3(&apps, &v2["info"]);
-        let answer = &v3["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["get"]["responses"]
+        let response = &v3["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["get"]["responses"]
             ["200"]["content"][JSON]["schema"]["$ref"];
-        let pointer = answer.as_str().expect("a reference").trim_start_matches('#');
+        let pointer = response.as_str().expect("a reference").trim_start_matches('#');
         assert_eq!(v3.pointer(pointer).expect("a schema")["type"], "object");
         assert!(!v3.to_string().contains("#/definitions/"));
     }

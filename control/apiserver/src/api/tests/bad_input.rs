@@ -22,11 +22,12 @@ async fn bombard(
         let failing = Failing(seed);
         let (method, path, kind, body) = make(&mut Fuzz::new(seed));
         let shown = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
-        let answer = tokio::time::timeout(DEADLINE, cluster.exchange(method, &path, kind, JSON, body)).await;
-        let answer = answer.unwrap_or_else(|_| panic!("no answer to {method} {path} {kind}: {shown}"));
-        assert!(answer.status < 500, "{method} {path} {kind}: {shown}\n{}", answer.body);
-        if answer.status >= 400 && answer.body.is_object() {
-            assert_eq!(answer.body["kind"], "Status", "{method} {path} {kind}: {shown}");
+        let response =
+            tokio::time::timeout(DEADLINE, cluster.exchange(method, &path, kind, JSON, body)).await;
+        let response = response.unwrap_or_else(|_| panic!("no response to {method} {path} {kind}: {shown}"));
+        assert!(response.status < 500, "{method} {path} {kind}: {shown}\n{}", response.body);
+        if response.status >= 400 && response.body.is_object() {
+            assert_eq!(response.body["kind"], "Status", "{method} {path} {kind}: {shown}");
         }
         std::mem::forget(failing);
         seed += 1;
@@ -223,7 +224,7 @@ async fn deeply_nested_bodies_are_refused_quickly() {
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let deep = "[".repeat(1_000_000);
     for (kind, body) in [("application/yaml", format!("a: {deep}")), (JSON, format!("{{\"a\": {deep}"))] {
-        let answer = cluster.exchange("POST", path, kind, JSON, body.into()).await;
-        assert_eq!((answer.status, answer.body["reason"].as_str()), (400, Some("BadRequest")), "{kind}");
+        let response = cluster.exchange("POST", path, kind, JSON, body.into()).await;
+        assert_eq!((response.status, response.body["reason"].as_str()), (400, Some("BadRequest")), "{kind}");
     }
 }

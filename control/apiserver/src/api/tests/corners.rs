@@ -7,8 +7,8 @@ use naru_store::{Change, Draft, Key, Op, Precondition};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
 
-pub(super) async fn refused(answer: Answer, status: u16, message: &str) {
-    assert_eq!((answer.status, answer.message()), (status, message), "{}", answer.body);
+pub(super) async fn refused(response: TestResponse, status: u16, message: &str) {
+    assert_eq!((response.status, response.message()), (status, message), "{}", response.body);
 }
 
 #[tokio::test]
@@ -61,8 +61,8 @@ async fn the_error_for_a_body_that_is_no_object_quotes_it() {
         ("nope", "invalid character 'o' in literal null (expecting 'u')".into(), "6e6f7065"),
         ("[]", format!("json: cannot unmarshal array into Go value of type {structure}"), "5b5d"),
     ] {
-        let answer = cluster.exchange("POST", MAPS, JSON, JSON, body.into()).await;
-        assert_eq!((answer.status, answer.message()), (400, &*why(&problem, shown)), "{body}");
+        let response = cluster.exchange("POST", MAPS, JSON, JSON, body.into()).await;
+        assert_eq!((response.status, response.message()), (400, &*why(&problem, shown)), "{body}");
     }
     let secrets = "/api/v1/namespaces/shop/secrets";
     let secret =
@@ -99,8 +99,8 @@ async fn malformed_quantities_and_times_are_decoding_errors() {
                \"2006-01-02T15:04:05.000000Z07:00\": cannot parse \"soon\" as \"2006\"";
     refused(cluster.post(LEASES, &lease).await, 400, why).await;
     let quota = json!({ "metadata": { "name": "q" }, "spec": { "hard": { "pods": "many" } } });
-    let answer = cluster.post("/api/v1/namespaces/shop/resourcequotas", &quota).await;
-    assert_eq!(answer.status, 400, "{}", answer.body);
+    let response = cluster.post("/api/v1/namespaces/shop/resourcequotas", &quota).await;
+    assert_eq!(response.status, 400, "{}", response.body);
 }
 
 #[tokio::test]
@@ -121,14 +121,14 @@ async fn an_undecodable_object_is_deleted_only_with_the_ignore_read_error_option
     let ignoring = json!({ option: true });
     cluster.post(MAPS, &config_map("good", json!({}))).await.expect(201);
     let path = format!("{MAPS}/good");
-    let answer = cluster.delete(&path, &ignoring).await;
-    assert_eq!((answer.status, &answer.body["reason"]), (409, &json!("Conflict")), "{}", answer.body);
-    let answer = cluster.delete(&path, &json!({ option: true, "gracePeriodSeconds": 1 })).await;
+    let response = cluster.delete(&path, &ignoring).await;
+    assert_eq!((response.status, &response.body["reason"]), (409, &json!("Conflict")), "{}", response.body);
+    let response = cluster.delete(&path, &json!({ option: true, "gracePeriodSeconds": 1 })).await;
     let why = format!(
         "DeleteOptions.meta.k8s.io \"\" is invalid: {option}: Invalid value: true: cannot be set together with \
          .gracePeriodSeconds"
     );
-    refused(answer, 422, &why).await;
+    refused(response, 422, &why).await;
 
     let damaged = json!({ "metadata": { "name": "bad", "namespace": "shop" }, "data": 5 });
     let change = Change::Put(Draft::from_value(&damaged).expect("an object"));
@@ -149,11 +149,11 @@ async fn metadata_is_normalized_and_validated() {
     let of = |metadata: Value| json!({ "metadata": metadata });
     let owner = |uid: &str| json!({ "apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid });
     let owned = of(json!({ "name": "o", "ownerReferences": [owner("1"), owner("1"), owner("2")] }));
-    let answer = cluster.post(MAPS, &owned).await;
+    let response = cluster.post(MAPS, &owned).await;
     let warning =
-        answer.headers.get(header::WARNING).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        response.headers.get(header::WARNING).and_then(|value| value.to_str().ok()).unwrap_or_default();
     assert!(warning.ends_with("please fix your requests; duplicate UID(s) observed: 1\""), "{warning}");
-    assert_eq!(answer.expect(201)["metadata"]["ownerReferences"], json!([owner("1"), owner("2")]));
+    assert_eq!(response.expect(201)["metadata"]["ownerReferences"], json!([owner("1"), owner("2")]));
 
     let held = |finalizers: Value| of(json!({ "name": "f", "finalizers": finalizers }));
     refused(
@@ -230,8 +230,8 @@ async fn a_token_can_only_be_bound_to_a_pod_of_its_service_account() {
     let missing = cluster.post(&own, &request(json!({ "kind": "Pod", "name": "q" }))).await;
     refused(missing, 404, "pods \"q\" not found").await;
 
-    let answer = cluster.post(&own, &by_uid(uid)).await.expect(201);
-    let token = answer["status"]["token"].as_str().expect("a token");
+    let response = cluster.post(&own, &by_uid(uid)).await.expect(201);
+    let token = response["status"]["token"].as_str().expect("a token");
     let claims = token.split('.').nth(1).expect("claims");
     let claims = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(claims).expect("base64");
     let claims: Value = serde_json::from_slice(&claims).expect("JSON");
@@ -461,9 +461,9 @@ async fn a_crd_without_a_storage_version_is_refused_with_both_errors() {
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let mut definition = bad_input::definition();
     definition["spec"]["versions"][0]["storage"] = false.into();
-    let answer = cluster.post(path, &definition).await;
-    assert_eq!(answer.status, 422, "{}", answer.body);
-    let causes = answer.body["details"]["causes"].as_array().expect("causes");
+    let response = cluster.post(path, &definition).await;
+    assert_eq!(response.status, 422, "{}", response.body);
+    let causes = response.body["details"]["causes"].as_array().expect("causes");
     let told: Vec<_> =
         causes.iter().map(|cause| (&cause["field"], cause["message"].as_str().unwrap_or_default())).collect();
     let stored = "Invalid value: []: must have at least one stored version";

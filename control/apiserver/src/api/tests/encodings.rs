@@ -49,8 +49,8 @@ async fn objects_and_statuses_are_served_in_protobuf_when_accepted() {
     assert_eq!(content_type, "application/yaml");
     assert!(String::from_utf8_lossy(&bytes).contains("kind: ConfigMap\n"));
     let watch = format!("{MAPS}?watch=true");
-    let (_, refusal) = raw(&cluster, "GET", &watch, "application/yaml", Bytes::new()).await;
-    assert!(String::from_utf8_lossy(&refusal).contains("accepted: application/json;stream=watch, "));
+    let (_, rejection) = raw(&cluster, "GET", &watch, "application/yaml", Bytes::new()).await;
+    assert!(String::from_utf8_lossy(&rejection).contains("accepted: application/json;stream=watch, "));
 }
 
 #[tokio::test]

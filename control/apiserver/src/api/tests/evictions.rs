@@ -21,7 +21,7 @@ async fn cluster(status: Value) -> Cluster {
     cluster
 }
 
-async fn evict(cluster: &Cluster) -> Answer {
+async fn evict(cluster: &Cluster) -> TestResponse {
     let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": "web" } });
     cluster.post("/api/v1/namespaces/shop/pods/web/eviction", &eviction).await
 }
@@ -29,12 +29,12 @@ async fn evict(cluster: &Cluster) -> Answer {
 #[tokio::test]
 async fn an_eviction_before_the_budget_is_observed_is_429_with_retry_after() {
     let status = json!({ "observedGeneration": 0, "disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1, "expectedPods": 2 });
-    let answer = evict(&cluster(status).await).await;
-    assert_eq!((answer.status, answer.headers[header::RETRY_AFTER].as_bytes()), (429, &b"10"[..]));
-    assert_eq!(answer.message(), "Cannot evict pod as it would violate the pod's disruption budget.");
-    assert_eq!(answer.body["details"]["retryAfterSeconds"], 10);
+    let response = evict(&cluster(status).await).await;
+    assert_eq!((response.status, response.headers[header::RETRY_AFTER].as_bytes()), (429, &b"10"[..]));
+    assert_eq!(response.message(), "Cannot evict pod as it would violate the pod's disruption budget.");
+    assert_eq!(response.body["details"]["retryAfterSeconds"], 10);
     assert_eq!(
-        answer.body["details"]["causes"],
+        response.body["details"]["causes"],
         json!([{ "reason": "DisruptionBudget", "message": "The disruption budget web is still being processed by the server." }])
     );
 }

@@ -17,10 +17,10 @@ async fn a_delete_returns_the_object_for_kinds_whose_clients_decode_it() {
         let mut object = object;
         object["metadata"] = json!({ "name": "gone" });
         let made = cluster.post(path, &object).await.expect(201);
-        let answer = cluster.delete(&format!("{path}/gone"), &json!({})).await.expect(200);
-        assert_eq!(answer["kind"], kind, "{answer}");
-        let uid = if kind == "Status" { &answer["details"]["uid"] } else { &answer["metadata"]["uid"] };
-        assert_eq!(*uid, made["metadata"]["uid"], "{answer}");
+        let response = cluster.delete(&format!("{path}/gone"), &json!({})).await.expect(200);
+        assert_eq!(response["kind"], kind, "{response}");
+        let uid = if kind == "Status" { &response["details"]["uid"] } else { &response["metadata"]["uid"] };
+        assert_eq!(*uid, made["metadata"]["uid"], "{response}");
     }
 }
 
@@ -41,14 +41,14 @@ async fn null_values_in_maps_become_empty_strings() {
         "metadata": { "name": "p" },
         "spec": { "containers": [null, { "name": "c", "image": "i", "args": [null] }] },
     });
-    let answer = cluster.post("/api/v1/namespaces/shop/pods", &pod).await;
-    let fields: Vec<_> = answer.body["details"]["causes"]
+    let response = cluster.post("/api/v1/namespaces/shop/pods", &pod).await;
+    let fields: Vec<_> = response.body["details"]["causes"]
         .as_array()
         .expect("causes")
         .iter()
         .map(|cause| cause["field"].as_str().expect("a field"))
         .collect();
-    assert_eq!(fields, ["spec.containers[0].name", "spec.containers[0].image"], "{}", answer.body);
+    assert_eq!(fields, ["spec.containers[0].name", "spec.containers[0].image"], "{}", response.body);
 }
 
 #[tokio::test]
@@ -81,8 +81,8 @@ async fn an_update_cannot_change_creation_or_deletion_time() {
         );
         refused(cluster.put(&path, &other).await, 422, &why).await;
     }
-    let answer = cluster.get(&format!("{maps}?timeoutSeconds=soon")).await;
-    refused(answer, 400, "strconv.ParseInt: parsing \"soon\": invalid syntax").await;
+    let response = cluster.get(&format!("{maps}?timeoutSeconds=soon")).await;
+    refused(response, 400, "strconv.ParseInt: parsing \"soon\": invalid syntax").await;
 }
 
 #[tokio::test]

@@ -67,8 +67,12 @@ async fn an_apply_is_checked_before_it_is_merged() {
             "the server could not find the requested resource",
         ),
     ] {
-        let answer = cluster.patch(path, kind, config).await;
-        assert!(answer.status == code && answer.message().contains(message), "{message}: {}", answer.body);
+        let response = cluster.patch(path, kind, config).await;
+        assert!(
+            response.status == code && response.message().contains(message),
+            "{message}: {}",
+            response.body
+        );
     }
     assert_eq!(cluster.get(&format!("{MAPS}/tea")).await.status, 404);
     let made = cluster.patch(&format!("{tea}&dryRun=All"), APPLY, &fine).await.expect(201);

@@ -41,11 +41,11 @@ async fn bindings_and_evictions_are_validated_before_policies_run() {
     ] {
         refuse(&cluster, subresource).await;
         let path = format!("{PODS}/web/{}", subresource.trim_start_matches("pods/"));
-        let answer = cluster.post(&path, &wrong).await;
-        assert!(!answer.message().contains("the policy says no"), "{wrong}: {}", answer.body);
-        assert!(matches!(answer.status, 400 | 500), "{wrong}: {}", answer.body);
-        let answer = cluster.post(&path, &right).await;
-        assert!(answer.message().contains("the policy says no"), "{right}: {}", answer.body);
+        let response = cluster.post(&path, &wrong).await;
+        assert!(!response.message().contains("the policy says no"), "{wrong}: {}", response.body);
+        assert!(matches!(response.status, 400 | 500), "{wrong}: {}", response.body);
+        let response = cluster.post(&path, &right).await;
+        assert!(response.message().contains("the policy says no"), "{right}: {}", response.body);
         for what in ["policies", "policybindings"] {
             let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{what}/stop");
             cluster.delete(&path, &json!({})).await.expect(200);
@@ -54,14 +54,14 @@ async fn bindings_and_evictions_are_validated_before_policies_run() {
     // The policy is not evaluated for token requests that are invalid anyway.
     refuse(&cluster, "serviceaccounts/token").await;
     let path = "/api/v1/namespaces/shop/serviceaccounts/default/token";
-    let answer = cluster.post(path, &json!({ "spec": { "expirationSeconds": 1 } })).await;
+    let response = cluster.post(path, &json!({ "spec": { "expirationSeconds": 1 } })).await;
     assert_eq!(
-        answer.message(),
+        response.message(),
         "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: 1: may not specify a \
          duration less than 10 minutes"
     );
-    let answer = cluster.post(path, &json!({ "spec": { "expirationSeconds": 600 } })).await;
-    assert!(answer.message().contains("the policy says no"), "{}", answer.body);
+    let response = cluster.post(path, &json!({ "spec": { "expirationSeconds": 600 } })).await;
+    assert!(response.message().contains("the policy says no"), "{}", response.body);
 }
 
 #[tokio::test]
@@ -72,28 +72,31 @@ async fn a_binding_must_match_name_namespace_and_version_of_the_pod() {
     let seen = cluster.patch(&format!("{PODS}/web/status"), MERGE, &nominated).await.expect(200);
     let path = format!("{PODS}/web/binding");
 
-    let answer = cluster.post(&path, &binding("other", "amber")).await;
-    assert_eq!((answer.status, answer.message()), (400, "name in URL does not match name in Binding object"));
+    let response = cluster.post(&path, &binding("other", "amber")).await;
+    assert_eq!(
+        (response.status, response.message()),
+        (400, "name in URL does not match name in Binding object")
+    );
     let mut elsewhere = binding("web", "amber");
     elsewhere["metadata"]["namespace"] = "lab".into();
-    let answer = cluster.post(&path, &elsewhere).await;
-    assert_eq!(answer.status, 400, "{}", answer.body);
+    let response = cluster.post(&path, &elsewhere).await;
+    assert_eq!(response.status, 400, "{}", response.body);
     let mut outdated = binding("web", "amber");
     outdated["metadata"]["resourceVersion"] = "1".into();
-    let answer = cluster.post(&path, &outdated).await;
-    assert_eq!((answer.status, &answer.body["reason"]), (409, &json!("Conflict")));
+    let response = cluster.post(&path, &outdated).await;
+    assert_eq!((response.status, &response.body["reason"]), (409, &json!("Conflict")));
 
     let mut elsewhere = binding("web", "");
     elsewhere["target"]["kind"] = "Pod".into();
-    let answer = cluster.post(&path, &elsewhere).await;
+    let response = cluster.post(&path, &elsewhere).await;
     assert_eq!(
-        (answer.status, answer.message()),
+        (response.status, response.message()),
         (
             500,
             "[target.kind: Unsupported value: \"Pod\": supported values: \"Node\", \"<empty>\", target.name: Required value]"
         )
     );
-    assert_eq!(answer.body.get("reason"), None);
+    assert_eq!(response.body.get("reason"), None);
 
     let mut latest = binding("web", "amber");
     latest["metadata"]["resourceVersion"] = seen["metadata"]["resourceVersion"].clone();
@@ -130,15 +133,15 @@ async fn binding_a_pod_copies_region_and_zone_labels_of_the_node() {
 }
 
 #[tokio::test]
-async fn a_body_with_100_000_unknown_fields_is_answered_quickly() {
+async fn a_body_with_100_000_unknown_fields_is_handled_quickly() {
     let cluster = Cluster::start().await;
     let mut map = config_map("odd", json!({}));
     for index in 0..100_000 {
         map[format!("f{index}")] = json!(1);
     }
-    let answer = cluster.post(MAPS, &map).await;
-    let warnings: Vec<_> = answer.headers.get_all(header::WARNING).into_iter().collect();
-    assert_eq!((answer.status, warnings.len()), (201, 64));
+    let response = cluster.post(MAPS, &map).await;
+    let warnings: Vec<_> = response.headers.get_all(header::WARNING).into_iter().collect();
+    assert_eq!((response.status, warnings.len()), (201, 64));
 }
 
 #[tokio::test]
@@ -148,7 +151,7 @@ async fn an_update_repeats_warnings_only_if_the_spec_changed() {
     let mut web = deployment("web", json!(1));
     web["spec"]["template"]["spec"]["nodeSelector"] = json!({ "beta.kubernetes.io/os": "linux" });
     let created = cluster.post(path, &web).await;
-    let warnings = |answer: &Answer| answer.headers.get_all(header::WARNING).iter().count();
+    let warnings = |response: &TestResponse| response.headers.get_all(header::WARNING).iter().count();
     assert_eq!((created.status, warnings(&created)), (201, 1));
     let patch = async |patch: Value| cluster.patch(&format!("{path}/web"), MERGE, &patch).await;
     let labelled = patch(json!({ "metadata": { "labels": { "tier": "front" } } })).await;
@@ -211,10 +214,10 @@ async fn deprecated_fields_are_warned_of() {
         ),
     ] {
         body["metadata"] = json!({ "name": "old" });
-        let answer = cluster.post(&path, &body).await;
+        let response = cluster.post(&path, &body).await;
         let text = format!("299 - \"{}\"", expected.replace('"', "\\\""));
-        let warnings = answer.headers.get_all(header::WARNING).iter();
+        let warnings = response.headers.get_all(header::WARNING).iter();
         let warnings: Vec<_> = warnings.map(|value| value.to_str().expect("text").to_owned()).collect();
-        assert_eq!((answer.status, warnings), (201, vec![text]), "{}", answer.body);
+        assert_eq!((response.status, warnings), (201, vec![text]), "{}", response.body);
     }
 }

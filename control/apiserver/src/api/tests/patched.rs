@@ -169,17 +169,17 @@ async fn a_metadata_only_patch_has_the_same_result_as_the_full_path() {
         Value::Null,
     ] {
         for kind in [MERGE, STRATEGIC] {
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for (name, patch) in [
                 ("short", json!({ "metadata": metadata })),
                 ("long", json!({ "metadata": metadata, "spec": { "replicas": 1 } })),
             ] {
-                let mut answer = cluster.patch(&format!("{DEPLOYMENTS}/{name}"), kind, &patch).await;
-                if answer.status >= 300 {
+                let mut response = cluster.patch(&format!("{DEPLOYMENTS}/{name}"), kind, &patch).await;
+                if response.status >= 300 {
                     // The error text contains the patch, which differs.
-                    answer.body = answer.body["reason"].take();
+                    response.body = response.body["reason"].take();
                 } else {
-                    let meta = answer.body["metadata"].as_object_mut().expect("metadata");
+                    let meta = response.body["metadata"].as_object_mut().expect("metadata");
                     for own in ["name", "uid", "resourceVersion", "creationTimestamp"] {
                         assert!(meta.remove(own).is_some(), "{own}");
                     }
@@ -189,10 +189,10 @@ async fn a_metadata_only_patch_has_the_same_result_as_the_full_path() {
                         manager["time"].take();
                     }
                 }
-                let warnings = answer.headers.get_all(header::WARNING).iter().cloned().collect::<Vec<_>>();
-                answers.push((answer.status, warnings, answer.body));
+                let warnings = response.headers.get_all(header::WARNING).iter().cloned().collect::<Vec<_>>();
+                responses.push((response.status, warnings, response.body));
             }
-            assert_eq!(answers[0], answers[1], "{kind} {metadata}");
+            assert_eq!(responses[0], responses[1], "{kind} {metadata}");
         }
     }
 }

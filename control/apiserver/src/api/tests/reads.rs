@@ -102,8 +102,8 @@ async fn initial_events_end_with_a_bookmark() {
 async fn the_error_that_ends_a_watch_is_one_json_line() {
     let cluster = Cluster::start().await;
     let query = "watch=1&resourceVersion=999999&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
-    let answer = cluster.get_with(&format!("{MAPS}?{query}"), "User-Agent", "curl/8.5.0").await;
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    let response = cluster.get_with(&format!("{MAPS}?{query}"), "User-Agent", "curl/8.5.0").await;
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     let text = std::str::from_utf8(&bytes).expect("text");
     assert!(text.starts_with(r#"{"type":"ERROR","object":{"#) && text.lines().count() == 1, "{text}");
 }

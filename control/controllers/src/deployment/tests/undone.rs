@@ -48,10 +48,10 @@ impl Woken {
         for change in changes {
             for index in 0..2 {
                 let queue = &mut self.queue;
-                let look = &mut |key| {
+                let enqueue = &mut |key| {
                     queue.insert((index, key));
                 };
-                Self::controller(index).concerns(&change, &cluster.cache, look);
+                Self::controller(index).concerns(&change, &cluster.cache, enqueue);
             }
         }
         self.seen = now;
@@ -67,7 +67,7 @@ impl Woken {
         let at = usize::try_from(dice.roll(count)).unwrap();
         let (index, key) = self.queue.iter().nth(at).unwrap().clone();
         self.queue.remove(&(index, key.clone()));
-        cluster.look(Self::controller(index), &key);
+        cluster.reconcile(Self::controller(index), &key);
         true
     }
 
@@ -90,7 +90,7 @@ fn an_undone_rollout_deletes_all_pods_that_never_became_available() {
         let replicas = i32::try_from(dice.roll(6)).unwrap() + 1;
         let (surge, unavailable) = (dice.roll(3), dice.roll(3));
         let mut cluster =
-            SimulatedCluster { pods_end_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
+            SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
         let mut deployment = deployment(replicas);
         let [surge, unavailable] =
             [surge, unavailable].map(|count| IntOrString::Int(i32::try_from(count).unwrap()));

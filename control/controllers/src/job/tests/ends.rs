@@ -25,12 +25,12 @@ fn on_codes(action: &str, operator: &str, values: &[i32]) -> PodFailurePolicyRul
 }
 
 #[test]
-fn too_many_failures_end_the_job_and_its_other_pods() {
+fn too_many_failures_fail_the_job_and_stop_its_other_pods() {
     let mut cluster = cluster(Some(4), 2, |spec| spec.backoff_limit = Some(0));
-    cluster.pods_end_slowly = true;
+    cluster.pods_terminate_slowly = true;
     settle(&mut cluster);
     let pods = active(&cluster);
-    end(&mut cluster, pods[0].name(), 1);
+    finish(&mut cluster, pods[0].name(), 1);
     settle(&mut cluster);
     assert_eq!(conditions(&cluster), ["FailureTarget BackoffLimitExceeded"], "one pod still ends");
     assert_eq!((counts(&cluster), status(&cluster).terminating), ((0, 0, 2), Some(1)));
@@ -70,7 +70,7 @@ fn an_interrupted_plan_does_not_change_the_outcome_of_a_job() {
         let mut cluster = cluster(Some(3), 3, |spec| {
             (spec.backoff_limit, spec.active_deadline_seconds) = (Some(0), Some(30));
         });
-        cluster.pods_end_slowly = true;
+        cluster.pods_terminate_slowly = true;
         settle(&mut cluster);
         cluster.advance(30);
         carry_out_some(&mut cluster, cut);
@@ -82,7 +82,7 @@ fn an_interrupted_plan_does_not_change_the_outcome_of_a_job() {
 #[test]
 fn the_active_deadline_fails_the_job_when_it_passes() {
     let mut cluster = cluster(Some(1), 1, |spec| spec.active_deadline_seconds = Some(30));
-    assert_eq!(cluster.look(&jobs(), &key()).again, Some(Duration::from_secs(30)));
+    assert_eq!(cluster.reconcile(&jobs(), &key()).again, Some(Duration::from_secs(30)));
     cluster.advance(30);
     settle(&mut cluster);
     assert_eq!(conditions(&cluster), ["FailureTarget DeadlineExceeded", "Failed DeadlineExceeded"]);
@@ -122,7 +122,7 @@ fn the_pod_failure_policy_can_fail_ignore_or_count_a_failure() {
                 pod.status.get_or_insert_default().conditions = Some(vec![condition]);
             });
         }
-        end(&mut cluster, &name, code);
+        finish(&mut cluster, &name, code);
         settle(&mut cluster);
         assert_eq!(counts(&cluster).2, failed, "{code}");
         cluster.advance(100);

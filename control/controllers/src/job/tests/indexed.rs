@@ -20,9 +20,9 @@ fn of_index(cluster: &SimulatedCluster, index: i32) -> Option<Arc<Pod>> {
     active(cluster).into_iter().find(has_index)
 }
 
-fn end_index(cluster: &mut SimulatedCluster, index: i32, code: i32) {
+fn finish_index(cluster: &mut SimulatedCluster, index: i32, code: i32) {
     let name = of_index(cluster, index).expect("the index is being worked on").name().to_owned();
-    end(cluster, &name, code);
+    finish(cluster, &name, code);
     settle(cluster);
 }
 
@@ -38,16 +38,16 @@ fn each_pod_of_an_indexed_job_has_its_completion_index() {
     assert_eq!(variable.name, "JOB_COMPLETION_INDEX");
     assert_eq!(pod.metadata.annotations.as_ref().and_then(|all| all.get(INDEX)), Some(&"1".to_owned()));
 
-    end_index(&mut cluster, 1, 0);
+    finish_index(&mut cluster, 1, 0);
     assert!(of_index(&cluster, 2).is_some());
-    end_index(&mut cluster, 2, 0);
-    end_index(&mut cluster, 3, 0);
+    finish_index(&mut cluster, 2, 0);
+    finish_index(&mut cluster, 3, 0);
     assert_eq!(status(&cluster).completed_indexes.as_deref(), Some("1-3"));
     assert_eq!(counts(&cluster), (2, 3, 0));
-    end_index(&mut cluster, 0, 0);
-    end_index(&mut cluster, 4, 0);
+    finish_index(&mut cluster, 0, 0);
+    finish_index(&mut cluster, 4, 0);
     assert_eq!(status(&cluster).completed_indexes.as_deref(), Some("0-4"));
-    assert!(end_of(&cluster.get::<Job>("default", "count")).is_some());
+    assert!(finished_condition(&cluster.get::<Job>("default", "count")).is_some());
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn each_index_has_its_own_backoff_limit() {
         spec.backoff_limit_per_index = Some(1);
     });
     settle(&mut cluster);
-    end_index(&mut cluster, 0, 1);
+    finish_index(&mut cluster, 0, 1);
     assert!(of_index(&cluster, 0).is_none(), "it waits");
     assert_eq!(cluster.plan(&jobs(), &key()).again, Some(Duration::from_secs(10)));
     cluster.advance(10);
@@ -83,10 +83,10 @@ fn each_index_has_its_own_backoff_limit() {
     let again = of_index(&cluster, 0).expect("its second pod");
     let failures = again.metadata.annotations.as_ref().and_then(|all| all.get(FAILURES));
     assert_eq!(failures, Some(&"1".to_owned()));
-    end_index(&mut cluster, 0, 1);
+    finish_index(&mut cluster, 0, 1);
     assert_eq!((status(&cluster).failed_indexes.as_deref(), counts(&cluster)), (Some("0"), (2, 0, 2)));
-    end_index(&mut cluster, 1, 0);
-    end_index(&mut cluster, 2, 0);
+    finish_index(&mut cluster, 1, 0);
+    finish_index(&mut cluster, 2, 0);
     assert_eq!(conditions(&cluster), ["FailureTarget FailedIndexes", "Failed FailedIndexes"]);
     assert_eq!(counts(&cluster), (0, 2, 2));
 }
@@ -98,20 +98,20 @@ fn an_index_does_not_succeed_after_it_failed() {
     cluster.report::<Job>("default", "count", |job| {
         job.status.get_or_insert_default().failed_indexes = Some("0".into());
     });
-    end_index(&mut cluster, 0, 0);
+    finish_index(&mut cluster, 0, 0);
     let status = status(&cluster);
     assert_eq!((status.completed_indexes, status.failed_indexes.as_deref()), (None, Some("0")));
 }
 
 #[test]
-fn more_failed_indexes_than_allowed_end_the_job() {
+fn more_failed_indexes_than_allowed_fail_the_job() {
     let mut cluster = indexed(4, 4, |spec| {
         (spec.backoff_limit_per_index, spec.max_failed_indexes) = (Some(0), Some(1));
     });
     settle(&mut cluster);
-    end_index(&mut cluster, 3, 1);
+    finish_index(&mut cluster, 3, 1);
     assert!(conditions(&cluster).is_empty());
-    end_index(&mut cluster, 1, 1);
+    finish_index(&mut cluster, 1, 1);
     assert!(conditions(&cluster).contains(&"Failed MaxFailedIndexesExceeded".into()));
     assert_eq!((active(&cluster).len(), status(&cluster).failed_indexes.as_deref()), (0, Some("1,3")));
 }
@@ -123,10 +123,10 @@ fn a_success_policy_completes_a_job_after_some_indexes() {
         spec.success_policy = Some(SuccessPolicy { rules: vec![rule] });
     });
     settle(&mut cluster);
-    end_index(&mut cluster, 1, 0);
-    end_index(&mut cluster, 2, 0);
+    finish_index(&mut cluster, 1, 0);
+    finish_index(&mut cluster, 2, 0);
     assert!(conditions(&cluster).is_empty());
-    end_index(&mut cluster, 0, 0);
+    finish_index(&mut cluster, 0, 0);
     assert_eq!(conditions(&cluster), ["SuccessCriteriaMet SuccessPolicy", "Complete SuccessPolicy"]);
     assert_eq!(counts(&cluster), (0, 3, 0), "the pod that was not needed has not failed");
     assert_eq!(active(&cluster).len(), 0);

@@ -175,7 +175,7 @@ fn a_pod_that_waits_for_the_deletion_of_its_old_claim_is_reported() {
     cluster.delete(&key_of::<Pod>("default", "db-0"), &Default::default());
     cluster.finish_pods();
     cluster.events.clear();
-    cluster.look(&CONTROLLER, &key());
+    cluster.reconcile(&CONTROLLER, &key());
     assert_eq!(pods(&cluster), [] as [&str; 0]);
     let message = "create Pod db-0 in StatefulSet db failed error: pvc data-db-0 is being deleted";
     assert_eq!(cluster.events, [("FailedCreate".to_owned(), message.to_owned())]);

@@ -78,7 +78,7 @@ fn during_a_rollout_recreated_pods_keep_the_old_template_until_their_turn() {
 fn deleted_pods_are_recreated_with_the_new_template() {
     let mut cluster = running(set(2));
     edit(&mut cluster, |spec| spec.update_strategy = Some(without_partition()));
-    cluster.pods_end_slowly = false;
+    cluster.pods_terminate_slowly = false;
     roll(&mut cluster, "db:2");
     assert_eq!(pods(&cluster), ["db-0 db:1", "db-1 db:2"]);
 }

@@ -94,16 +94,16 @@ mod tests {
     }
 
     /// `+` a success, `-` a failure; the outcomes as `R`eady (success counts), `F`ailed, `.` unchanged.
-    fn check(mut counter: Counter, answers: &str, expected: &str) {
-        let outcomes: String = answers
+    fn check(mut counter: Counter, results: &str, expected: &str) {
+        let outcomes: String = results
             .chars()
-            .map(|answer| match counter.record(answer == '+') {
+            .map(|result| match counter.record(result == '+') {
                 Outcome::Unchanged => '.',
                 Outcome::Changed(true) => 'R',
                 Outcome::Changed(false) => 'F',
             })
             .collect();
-        assert_eq!(outcomes, expected, "{answers}");
+        assert_eq!(outcomes, expected, "{results}");
     }
 
     #[test]

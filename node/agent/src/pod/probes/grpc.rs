@@ -51,7 +51,7 @@ pub async fn check(address: &str, service: &str, timeout: Duration) -> Result<()
         client.unary(request, PathAndQuery::from_static(CHECK), codec).await
     };
     let late = || format!("timeout: health rpc did not complete within {timeout}");
-    let answer =
+    let response =
         timeout_at(deadline, call).await.map_err(|_| late())?.map_err(|error| match error.code() {
             Code::DeadlineExceeded => late(),
             Code::Unimplemented => format!(
@@ -60,7 +60,7 @@ pub async fn check(address: &str, service: &str, timeout: Duration) -> Result<()
             ),
             _ => format!("error: health rpc probe failed: {}", error.message()),
         })?;
-    let status = answer.into_inner().status;
+    let status = response.into_inner().status;
     if status == SERVING {
         return Ok(());
     }
@@ -108,8 +108,9 @@ mod tests {
         fn call(&mut self, request: http::Request<Body>) -> Self::Future {
             Box::pin(async move {
                 assert_eq!(request.uri().path(), CHECK);
-                let asked = http_body_util::BodyExt::collect(request.into_body()).await.unwrap().to_bytes();
-                let status = if asked.ends_with(b"shop") { 1 } else { 2 };
+                let requested =
+                    http_body_util::BodyExt::collect(request.into_body()).await.unwrap().to_bytes();
+                let status = if requested.ends_with(b"shop") { 1 } else { 2 };
                 let message = Bytes::copy_from_slice(&[0, 0, 0, 0, 2, 8, status]);
                 let end = HeaderMap::from_iter([(
                     HeaderName::from_static("grpc-status"),
@@ -117,8 +118,8 @@ mod tests {
                 )]);
                 let frames = [Frame::data(message), Frame::trailers(end)].map(Ok::<_, Status>);
                 let body = Body::new(StreamBody::new(futures::stream::iter(frames)));
-                let answer = http::Response::builder().header("content-type", "application/grpc");
-                Ok(answer.body(body).unwrap())
+                let response = http::Response::builder().header("content-type", "application/grpc");
+                Ok(response.body(body).unwrap())
             })
         }
     }
@@ -137,8 +138,8 @@ mod tests {
         let second = Duration::from_secs(1);
         let healthy = serve(Routes::new(Health)).await;
         assert_eq!(check(&healthy, "shop", second).await, Ok(()));
-        let refusal = check(&healthy, "", second).await.unwrap_err();
-        assert_eq!(refusal, "service unhealthy (responded with \"NOT_SERVING\")");
+        let error = check(&healthy, "", second).await.unwrap_err();
+        assert_eq!(error, "service unhealthy (responded with \"NOT_SERVING\")");
         let other = check(&serve(Routes::default()).await, "", second).await.unwrap_err();
         assert!(
             other.starts_with("error: this server does not implement the grpc health protocol"),

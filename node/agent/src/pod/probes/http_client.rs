@@ -56,8 +56,8 @@ impl HttpTarget {
 
     /// Status code and the beginning of the body.
     pub async fn get(&self, timeout: Duration, user_agent: &str) -> Result<(u16, String), String> {
-        let answer = tokio::time::timeout(timeout, self.exchange(user_agent)).await;
-        let result = answer.unwrap_or_else(|_| {
+        let response = tokio::time::timeout(timeout, self.exchange(user_agent)).await;
+        let result = response.unwrap_or_else(|_| {
             Err("context deadline exceeded (Client.Timeout exceeded while awaiting headers)".into())
         });
         result.map_err(|reason| format!("Get {:?}: {reason}", self.url()))

@@ -42,7 +42,7 @@ pub struct Prober {
 
 /// The outcome of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     Success,
     /// A success with a warning for the event.
     Warning(String),
@@ -51,7 +51,7 @@ pub enum Answer {
     Error(String),
 }
 
-impl Answer {
+impl ProbeResult {
     fn is_success(&self) -> bool {
         matches!(self, Self::Success | Self::Warning(_))
     }
@@ -80,13 +80,13 @@ impl Prober {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let answer = self.attempt(&probe, timing).await;
-            self.tell(&answer);
+            let result = self.attempt(&probe, timing).await;
+            self.tell(&result);
             // An attempt that could not be made does not count.
-            if matches!(answer, Answer::Error(_)) {
+            if matches!(result, ProbeResult::Error(_)) {
                 continue;
             }
-            if let Outcome::Changed(success) = counter.record(answer.is_success()) {
+            if let Outcome::Changed(success) = counter.record(result.is_success()) {
                 report(&self.container_id, self.kind, success);
                 if self.kind == ProbeKind::Startup || (self.kind == ProbeKind::Liveness && !success) {
                     return; // The container has passed its startup probe, or is about to be killed.
@@ -101,12 +101,12 @@ impl Prober {
         timing.initial_delay.saturating_sub(running.try_into().unwrap_or(Duration::ZERO))
     }
 
-    async fn attempt(&self, probe: &Probe, timing: Timing) -> Answer {
+    async fn attempt(&self, probe: &Probe, timing: Timing) -> ProbeResult {
         if let Some(action) = &probe.http_get {
             self.http(action, timing.timeout).await
         } else if let Some(action) = &probe.tcp_socket {
             match port_of(&action.port, &self.container) {
-                Err(reason) => Answer::Error(reason),
+                Err(reason) => ProbeResult::Error(reason),
                 Ok(port) => tcp(action.host.as_deref().unwrap_or(&self.pod_ip), port, timing.timeout).await,
             }
         } else if let Some(action) = &probe.exec {
@@ -115,48 +115,48 @@ impl Prober {
             let address = join_host_port(&self.pod_ip, action.port);
             let service = action.service.as_deref().unwrap_or_default();
             match grpc::check(&address, service, timing.timeout).await {
-                Ok(()) => Answer::Success,
-                Err(reason) => Answer::Failure(reason),
+                Ok(()) => ProbeResult::Success,
+                Err(reason) => ProbeResult::Failure(reason),
             }
         } else {
-            Answer::Error("missing probe handler".into())
+            ProbeResult::Error("missing probe handler".into())
         }
     }
 
-    async fn http(&self, action: &HTTPGetAction, timeout: Duration) -> Answer {
+    async fn http(&self, action: &HTTPGetAction, timeout: Duration) -> ProbeResult {
         let target = match http_target(action, &self.container, &self.pod_ip) {
             Ok(target) => target,
-            Err(reason) => return Answer::Error(reason),
+            Err(reason) => return ProbeResult::Error(reason),
         };
         match target.get(timeout, USER_AGENT).await {
-            Ok((code, body)) => Answer::of_http(code, &body),
-            Err(reason) => Answer::Failure(reason),
+            Ok((code, body)) => ProbeResult::of_http(code, &body),
+            Err(reason) => ProbeResult::Failure(reason),
         }
     }
 
-    async fn exec(&self, command: Vec<String>, timeout: Duration) -> Answer {
+    async fn exec(&self, command: Vec<String>, timeout: Duration) -> ProbeResult {
         match self.runtime.exec(&self.container_id, command, timeout.as_secs() as i64).await {
-            Ok(response) if response.exit_code == 0 => Answer::Success,
+            Ok(response) if response.exit_code == 0 => ProbeResult::Success,
             Ok(response) => {
                 let output = [response.stdout, response.stderr].concat();
-                Answer::Failure(String::from_utf8_lossy(&output).into_owned())
+                ProbeResult::Failure(String::from_utf8_lossy(&output).into_owned())
             }
             Err(error) if error.code == tonic::Code::DeadlineExceeded => {
-                Answer::Failure(format!("command timed out after {}s", timeout.as_secs()))
+                ProbeResult::Failure(format!("command timed out after {}s", timeout.as_secs()))
             }
-            Err(error) => Answer::Error(error.message),
+            Err(error) => ProbeResult::Error(error.message),
         }
     }
 
-    fn tell(&self, answer: &Answer) {
+    fn tell(&self, result: &ProbeResult) {
         let title = self.kind.title();
-        let (reason, message) = match answer {
-            Answer::Success => return,
-            Answer::Warning(doubt) => {
+        let (reason, message) = match result {
+            ProbeResult::Success => return,
+            ProbeResult::Warning(doubt) => {
                 ("ProbeWarning", format!("{title} probe warning: {}", shortened(doubt)))
             }
-            Answer::Failure(why) => ("Unhealthy", format!("{title} probe failed: {}", shortened(why))),
-            Answer::Error(why) => (
+            ProbeResult::Failure(why) => ("Unhealthy", format!("{title} probe failed: {}", shortened(why))),
+            ProbeResult::Error(why) => (
                 "Unhealthy",
                 format!("{title} probe errored and resulted in unknown state: {}", shortened(why)),
             ),
@@ -166,13 +166,13 @@ impl Prober {
     }
 }
 
-async fn tcp(host: &str, port: u16, timeout: Duration) -> Answer {
+async fn tcp(host: &str, port: u16, timeout: Duration) -> ProbeResult {
     match tokio::time::timeout(timeout, connect(host, port)).await {
-        Ok(Ok(_)) => Answer::Success,
-        Ok(Err(reason)) => Answer::Failure(reason),
+        Ok(Ok(_)) => ProbeResult::Success,
+        Ok(Err(reason)) => ProbeResult::Failure(reason),
         Err(_) => {
             let address = join_host_port(host, port.into());
-            Answer::Failure(format!("dial tcp {address}: i/o timeout"))
+            ProbeResult::Failure(format!("dial tcp {address}: i/o timeout"))
         }
     }
 }
@@ -252,7 +252,7 @@ mod tests {
                 let mut request = [0; 1024];
                 let count = stream.read(&mut request).await.unwrap_or_default();
                 let request = String::from_utf8_lossy(&request[..count]).into_owned();
-                let answer = match request.split(' ').nth(1) {
+                let result = match request.split(' ').nth(1) {
                     Some("/ok") => "200 OK\r\n",
                     Some("/found") => "302 Found\r\nlocation: /ok\r\n",
                     Some("/moved") => "302 Found\r\nlocation: /gone\r\n",
@@ -260,8 +260,8 @@ mod tests {
                     Some("/round") => "302 Found\r\nlocation: /round\r\n",
                     _ => "404 Not Found\r\n",
                 };
-                let answer = format!("HTTP/1.1 {answer}content-length: 2\r\n\r\nhi");
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let result = format!("HTTP/1.1 {result}content-length: 2\r\n\r\nhi");
+                let _ = stream.write_all(result.as_bytes()).await;
             }
         });
         port
@@ -270,26 +270,30 @@ mod tests {
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host_only() {
         let port = redirects().await;
-        let ask = async |path: &str| match target(port, path).get(Duration::from_secs(5), USER_AGENT).await {
-            Ok((code, body)) => Answer::of_http(code, &body),
-            Err(why) => Answer::Failure(why),
+        let probe = async |path: &str| match target(port, path).get(Duration::from_secs(5), USER_AGENT).await
+        {
+            Ok((code, body)) => ProbeResult::of_http(code, &body),
+            Err(why) => ProbeResult::Failure(why),
         };
-        assert_eq!([ask("/ok").await, ask("/found").await], [Answer::Success, Answer::Success]);
-        assert_eq!(ask("/moved").await, Answer::Failure("HTTP probe failed with statuscode: 404".into()));
+        assert_eq!([probe("/ok").await, probe("/found").await], [ProbeResult::Success, ProbeResult::Success]);
+        assert_eq!(
+            probe("/moved").await,
+            ProbeResult::Failure("HTTP probe failed with statuscode: 404".into())
+        );
         let away = "Probe terminated redirects, Response body: hi";
-        assert_eq!(ask("/away").await, Answer::Warning(away.into()));
+        assert_eq!(probe("/away").await, ProbeResult::Warning(away.into()));
         let round = format!("Get \"http://127.0.0.1:{port}/round\": stopped after 10 redirects");
-        assert_eq!(ask("/round").await, Answer::Failure(round));
+        assert_eq!(probe("/round").await, ProbeResult::Failure(round));
     }
 
     #[tokio::test]
     async fn a_probe_of_a_closed_port_has_the_error_message_of_go() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(5)).await, Answer::Success);
+        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(5)).await, ProbeResult::Success);
         drop(listener);
         let expected = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(5)).await, Answer::Failure(expected));
+        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(5)).await, ProbeResult::Failure(expected));
         let target = target(port, "/x");
         let error = target.get(Duration::from_secs(5), USER_AGENT).await.unwrap_err();
         assert!(

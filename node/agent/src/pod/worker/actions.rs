@@ -41,7 +41,7 @@ impl From<RuntimeError> for Failed {
 }
 
 impl Worker {
-    pub(super) fn note_held(&mut self, plan: &Plan, now: Timestamp) {
+    pub(super) fn record_held(&mut self, plan: &Plan, now: Timestamp) {
         for (name, waiting) in &plan.held {
             let is_told =
                 self.backoff_told.get(name).is_some_and(|at| now.duration_since(*at) < BACKOFF_EVENT_EVERY);
@@ -71,7 +71,7 @@ impl Worker {
             }
             !left.is_positive()
         });
-        plan.look_again = [plan.look_again, next].into_iter().flatten().min();
+        plan.requeue_after = [plan.requeue_after, next].into_iter().flatten().min();
     }
 
     pub(super) async fn carry_out(&mut self, actions: Vec<Action>) {
@@ -105,11 +105,11 @@ impl Worker {
                 Action::ResetContainers(resets) => self.reset_containers(resets).await,
                 Action::KillContainer(_) => Ok(()),
             };
-            self.note_result(key, result);
+            self.record_result(key, result);
         }
     }
 
-    fn note_result(&mut self, key: String, result: Result<(), Failed>) {
+    fn record_result(&mut self, key: String, result: Result<(), Failed>) {
         match result {
             Ok(()) => drop(self.holds.remove(&key)),
             Err(Failed { retry_in }) => {
@@ -134,7 +134,7 @@ impl Worker {
         let killing = kills.iter().zip(firsts).map(|(kill, is_first)| worker.kill(kill, is_first));
         let results = join_all(killing).await;
         for (kill, result) in kills.into_iter().zip(results) {
-            self.note_result(kill.id, result);
+            self.record_result(kill.id, result);
         }
     }
 
@@ -210,7 +210,7 @@ impl Worker {
             self.memory.resized.insert(resize.id.clone(), resize.size);
             return Ok(());
         };
-        self.note_resize_error(&resize.name, &error.message);
+        self.record_resize_error(&resize.name, &error.message);
         Err(Failed { retry_in: None })
     }
 

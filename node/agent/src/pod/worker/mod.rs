@@ -30,7 +30,7 @@ use super::{
     manager::orphan,
     observed_pod::ObservedPod,
     pod_view::{PodView, ProbeKind},
-    reconcile::{Cause, Failure, Memory, Termination, reconcile},
+    reconcile::{Cause, Memory, PodFailure, Termination, reconcile},
     resize,
 };
 use crate::{
@@ -46,7 +46,7 @@ use crate::{
 const RESIZE_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(5);
 /// The grace period of a pod whose own is unknown: Kubernetes' default.
 const GONE_GRACE_SECONDS: i64 = 30;
-const LOOK_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(1);
+const REQUEUE_DELAY: SignedDuration = SignedDuration::from_secs(1);
 /// The grace period of an evicted pod, whatever its spec says.
 const EVICTION_GRACE_SECONDS: i64 = 1;
 /// A pod without updates for this long is idle.
@@ -55,9 +55,9 @@ const REST_AFTER: SignedDuration = SignedDuration::from_secs(2);
 pub struct Worker {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
-    /// The pod with the sizes that this node has agreed to. If it requests others, those are in `asked`.
+    /// The pod with the sizes that this node has agreed to. If it requests others, those are in `desired`.
     pod: PodView,
-    asked: Option<PodView>,
+    desired: Option<PodView>,
     memory: Memory,
     observed: Arc<ObservedPod>,
     /// The sandboxes to query.
@@ -108,7 +108,7 @@ impl Worker {
             shared,
             inbox,
             pod: resize::as_reported(&pod),
-            asked: None,
+            desired: None,
             memory,
             observed: Arc::default(),
             is_stale: !sandbox_ids.is_empty(),
@@ -135,7 +135,7 @@ impl Worker {
     }
 
     /// Reserves resources of the node for a new pod, and records whether there were enough.
-    pub fn ask_for_room(&mut self) {
+    pub fn request_room(&mut self) {
         self.is_unfit = self.shared.admission.admit(&self.pod).is_err();
     }
 
@@ -157,12 +157,12 @@ impl Worker {
                     break orphan(pod, GONE_GRACE_SECONDS);
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN_AFTER.unsigned_abs()).await;
+            tokio::time::sleep(REQUEUE_DELAY.unsigned_abs()).await;
         };
         let sandboxes = loop {
             match shared.runtime.list_sandboxes(Some(&pod.uid)).await {
                 Ok(sandboxes) => break sandboxes,
-                Err(_) => tokio::time::sleep(LOOK_AGAIN_AFTER.unsigned_abs()).await,
+                Err(_) => tokio::time::sleep(REQUEUE_DELAY.unsigned_abs()).await,
             }
         };
         Self::new(shared, inbox, view, sandboxes.into_iter().map(|sandbox| sandbox.id).collect())
@@ -184,20 +184,20 @@ impl Worker {
     }
 
     async fn begin(&mut self) {
-        if self.is_stale && self.look().await.is_ok() {
+        if self.is_stale && self.observe().await.is_ok() {
             self.adopt();
         }
         if self.reported.as_ref().is_some_and(|reported| is_final(reported)) {
             self.begin_termination(Cause::Finished, Timestamp::now());
         }
         if self.is_unfit {
-            self.ask_again().await;
+            self.request_again().await;
         }
     }
 
     /// Checks once more whether the node can admit the pod, as a rejection is final. Labels may have been added since,
     /// and other pods may have left.
-    async fn ask_again(&mut self) {
+    async fn request_again(&mut self) {
         let delay = self.shared.admission.rejection_delay(&self.pod, Timestamp::now());
         let inbox = self.inbox.clone();
         tokio::select! {
@@ -208,7 +208,8 @@ impl Worker {
             self.shared.admission.set_node(node);
         }
         if let Err(Rejection { reason, message }) = self.shared.admission.admit(&self.pod) {
-            let failure = Failure { reason: reason.clone(), message: format!("Pod was rejected: {message}") };
+            let failure =
+                PodFailure { reason: reason.clone(), message: format!("Pod was rejected: {message}") };
             self.shared.events.pod(&self.pod.identity, EventKind::Warning, reason, message);
             self.memory.failure = Some(failure);
             self.begin_termination(Cause::Finished, Timestamp::now());
@@ -220,10 +221,10 @@ impl Worker {
         self.take_updates();
         self.refresh_volumes().await;
         if self.is_stale
-            && let Err(error) = self.look().await
+            && let Err(error) = self.observe().await
         {
-            tracing::debug!(pod = self.pod.identity.long_name(), %error, "the runtime cannot be asked now");
-            return Step::Wait(Some(LOOK_AGAIN_AFTER));
+            tracing::debug!(pod = self.pod.identity.long_name(), %error, "the runtime cannot be queried now");
+            return Step::Wait(Some(REQUEUE_DELAY));
         }
         let now = Timestamp::now();
         let mut plan = reconcile(&self.pod, &self.observed, &self.memory, now);
@@ -231,9 +232,9 @@ impl Worker {
             self.begin_termination(cause, now);
             return Step::Again;
         }
-        self.note_held(&plan, now);
+        self.record_held(&plan, now);
         self.update_probes();
-        self.note_resized();
+        self.record_resized();
         let status = self.status(plan.is_terminated, now);
         if is_final(&status) && self.memory.termination.is_none() {
             self.begin_termination(Cause::Finished, now);
@@ -251,12 +252,12 @@ impl Worker {
         } else {
             self.report(status);
             self.leave_out_held(&mut plan, now);
-            if self.asked.is_some() {
-                plan.look_again_in(RESIZE_AGAIN_AFTER);
+            if self.desired.is_some() {
+                plan.requeue_in(RESIZE_AGAIN_AFTER);
             }
         }
         if plan.actions.is_empty() {
-            return Step::Wait(plan.look_again);
+            return Step::Wait(plan.requeue_after);
         }
         self.carry_out(plan.actions).await;
         Step::Again
@@ -267,7 +268,7 @@ impl Worker {
         let inbox = self.inbox.clone();
         let (before, after) = match delay {
             // A deferred resize is retried soon, so the pod is not idle.
-            Some(delay) if delay <= REST_AFTER || self.asked.is_some() => (delay, None),
+            Some(delay) if delay <= REST_AFTER || self.desired.is_some() => (delay, None),
             _ => (REST_AFTER, Some(delay.map(|delay| delay - REST_AFTER))),
         };
         if inbox.wait(Some(before)).await {
@@ -298,8 +299,8 @@ impl Worker {
                 // The cause may have been fixed, so retry failed actions now.
                 self.holds.clear();
             }
-        } else if let Some(asked) = self.asked.take() {
-            self.set_pod(asked);
+        } else if let Some(desired) = self.desired.take() {
+            self.set_pod(desired);
         }
         if retry {
             self.holds.clear();
@@ -320,22 +321,22 @@ impl Worker {
     fn evict(&mut self, why: String) {
         if self.memory.termination.is_none() {
             self.shared.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why.clone());
-            self.memory.failure = Some(Failure { reason: "Evicted".into(), message: why });
+            self.memory.failure = Some(PodFailure { reason: "Evicted".into(), message: why });
             self.begin_termination(Cause::Evicted, Timestamp::now());
         }
     }
 
     /// Stores the pod from the API, with the sizes that it is granted. Returns true if its spec changed.
-    fn set_pod(&mut self, asked: PodView) -> bool {
-        let (pod, pending) = if resize::has_same_sizes(&asked, &self.pod) {
-            (asked.clone(), None)
+    fn set_pod(&mut self, desired: PodView) -> bool {
+        let (pod, pending) = if resize::has_same_sizes(&desired, &self.pod) {
+            (desired.clone(), None)
         } else {
-            self.shared.admission.resize(asked.clone(), &self.pod, self.shared.allocatable)
+            self.shared.admission.resize(desired.clone(), &self.pod, self.shared.allocatable)
         };
         let is_changed = pod.spec() != self.pod.spec();
-        self.note_resize(&asked, &pod, pending.as_ref());
+        self.record_resize(&desired, &pod, pending.as_ref());
         self.pod = pod;
-        self.asked = pending.is_some().then_some(asked);
+        self.desired = pending.is_some().then_some(desired);
         self.memory.resize_pending = pending;
         is_changed
     }
@@ -368,7 +369,7 @@ impl Worker {
             let (reason, message) =
                 ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
             self.shared.events.pod(&self.pod.identity, EventKind::Normal, reason, message);
-            self.memory.failure = Some(Failure { reason: reason.into(), message: message.into() });
+            self.memory.failure = Some(PodFailure { reason: reason.into(), message: message.into() });
         }
         self.memory.termination = Some(Termination { cause, since: now, grace_seconds });
         self.inbox.set_grace(Some(grace_seconds));

@@ -31,7 +31,7 @@ impl Worker {
     }
 
     /// Queries the runtime for the pod's sandboxes and containers.
-    pub(super) async fn look(&mut self) -> Result<(), RuntimeError> {
+    pub(super) async fn observe(&mut self) -> Result<(), RuntimeError> {
         if self.may_have_unknown_sandbox {
             for sandbox in self.shared.runtime.list_sandboxes(Some(&self.pod.identity.uid)).await? {
                 if !self.sandbox_ids.contains(&sandbox.id) {

@@ -60,8 +60,8 @@ impl Worker {
             };
             let inbox = self.inbox.clone();
             let report = move |id: &str, kind, success| inbox.push_probe(id, kind, success);
-            let parts = self.shared.parts.clone();
-            let probing = async move { parts.finish("probe", || prober.run(&report)).await };
+            let supervisor = self.shared.supervisor.clone();
+            let probing = async move { supervisor.finish("probe", || prober.run(&report)).await };
             self.probers.insert(key, AbortOnDropHandle::new(tokio::spawn(probing)));
         }
     }

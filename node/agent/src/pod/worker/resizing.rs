@@ -12,12 +12,12 @@ use crate::{
 
 impl Worker {
     /// Records whether the requested sizes were accepted. The pod continues with those of `agreed`.
-    pub(super) fn note_resize(&mut self, asked: &PodView, agreed: &PodView, pending: Option<&Pending>) {
+    pub(super) fn record_resize(&mut self, desired: &PodView, agreed: &PodView, pending: Option<&Pending>) {
         let is_over = self.memory.termination.is_some() || self.reported.as_deref().is_some_and(is_final);
         if is_over {
             return;
         }
-        let generation = asked.generation().unwrap_or_default();
+        let generation = desired.generation().unwrap_or_default();
         if !resize::has_same_sizes(agreed, &self.pod) {
             // Errors about other sizes do not apply to these.
             self.memory.resize_errors.clear();
@@ -30,7 +30,7 @@ impl Worker {
         }
         let told = pending.map(|pending| (pending.reason, generation));
         if let Some(pending) = pending.filter(|_| told != self.reported_resize.pending) {
-            let message = resize::event_message(pending.reason.as_str(), asked, Some(&pending.message));
+            let message = resize::event_message(pending.reason.as_str(), desired, Some(&pending.message));
             self.tell_of_resize(EventKind::Warning, pending.reason.event(), message);
         }
         self.reported_resize.pending = told;
@@ -38,7 +38,7 @@ impl Worker {
 
     /// Reports the end of a resize once all running containers have their size. Others get it when they
     /// start.
-    pub(super) fn note_resized(&mut self) {
+    pub(super) fn record_resized(&mut self) {
         if self.reported_resize.in_progress.is_some()
             && first_unfit(&self.pod, &self.observed, &self.memory).is_none()
         {
@@ -49,7 +49,7 @@ impl Worker {
     }
 
     /// Records the runtime's reason (`why`) for failing to resize a container.
-    pub(super) fn note_resize_error(&mut self, container: &str, why: &str) {
+    pub(super) fn record_resize_error(&mut self, container: &str, why: &str) {
         let known = self.memory.resize_errors.insert(container.into(), why.into());
         if known.as_deref() != Some(why) {
             let message = resize::event_message("error", &self.pod, Some(why));

@@ -235,7 +235,7 @@ impl Worker {
             mounts,
             devices: volumes::devices(&self.pod, container, &paths)?,
             node_memory_bytes: self.shared.allocatable.memory_bytes,
-            seccomp_profiles: &self.shared.drivers.folder.seccomp_profiles(),
+            seccomp_profiles: &self.shared.drivers.dir.seccomp_profiles(),
         };
         input.config()
     }

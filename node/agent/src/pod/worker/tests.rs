@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::{
     container_config::resources::Allocatable,
-    csi::KubeletFolder,
+    csi::KubeletDir,
     fakes::{FakeCluster, FakeRuntime, TempDir},
     identity::{ANNOTATION_IMAGES, Directories},
     runtime::Runtime as _,
@@ -38,10 +38,10 @@ fn fixture(spec: Value) -> Fixture {
         node_addresses: vec!["127.7.255.1".into()],
         cluster_domain: "cluster.local".into(),
         directories: Directories::new(directory.path()),
-        kubelet_folder: KubeletFolder::new(directory.path().join("kubelet")),
+        kubelet_dir: KubeletDir::new(directory.path().join("kubelet")),
         allocatable: Allocatable { cpu_millis: 1000, ..Allocatable::default() },
         disk: NodeDisk::new(directory.path().into(), DiskThreshold::Percent(0.0)),
-        is_machine_shared: false,
+        is_host_shared: false,
     };
     let shared =
         Arc::new(Shared::new(node, runtime.clone(), cluster.clone(), &Supervisor::new(shutdown.clone())));
@@ -66,7 +66,7 @@ impl Fixture {
     /// Starts the worker as the manager does for a new pod.
     fn start_new(mut self) -> Self {
         let mut worker = Worker::new(self.shared.clone(), self.inbox.clone(), self.view(), Vec::new());
-        worker.ask_for_room();
+        worker.request_room();
         self.task = Some(tokio::spawn(worker.run()));
         self
     }
@@ -209,11 +209,11 @@ async fn a_deleted_pod_keeps_running_until_services_no_longer_route_to_it() {
     let request = requests.recv().await.unwrap();
     assert_eq!(fixture.runtime.count("stop web 300"), 0);
     drop(request);
-    fixture.until("the end of the container", |fixture| fixture.runtime.count("stop web 300") == 1).await;
+    fixture.until("the exit of the container", |fixture| fixture.runtime.count("stop web 300") == 1).await;
 }
 
 #[tokio::test]
-async fn a_container_that_ends_is_restarted_at_once_and_then_backs_off() {
+async fn a_container_that_exits_is_restarted_at_once_and_then_backs_off() {
     let fixture = fixture(json!({ "restartPolicy": "Always" })).start();
     fixture.until_status("/phase", "Running").await;
     fixture.exit("web", 1);
@@ -407,7 +407,7 @@ async fn two_pods_cannot_reserve_the_same_resources() {
     let workers = ["a", "b"].map(|name| {
         let mut worker =
             Worker::new(fixture.shared.clone(), Arc::new(Inbox::default()), sized(name, "100m"), Vec::new());
-        worker.ask_for_room();
+        worker.request_room();
         worker
     });
     // Both want the node's one CPU, before either has reported.
@@ -415,7 +415,7 @@ async fn two_pods_cannot_reserve_the_same_resources() {
         worker.set_pod(sized(&worker.pod.identity.name, "600m"));
         worker.memory.resize_pending.map(|pending| pending.reason)
     });
-    assert_eq!(refused, [None, Some(resize::Refusal::Deferred)]);
+    assert_eq!(refused, [None, Some(resize::ResizeError::Deferred)]);
 }
 
 /// A node with one CPU and no capacity for `web`, which requests two.
@@ -490,7 +490,7 @@ async fn each_event_of_a_resize_is_written_once() {
     let mut fixture = fixture(json!({ "containers": sized("100m") })).start();
     fixture.until_status("/phase", "Running").await;
     let mut generation = 1;
-    let mut ask = |fixture: &mut Fixture, cpu: &str| {
+    let mut request_cpu = |fixture: &mut Fixture, cpu: &str| {
         generation += 1;
         fixture.pod["metadata"]["generation"] = json!(generation);
         fixture.pod["spec"]["containers"] = sized(cpu);
@@ -517,16 +517,16 @@ async fn each_event_of_a_resize_is_written_once() {
     };
     let started = |cpu, generation| line("ResizeStarted", "started", cpu, generation, "");
     let completed = |cpu, generation| line("ResizeCompleted", "completed", cpu, generation, "");
-    ask(&mut fixture, "200m");
+    request_cpu(&mut fixture, "200m");
     until(&fixture, &[started("200m", 2), completed("200m", 2)]).await;
 
     // More than the node has: reported once, with no event when the request is reverted.
-    ask(&mut fixture, "5");
+    request_cpu(&mut fixture, "5");
     let why = "Node didn't have enough capacity: cpu, requested: 5000, capacity: 1000";
     until(&fixture, &[line("ResizeInfeasible", "Infeasible", "5", 3, why)]).await;
     fixture.inbox.push_dirty(0);
     fixture.inbox.nudge();
-    ask(&mut fixture, "200m");
+    request_cpu(&mut fixture, "200m");
     let is_settled = |fixture: &Fixture| {
         let status = fixture.cluster.last_status();
         status["conditions"][0]["observedGeneration"] == json!(4)
@@ -536,12 +536,12 @@ async fn each_event_of_a_resize_is_written_once() {
     // The runtime's error for a size is reported, too, and forgotten with that size.
     fixture.runtime.fail_resizes(Some("no room"));
     for (cpu, generation) in [("300m", 5), ("400m", 6)] {
-        ask(&mut fixture, cpu);
+        request_cpu(&mut fixture, cpu);
         let failed = line("ResizeError", "error", cpu, generation, "no room");
         until(&fixture, &[started(cpu, generation), failed]).await;
     }
     fixture.runtime.fail_resizes(None);
-    ask(&mut fixture, "100m");
+    request_cpu(&mut fixture, "100m");
     until(&fixture, &[started("100m", 7), completed("100m", 7)]).await;
 }
 
@@ -554,7 +554,7 @@ async fn a_pod_past_its_deadline_is_stopped_as_failed() {
 }
 
 #[tokio::test]
-async fn the_end_of_one_container_restarts_all_of_them() {
+async fn the_exit_of_one_container_restarts_all_of_them() {
     let rule = json!({ "action": "RestartAllContainers", "exitCodes": { "operator": "In", "values": [42] } });
     let job = json!({ "name": "job", "image": "x", "restartPolicy": "Never", "restartPolicyRules": [rule] });
     let fixture = fixture(json!({
@@ -601,12 +601,12 @@ async fn a_pod_over_its_storage_limit_is_evicted() {
     fixture.until_status("/phase", "Running").await;
     let reports = |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.has_running());
     fixture.until("a report of what runs", reports).await;
-    storage_limits::look(&fixture.shared, &fixture.shutdown).await;
+    storage_limits::check(&fixture.shared, &fixture.shutdown).await;
 
     let volume = fixture.shared.directories.volume("u", "empty-dir", "v");
     std::fs::write(volume.join("large"), vec![1_u8; 2 << 20]).unwrap();
     assert!(!fixture.cluster.told().iter().any(|line| line.starts_with("Evicted")));
-    storage_limits::look(&fixture.shared, &fixture.shutdown).await;
+    storage_limits::check(&fixture.shared, &fixture.shutdown).await;
     let why = "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ";
     fixture.until_status("/reason", "Evicted").await;
     let status = fixture.cluster.last_status();
@@ -634,31 +634,31 @@ async fn files_written_by_a_container_and_its_hosts_file_count_against_the_stora
             |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.has_running());
         fixture.until("a report of what runs", reports).await;
         write(&fixture);
-        storage_limits::look(&fixture.shared, &fixture.shutdown).await;
+        storage_limits::check(&fixture.shared, &fixture.shutdown).await;
         let why = "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. ";
         fixture.until_status("/message", why).await;
     }
 }
 
 #[tokio::test]
-async fn on_a_full_disk_only_the_status_of_an_ended_pod_stays() {
+async fn on_a_full_disk_only_the_status_of_a_terminated_pod_stays() {
     let fixture = fixture(json!({ "restartPolicy": "Never" })).start();
     let (pod, shared) = (fixture.view().identity, &fixture.shared);
     shared.workers.insert(pod.clone(), fixture.inbox.clone());
     let logs = shared.directories.pod_logs(&pod);
     std::fs::create_dir_all(&logs).unwrap();
     fixture.until_status("/phase", "Running").await;
-    disk_pressure::remove_ended(shared).await;
+    disk_pressure::remove_terminated(shared).await;
     assert!(logs.exists(), "it still runs");
 
     fixture.exit("web", 0);
     fixture.until_status("/phase", "Succeeded").await;
-    disk_pressure::remove_ended(shared).await;
+    disk_pressure::remove_terminated(shared).await;
     assert_eq!((logs.exists(), fixture.runtime.count("remove sandbox")), (false, 1));
     fixture.inbox.push_dirty(0);
     let is_known =
         |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.sandboxes.is_empty());
-    fixture.until("a look at what is left", is_known).await;
+    fixture.until("a check of what is left", is_known).await;
     let status = fixture.inbox.report().unwrap().status.clone();
     assert_eq!(status.phase.as_deref(), Some("Succeeded"));
     let state = status.container_statuses.as_ref().unwrap()[0].state.clone().unwrap();

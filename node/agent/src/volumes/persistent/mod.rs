@@ -7,7 +7,7 @@
 
 mod claim; // Decides whether a pod may use a claim.
 mod csi; // Storage drivers.
-mod folder; // `local` and `hostPath`.
+mod dir; // `local` and `hostPath`.
 mod nfs;
 mod plugin; // The interface of a type of volume.
 
@@ -42,18 +42,18 @@ const QUESTIONS_AT_ONCE: usize = 16;
 /// The types of volumes that this node knows.
 fn plugins(cluster: &Arc<dyn Cluster>, drivers: Arc<Drivers>) -> Vec<Box<dyn VolumePlugin>> {
     vec![
-        Box::new(folder::LocalVolumes),
-        Box::new(folder::HostPathVolumes),
+        Box::new(dir::LocalVolumes),
+        Box::new(dir::HostPathVolumes),
         Box::new(nfs::NfsVolumes(nfs::SystemMounter)),
         Box::new(csi::CsiVolumes::new(cluster.clone(), drivers)),
     ]
 }
 
 /// By the pod's uid and the volume's name in its spec.
-type Uses = BTreeMap<(String, String), NotedUse>;
+type Uses = BTreeMap<(String, String), RecordedUse>;
 
 #[derive(Clone)]
-struct NotedUse {
+struct RecordedUse {
     of: Arc<VolumeUse>,
     /// The volume's files, once they were completely set up.
     path: Option<PathBuf>,
@@ -61,7 +61,7 @@ struct NotedUse {
 
 /// The on-disk state record of a volume use.
 #[derive(Serialize, Deserialize)]
-struct Note<U> {
+struct UseRecord<U> {
     of: U,
     path: Option<PathBuf>,
 }
@@ -91,7 +91,7 @@ impl PersistentVolumes {
     pub fn new(cluster: Arc<dyn Cluster>, directories: Directories, drivers: Arc<Drivers>) -> Self {
         let node = drivers.node.clone();
         let plugins = plugins(&cluster, drivers);
-        let uses = Mutex::new(noted_uses(&directories));
+        let uses = Mutex::new(recorded_uses(&directories));
         Self { cluster, node, directories, plugins, uses, changed: Notify::new() }
     }
 
@@ -105,7 +105,7 @@ impl PersistentVolumes {
         };
         let plugin = self.plugin(&source).ok_or_else(|| unsupported(volume, &source))?;
         claim::check_mode(pod.spec(), &volume.name, source.is_device()).map_err(NotReady::SetUp)?;
-        let NotedUse { of, path } = match known {
+        let RecordedUse { of, path } = match known {
             Some(known) => known,
             None => self.begin(VolumeUse {
                 pod: pod.identity.clone(),
@@ -114,15 +114,15 @@ impl PersistentVolumes {
                 source,
             })?,
         };
-        let set_up = plugin.set_up(&of, pod, &self.folder(plugin, &of)).await.map_err(NotReady::SetUp)?;
+        let set_up = plugin.set_up(&of, pod, &self.dir(plugin, &of)).await.map_err(NotReady::SetUp)?;
         if path.as_ref() != Some(&set_up.path) {
             if set_up.takes_fs_group {
                 give_to_group(pod, &set_up.path).await.map_err(|error| {
                     NotReady::SetUp(format!("cannot give it to the pod's fsGroup: {error}"))
                 })?;
             }
-            let known = NotedUse { of, path: Some(set_up.path.clone()) };
-            self.note(&known)?;
+            let known = RecordedUse { of, path: Some(set_up.path.clone()) };
+            self.save_record(&known)?;
             self.uses().insert(key, known);
         }
         Ok(set_up.path)
@@ -141,15 +141,15 @@ impl PersistentVolumes {
         };
         for of in of_pod {
             if let Some(plugin) = self.plugin(&of.source) {
-                let result = plugin.tear_down(&of, &self.folder(plugin, &of)).await;
+                let result = plugin.tear_down(&of, &self.dir(plugin, &of)).await;
                 result.map_err(|reason| {
                     format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", of.name)
                 })?;
             }
-            let note = self.directories.volume_use(pod_uid, &of.name);
-            match fs::remove_file(&note) {
+            let record = self.directories.volume_use(pod_uid, &of.name);
+            match fs::remove_file(&record) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(format!("{}: {error}", note.display()));
+                    return Err(format!("{}: {error}", record.display()));
                 }
                 _ => drop(self.uses().remove(&(pod_uid.into(), of.name.clone()))),
             }
@@ -186,7 +186,7 @@ impl PersistentVolumes {
     /// The names for `volumesInUse` of the Node.
     pub fn in_use(&self) -> Vec<String> {
         let uses = self.uses();
-        let name = |known: &NotedUse| self.plugin(&known.of.source)?.attached_name(&known.of.source);
+        let name = |known: &RecordedUse| self.plugin(&known.of.source)?.attached_name(&known.of.source);
         let mut names: Vec<_> = uses.values().filter_map(name).collect();
         names.sort_unstable();
         names.dedup();
@@ -235,10 +235,10 @@ impl PersistentVolumes {
     }
 
     /// Records a use, in memory and on disk, unless another pod uses the volume exclusively.
-    fn begin(&self, of: VolumeUse) -> Result<NotedUse, NotReady> {
+    fn begin(&self, of: VolumeUse) -> Result<RecordedUse, NotReady> {
         let mut uses = self.uses();
         let is_exclusive = of.source.persistent().is_some_and(is_exclusive);
-        let is_same = |other: &NotedUse| {
+        let is_same = |other: &RecordedUse| {
             other.of.source.volume_name() == of.source.volume_name() && other.of.pod != of.pod
         };
         if is_exclusive && uses.values().any(is_same) {
@@ -246,24 +246,24 @@ impl PersistentVolumes {
                 "volume uses the {EXCLUSIVE} access mode and is already in use by another pod"
             )));
         }
-        let known = NotedUse { of: Arc::new(of), path: None };
-        self.note(&known)?;
+        let known = RecordedUse { of: Arc::new(of), path: None };
+        self.save_record(&known)?;
         uses.insert((known.of.pod.uid.clone(), known.of.name.clone()), known.clone());
         self.changed.notify_one();
         Ok(known)
     }
 
-    fn note(&self, known: &NotedUse) -> Result<(), NotReady> {
+    fn save_record(&self, known: &RecordedUse) -> Result<(), NotReady> {
         let path = self.directories.volume_use(&known.of.pod.uid, &known.of.name);
-        let note = Note { of: &*known.of, path: known.path.clone() };
-        write_note(&path, &note).map_err(|error| NotReady::SetUp(format!("{}: {error}", path.display())))
+        let record = UseRecord { of: &*known.of, path: known.path.clone() };
+        write_record(&path, &record).map_err(|error| NotReady::SetUp(format!("{}: {error}", path.display())))
     }
 
     fn plugin(&self, source: &Source) -> Option<&dyn VolumePlugin> {
         self.plugins.iter().find(|plugin| plugin.serves(source)).map(|plugin| &**plugin)
     }
 
-    fn folder(&self, plugin: &dyn VolumePlugin, of: &VolumeUse) -> PathBuf {
+    fn dir(&self, plugin: &dyn VolumePlugin, of: &VolumeUse) -> PathBuf {
         let name = of.source.volume_name().unwrap_or(&of.name);
         self.directories.volume(&of.pod.uid, plugin.name(), name)
     }
@@ -312,11 +312,11 @@ fn kind_of_persistent(spec: &PersistentVolumeSpec) -> String {
 }
 
 /// Writes a state record atomically. It is on disk before anything is set up.
-fn write_note(path: &Path, note: &Note<&VolumeUse>) -> io::Result<()> {
-    let folder = path.parent().expect("it has a name in a folder");
-    fs::create_dir_all(folder)?;
+fn write_record(path: &Path, record: &UseRecord<&VolumeUse>) -> io::Result<()> {
+    let dir = path.parent().expect("it has a name in a directory");
+    fs::create_dir_all(dir)?;
     let new = path.with_extension("new");
-    fs::write(&new, serde_json::to_vec(note)?)?;
+    fs::write(&new, serde_json::to_vec(record)?)?;
     fs::File::open(&new)?.sync_all()?;
     fs::rename(new, path)
 }
@@ -333,18 +333,18 @@ fn relocate(volume: &mut PersistentVolume, directories: &Directories) {
     }
 }
 
-fn noted_uses(directories: &Directories) -> Uses {
+fn recorded_uses(directories: &Directories) -> Uses {
     let mut uses = Uses::new();
     for pod in fs::read_dir(directories.pods()).into_iter().flatten().flatten() {
-        let notes = directories.volume_uses(&pod.file_name().to_string_lossy());
-        for note in fs::read_dir(notes).into_iter().flatten().flatten() {
-            let text = fs::read(note.path()).unwrap_or_default();
+        let records = directories.volume_uses(&pod.file_name().to_string_lossy());
+        for record in fs::read_dir(records).into_iter().flatten().flatten() {
+            let text = fs::read(record.path()).unwrap_or_default();
             // Nothing was set up for an incomplete state record.
-            if let Ok(Note { mut of, path }) = serde_json::from_slice::<Note<VolumeUse>>(&text) {
+            if let Ok(UseRecord { mut of, path }) = serde_json::from_slice::<UseRecord<VolumeUse>>(&text) {
                 if let Source::Claimed { volume, .. } = &mut of.source {
                     relocate(volume, directories);
                 }
-                uses.insert((of.pod.uid.clone(), of.name.clone()), NotedUse { of: Arc::new(of), path });
+                uses.insert((of.pod.uid.clone(), of.name.clone()), RecordedUse { of: Arc::new(of), path });
             }
         }
     }

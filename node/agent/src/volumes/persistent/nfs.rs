@@ -22,8 +22,8 @@ pub trait Mounter: Send + Sync + 'static {
     /// Does nothing if something is mounted on `target` already.
     async fn mount(&self, kind: &str, source: &str, target: &Path, options: &str) -> Result<(), String>;
 
-    /// Unmounts everything below `folder`.
-    async fn unmount_below(&self, folder: &Path) -> Result<(), String>;
+    /// Unmounts everything below `dir`.
+    async fn unmount_below(&self, dir: &Path) -> Result<(), String>;
 }
 
 /// The system's `mount` command.
@@ -52,9 +52,9 @@ impl Mounter for SystemMounter {
         Err(format!("mount of {source} failed: {}, {}", output.status, told.trim()))
     }
 
-    async fn unmount_below(&self, folder: &Path) -> Result<(), String> {
-        let folder = folder.to_owned();
-        let unmounted = tokio::task::spawn_blocking(move || naru_files::unmount_below(&folder)).await;
+    async fn unmount_below(&self, dir: &Path) -> Result<(), String> {
+        let dir = dir.to_owned();
+        let unmounted = tokio::task::spawn_blocking(move || naru_files::unmount_below(&dir)).await;
         match unmounted.unwrap_or_else(|panic| Err(panic.into())) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
             _ => Ok(()),
@@ -74,7 +74,7 @@ impl<M: Mounter> VolumePlugin for NfsVolumes<M> {
         matches!(source, Source::Nfs(_)) || source.persistent().is_some_and(|spec| spec.nfs.is_some())
     }
 
-    async fn set_up(&self, of: &VolumeUse, _: &PodView, folder: &Path) -> Result<SetUp, String> {
+    async fn set_up(&self, of: &VolumeUse, _: &PodView, dir: &Path) -> Result<SetUp, String> {
         let spec = of.source.persistent();
         let nfs = match &of.source {
             Source::Nfs(nfs) => Some(&**nfs),
@@ -85,7 +85,7 @@ impl<M: Mounter> VolumePlugin for NfsVolumes<M> {
         if of.is_read_only || nfs.read_only == Some(true) {
             options.push("ro".into());
         }
-        let path = mount_point(folder);
+        let path = mount_point(dir);
         fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         check_server(&nfs.server)?;
         let source = format!("{}:{}", nfs.server, nfs.path);
@@ -94,8 +94,8 @@ impl<M: Mounter> VolumePlugin for NfsVolumes<M> {
         Ok(SetUp { path, takes_fs_group: false })
     }
 
-    async fn tear_down(&self, _: &VolumeUse, folder: &Path) -> Result<(), String> {
-        self.0.unmount_below(folder).await
+    async fn tear_down(&self, _: &VolumeUse, dir: &Path) -> Result<(), String> {
+        self.0.unmount_below(dir).await
     }
 }
 
@@ -109,8 +109,8 @@ fn check_server(server: &str) -> Result<(), String> {
 }
 
 /// A subdirectory of the volume's directory, so that the latter stays accessible while the server does not respond.
-fn mount_point(folder: &Path) -> PathBuf {
-    folder.join("mount")
+fn mount_point(dir: &Path) -> PathBuf {
+    dir.join("mount")
 }
 
 #[cfg(test)]
@@ -133,8 +133,8 @@ mod tests {
             Ok(())
         }
 
-        async fn unmount_below(&self, folder: &Path) -> Result<(), String> {
-            self.0.lock().unwrap().push(format!("unmount {}", folder.display()));
+        async fn unmount_below(&self, dir: &Path) -> Result<(), String> {
+            self.0.lock().unwrap().push(format!("unmount {}", dir.display()));
             Ok(())
         }
     }

@@ -88,7 +88,7 @@ pub struct Amounts {
 /// Makes one type of volume available to pods.
 ///
 /// # Guarantees
-/// The calls for one use never overlap. `folder` is `pods/UID/volumes/kubernetes.io~NAME/VOLUME` in the agent's
+/// The calls for one use never overlap. `dir` is `pods/UID/volumes/kubernetes.io~NAME/VOLUME` in the agent's
 /// directory, as with the kubelet; it may be missing. It is removed after [`VolumePlugin::tear_down`] has succeeded.
 ///
 /// # Contracts
@@ -104,13 +104,13 @@ pub trait VolumePlugin: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason, for a `FailedMount` event. The agent retries with back-off.
-    async fn set_up(&self, of: &VolumeUse, pod: &PodView, folder: &Path) -> Result<SetUp, String>;
+    async fn set_up(&self, of: &VolumeUse, pod: &PodView, dir: &Path) -> Result<SetUp, String>;
 
     /// Undoes [`VolumePlugin::set_up`], even if that was interrupted. The pod's containers have exited.
     ///
     /// # Errors
     /// The reason. The agent tries again, and the pod stays until then.
-    async fn tear_down(&self, of: &VolumeUse, folder: &Path) -> Result<(), String>;
+    async fn tear_down(&self, of: &VolumeUse, dir: &Path) -> Result<(), String>;
 
     /// The space on a volume that is set up.
     async fn space(&self, _of: &VolumeUse) -> Option<Space> {

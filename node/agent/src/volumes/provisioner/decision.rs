@@ -93,7 +93,9 @@ pub fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), 
         return Err("claim Selector is not supported".into());
     }
     if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(format!("{DIRECTORY_PROVISIONER} makes folders, and no volumes with volumeMode Block"));
+        return Err(format!(
+            "{DIRECTORY_PROVISIONER} makes directories, and no volumes with volumeMode Block"
+        ));
     }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         return Err(format!("{DIRECTORY_PROVISIONER} makes empty volumes only, and none from a dataSource"));
@@ -218,12 +220,12 @@ mod tests {
     #[test]
     fn a_volume_grows_until_volume_and_claim_say_so() {
         let two = json!({ "storage": "2Gi" });
-        let asks = json!({ "spec": { "resources": { "requests": two } } });
-        check_next(asks.clone(), json!({}), false, Some(Step::Expand));
+        let larger_request = json!({ "spec": { "resources": { "requests": two } } });
+        check_next(larger_request.clone(), json!({}), false, Some(Step::Expand));
         // Interrupted after the volume was changed.
         let grown = json!({ "spec": { "capacity": two } });
-        check_next(asks.clone(), grown.clone(), false, Some(Step::Expand));
-        let mut told = asks;
+        check_next(larger_request.clone(), grown.clone(), false, Some(Step::Expand));
+        let mut told = larger_request;
         told["status"] = json!({ "capacity": two });
         check_next(told, grown, false, None);
     }

@@ -8,7 +8,7 @@
 //! Not here: binding claims to volumes (a controller), choosing the node (the scheduler), mounting (`persistent`).
 
 mod decision; // Decides a volume's next step.
-mod folders; // Directories and their sizes.
+mod dirs; // Directories and their sizes.
 #[cfg(test)]
 mod tests;
 
@@ -40,11 +40,11 @@ use crate::{
     volumes::PersistentVolumes,
 };
 use decision::{Step, name_of, reference};
-pub use folders::{Folders, ProjectQuotas};
+pub use dirs::{ProjectQuotas, VolumeDirs};
 
 const CONCURRENT_STEPS: usize = 16;
 /// The interval between checks whether the agent may list claims.
-const ASK_AGAIN_AFTER: Duration = Duration::from_mins(5);
+const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Provides volumes until `shutdown`.
@@ -53,7 +53,7 @@ pub async fn run(shared: Arc<Shared>, client: KubeClient, shutdown: Cancellation
         cluster: shared.cluster.clone(),
         events: shared.events.clone(),
         node: shared.node_name.clone(),
-        folders: Arc::new(Folders::new(shared.directories.provisioned_volumes(), Box::new(ProjectQuotas))),
+        dirs: Arc::new(VolumeDirs::new(shared.directories.provisioned_volumes(), Box::new(ProjectQuotas))),
         uses: shared.volumes.clone(),
     };
     shutdown.run_until_cancelled(follow(Arc::new(provisioner), client)).await;
@@ -62,7 +62,7 @@ pub async fn run(shared: Arc<Shared>, client: KubeClient, shutdown: Cancellation
 async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
     while let Err(error) = client.list::<PersistentVolumeClaim>(&ListParams::default().limit(1)).await {
         let is_refused = matches!(error, ClusterError::Refused(_));
-        tokio::time::sleep(if is_refused { ASK_AGAIN_AFTER } else { RETRY_AFTER }).await;
+        tokio::time::sleep(if is_refused { RETRY_REFUSED_AFTER } else { RETRY_AFTER }).await;
     }
     let selector = format!("{NODE_LABEL}={}", node_label(&provisioner.node));
     let mut claims = client.watch::<PersistentVolumeClaim>(watcher::Config::default());
@@ -97,7 +97,7 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
                 apply(&mut queue.volumes, event, entry, &mut queue.due);
             }
             Some(done) = steps.join_next() => match done {
-                Ok((name, outcome)) => queue.note(&name, outcome),
+                Ok((name, outcome)) => queue.record(&name, outcome),
                 // The volume's name is lost with the panicked task, so its remaining work cannot be requeued.
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => (),
@@ -106,7 +106,7 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
         }
         if !queue.is_synced && queue.claims.is_complete() && queue.volumes.is_complete() {
             queue.is_synced = true;
-            queue.due.extend(provisioner.folders.new_names().into_iter().map(|name| (name, Instant::now())));
+            queue.due.extend(provisioner.dirs.new_names().into_iter().map(|name| (name, Instant::now())));
         }
     }
 }
@@ -157,7 +157,7 @@ impl WorkQueue {
         waiting.map(|(_, at)| *at).min().filter(|_| self.is_synced)
     }
 
-    fn note(&mut self, name: &str, outcome: Outcome) {
+    fn record(&mut self, name: &str, outcome: Outcome) {
         self.busy.remove(name);
         match outcome {
             Outcome::Done => drop(self.failures.remove(name)),
@@ -193,7 +193,7 @@ struct Provisioner {
     cluster: Arc<dyn Cluster>,
     events: Events,
     node: String,
-    folders: Arc<Folders>,
+    dirs: Arc<VolumeDirs>,
     uses: Arc<PersistentVolumes>,
 }
 
@@ -205,7 +205,7 @@ impl Provisioner {
         claim: Option<&PersistentVolumeClaim>,
         volume: Option<&PersistentVolume>,
     ) -> Outcome {
-        let Some(step) = decision::next(claim, volume, self.folders.is_new(name)) else {
+        let Some(step) = decision::next(claim, volume, self.dirs.is_new(name)) else {
             return Outcome::Done;
         };
         let (result, object, reason) = match (&step, claim, volume) {
@@ -250,12 +250,12 @@ impl Provisioner {
         let tell = |reason, message: String| {
             self.events.object(reference(claim), EventKind::Normal, reason, message);
         };
-        if !self.folders.is_new(name) {
+        if !self.dirs.is_new(name) {
             let of = &claim.metadata;
             let of = [&of.namespace, &of.name].map(|part| part.as_deref().unwrap_or_default()).join("/");
             tell("Provisioning", format!("External provisioner is provisioning volume for claim {of:?}"));
         }
-        let path = self.folders.make(name, bytes(requested(claim)));
+        let path = self.dirs.make(name, bytes(requested(claim)));
         let has_no_space = matches!(&path, Err(error) if error.kind() == io::ErrorKind::StorageFull);
         if has_no_space && waits_for_consumer(&class) {
             self.give_back(claim).await.map_err(|error| failed(error.to_string()))?;
@@ -275,7 +275,7 @@ impl Provisioner {
             self.remove(name).await.map_err(|error| failed(error.to_string()))?;
             return Ok(None);
         }
-        self.folders.settle(name).map_err(|error| failed(error.to_string()))?;
+        self.dirs.settle(name).map_err(|error| failed(error.to_string()))?;
         tell("ProvisioningSucceeded", format!("Successfully provisioned volume {name}"));
         Ok(Some(created))
     }
@@ -306,7 +306,7 @@ impl Provisioner {
     }
 
     async fn settle(&self, name: &str) -> Result<(), String> {
-        self.folders.settle(name).map_err(|error| error.to_string())
+        self.dirs.settle(name).map_err(|error| error.to_string())
     }
 
     /// Removes the directory, then the object.
@@ -323,8 +323,8 @@ impl Provisioner {
         if let Some(pod) = self.uses.user_of(name) {
             return Err(format!("persistentvolume {name} is still used by pod {}", pod.long_name()));
         }
-        let folder = self.folders.path(name);
-        self.remove(name).await.map_err(|error| format!("{}: {error}", folder.display()))?;
+        let dir = self.dirs.path(name);
+        self.remove(name).await.map_err(|error| format!("{}: {error}", dir.display()))?;
         let uid = volume.metadata.uid.as_deref().unwrap_or_default();
         match self.cluster.delete_volume(name, uid).await {
             Ok(()) => self.set_finalizer(name, &volume, false).await,
@@ -335,8 +335,8 @@ impl Provisioner {
 
     /// Removes a directory. With many files, this takes a while.
     async fn remove(&self, name: &str) -> io::Result<()> {
-        let (folders, name) = (self.folders.clone(), name.to_owned());
-        let removed = tokio::task::spawn_blocking(move || folders.remove(&name)).await;
+        let (dirs, name) = (self.dirs.clone(), name.to_owned());
+        let removed = tokio::task::spawn_blocking(move || dirs.remove(&name)).await;
         removed.unwrap_or_else(|panic| Err(panic.into()))
     }
 
@@ -363,7 +363,7 @@ impl Provisioner {
     async fn expand(&self, name: &str, claim: &PersistentVolumeClaim) -> Result<(), String> {
         let failed = |reason: String| format!("resize volume {name:?} failed: {reason}");
         let size = requested(claim);
-        self.folders.resize(name, bytes(size)).map_err(|error| failed(error.to_string()))?;
+        self.dirs.resize(name, bytes(size)).map_err(|error| failed(error.to_string()))?;
         let capacity = json!({ "storage": size.to_string() });
         let patch = json!({ "spec": { "capacity": capacity } });
         self.cluster.patch_volume(name, &patch).await.map_err(|error| failed(error.to_string()))?;

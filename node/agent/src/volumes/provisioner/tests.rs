@@ -3,9 +3,9 @@ use std::{fs, future::poll_fn, io, path::Path, pin::pin, sync::Mutex, task::Poll
 use naru_tasks::Supervisor;
 use serde_json::{Value, json};
 
-use super::{folders::Quotas, *};
+use super::{dirs::Quotas, *};
 use crate::{
-    csi::{Drivers, KubeletFolder},
+    csi::{Drivers, KubeletDir},
     fakes::{FakeCluster, TempDir},
     identity::Directories,
 };
@@ -16,8 +16,8 @@ const NAME: &str = "pvc-1";
 struct FakeQuotas(Arc<Mutex<Vec<u64>>>);
 
 impl Quotas for FakeQuotas {
-    fn limit(&self, folder: &Path, bytes: u64) -> io::Result<()> {
-        assert!(folder.is_dir());
+    fn limit(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+        assert!(dir.is_dir());
         self.0.lock().unwrap().push(bytes);
         Ok(())
     }
@@ -43,12 +43,12 @@ impl Node {
     fn provisioner(&self) -> Provisioner {
         let directories = Directories::new(self.directory.path());
         let quotas = FakeQuotas(self.limits.clone());
-        let drivers = Drivers::new("amber", KubeletFolder::new(self.directory.path().join("kubelet")));
+        let drivers = Drivers::new("amber", KubeletDir::new(self.directory.path().join("kubelet")));
         Provisioner {
             cluster: self.cluster.clone(),
             events: Events::start(self.cluster.clone(), "amber", &Supervisor::default()),
             node: "amber".into(),
-            folders: Arc::new(Folders::new(directories.provisioned_volumes(), Box::new(quotas))),
+            dirs: Arc::new(VolumeDirs::new(directories.provisioned_volumes(), Box::new(quotas))),
             uses: Arc::new(PersistentVolumes::new(self.cluster.clone(), directories, Arc::new(drivers))),
         }
     }
@@ -119,7 +119,7 @@ async fn killed_anywhere(test: impl AsyncFn(usize) -> bool) {
 }
 
 #[tokio::test]
-async fn a_claim_gets_a_folder_and_a_volume_for_this_node() {
+async fn a_claim_gets_a_directory_and_a_volume_for_this_node() {
     let node = Node::new("Delete");
     node.converge(Some(&claim(json!({})))).await;
     let volume = node.volume().unwrap();
@@ -161,7 +161,7 @@ async fn deletion_that_is_killed_anywhere_goes_on() {
         fs::write(node.directory.path().join("volumes").join(NAME).join("file"), "data").unwrap();
         node.set_phase("Released");
         let is_done = cut_off(node.provisioner().step(NAME, None, node.volume().as_ref()), polls).await;
-        assert!(node.volume().is_some() || node.files().is_empty(), "nobody would know of the folder");
+        assert!(node.volume().is_some() || node.files().is_empty(), "nobody would know of the directory");
         node.converge(None).await;
         assert!(node.files().is_empty() && node.volume().is_none(), "{polls}");
         is_done
@@ -188,7 +188,7 @@ async fn a_claim_that_cannot_be_provided_says_why() {
     let size = |size: &str| json!({ "resources": { "requests": { "storage": size } } });
     for (spec, expected) in [
         (size("1Ei"), "but the node's disk has only"),
-        (json!({ "volumeMode": "Block" }), "makes folders, and no volumes with volumeMode Block"),
+        (json!({ "volumeMode": "Block" }), "makes directories, and no volumes with volumeMode Block"),
         (json!({ "storageClassName": "gone" }), "storageclass \"gone\" not found"),
     ] {
         let outcome = provisioner.step(NAME, Some(&claim(json!({ "spec": spec }))), None).await;
@@ -227,7 +227,7 @@ async fn a_claim_without_space_here_may_go_to_another_node() {
 }
 
 #[tokio::test]
-async fn a_claim_that_asks_for_more_gets_a_larger_volume_even_if_that_is_killed() {
+async fn a_claim_that_requests_more_gets_a_larger_volume_even_if_that_is_killed() {
     let bound = |granted: &str| {
         claim(json!({
             "spec": { "volumeName": NAME, "resources": { "requests": { "storage": "2Mi" } } },

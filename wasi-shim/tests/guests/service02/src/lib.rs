@@ -161,10 +161,10 @@ fn on_file(out: ResponseOutparam, task: &str, path: &str) {
 }
 
 /// Replaces the directory `/data/d` by a link to a directory of the host.
-fn swap(folder: &str) -> std::io::Result<()> {
+fn swap(dir: &str) -> std::io::Result<()> {
     std::fs::rename("/data/d", "/data/was")?;
     let (data, _) = get_directories().into_iter().find(|(_, path)| path == "/data").unwrap();
-    let linked = data.symlink_at(&format!("{}{folder}", "/..".repeat(30).trim_start_matches('/')), "d");
+    let linked = data.symlink_at(&format!("{}{dir}", "/..".repeat(30).trim_start_matches('/')), "d");
     linked.map_err(|error| std::io::Error::other(format!("{error:?}")))
 }
 
@@ -252,12 +252,12 @@ fn get(scheme: Scheme, authority: &str, headers: &[(&str, &str)]) -> String {
     request.set_scheme(Some(&scheme)).unwrap();
     request.set_authority(Some(authority)).unwrap();
     request.set_path_with_query(Some("/from-a-guest")).unwrap();
-    let answer = match outgoing_handler::handle(request, None) {
-        Ok(answer) => answer,
+    let pending = match outgoing_handler::handle(request, None) {
+        Ok(pending) => pending,
         Err(error) => return format!("{error:?}"),
     };
-    answer.subscribe().block();
-    let response = match answer.get().unwrap().unwrap() {
+    pending.subscribe().block();
+    let response = match pending.get().unwrap().unwrap() {
         Ok(response) => response,
         Err(error) => return format!("{error:?}"),
     };
@@ -329,8 +329,8 @@ fn connect(address: &str) -> Result<(InputStream, OutputStream, TcpSocket), Erro
 fn write_bytes(address: &str) -> Result<usize, ErrorCode> {
     let connection = connect(address)?;
     let output = &connection.1;
-    let has_no_room = |_: &u32| output.check_write().unwrap() == 0 || output.write(b"x").is_err();
-    Ok((0..500).filter(has_no_room).count())
+    let has_no_capacity = |_: &u32| output.check_write().unwrap() == 0 || output.write(b"x").is_err();
+    Ok((0..500).filter(has_no_capacity).count())
 }
 
 fn datagram(address: &str) -> Result<u64, ErrorCode> {
@@ -390,12 +390,12 @@ fn loopback(localhost: &str, any: &str, multicast: &str) {
 
     let (server, client) = (bind_udp(&format!("{any}:0")), bind_udp(&format!("{any}:0")));
     let served = format!("{localhost}:{}", shown(server.local_address().unwrap()).port());
-    let (requests, answers) = server.stream(None).unwrap();
+    let (requests, responses) = server.stream(None).unwrap();
     let (received, sent) = client.stream(Some(parse(&served))).unwrap();
     assert_eq!(shown(client.local_address().unwrap()).ip(), shown(parse(&free)).ip());
     send(&sent, b"ping", None);
     let request = receive(&requests);
-    send(&answers, b"pong", Some(request.remote_address));
+    send(&responses, b"pong", Some(request.remote_address));
     assert_eq!(receive(&received).data, b"pong");
 }
 

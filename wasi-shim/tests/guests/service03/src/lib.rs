@@ -115,8 +115,8 @@ async fn touch(name: &str) -> String {
 }
 
 /// The sorted names in a directory, and the result of reading it.
-async fn list(folder: &Descriptor) -> String {
-    let (entries, result) = folder.read_directory();
+async fn list(dir: &Descriptor) -> String {
+    let (entries, result) = dir.read_directory();
     let mut names: Vec<_> = entries.collect().await.into_iter().map(|entry| entry.name).collect();
     names.sort();
     format!("{names:?} {:?}", result.await)
@@ -124,10 +124,10 @@ async fn list(folder: &Descriptor) -> String {
 
 /// The size and content of the file that is mounted at `/data/one`.
 async fn mounted() -> String {
-    let (folder, _) = get_directories().into_iter().find(|(_, path)| path == "/data/one").unwrap();
-    let size = folder.stat_at(PathFlags::empty(), ".".into()).await.unwrap().size;
+    let (dir, _) = get_directories().into_iter().find(|(_, path)| path == "/data/one").unwrap();
+    let size = dir.stat_at(PathFlags::empty(), ".".into()).await.unwrap().size;
     let file =
-        folder.open_at(PathFlags::empty(), ".".into(), OpenFlags::empty(), DescriptorFlags::READ).await;
+        dir.open_at(PathFlags::empty(), ".".into(), OpenFlags::empty(), DescriptorFlags::READ).await;
     let (bytes, _result) = file.unwrap().read_via_stream(0);
     format!("{size} {}", String::from_utf8_lossy(&bytes.collect().await))
 }

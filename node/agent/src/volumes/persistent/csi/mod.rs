@@ -28,7 +28,7 @@ use serde_json::json;
 use super::plugin::{Amounts, SetUp, Source, Space, VolumePlugin, VolumeUse};
 use crate::{
     cluster::{Cluster, ClusterError},
-    csi::{Drivers, VolumeFolder, remove_empty},
+    csi::{Drivers, VolumeDir, remove_empty},
     pod::PodView,
     volumes::tokens,
 };
@@ -39,8 +39,8 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 /// A shorter timeout, because `/metrics` and `/stats/summary` wait for the responses of all drivers.
 const SPACE_DEADLINE: Duration = Duration::from_secs(3);
 const ATTACHED_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_FIRST: Duration = Duration::from_millis(100);
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const FIRST_POLL_DELAY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 
 pub struct CsiVolumes {
@@ -60,11 +60,11 @@ struct Job<'a> {
     driver: Arc<Driver>,
     rules: CSIDriverSpec,
     timeout: Duration,
-    folder: VolumeFolder,
+    dir: VolumeDir,
 }
 
 impl Job<'_> {
-    async fn call<C: Call>(&self, request: &C) -> Result<C::Answer, String> {
+    async fn call<C: Call>(&self, request: &C) -> Result<C::Response, String> {
         self.driver.client.call(request, self.timeout).await.map_err(|error| error.to_string())
     }
 }
@@ -128,7 +128,7 @@ impl CsiVolumes {
     async fn attached(&self, wanted: &DriverVolume) -> Result<BTreeMap<String, String>, String> {
         let name = wanted.attachment(&self.drivers.node);
         let started = tokio::time::Instant::now();
-        let mut pause = LOOK_FIRST;
+        let mut backoff = FIRST_POLL_DELAY;
         loop {
             let last = match self.cluster.volume_attachment(&name).await {
                 Ok(attachment) => match progress(attachment) {
@@ -143,8 +143,8 @@ impl CsiVolumes {
                     wanted.driver, wanted.handle
                 ));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LOOK_EVERY);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(POLL_INTERVAL);
         }
     }
 
@@ -162,14 +162,14 @@ impl CsiVolumes {
             let token = self.cluster.account_token(&pod.identity, account, audience, seconds).await;
             let token = token.map_err(|error| format!("failed to fetch token: {error}"))?;
             let expires = tokens::expiration(&token).map(|time| time.to_string());
-            let answer = json!({ "token": token, "expirationTimestamp": expires });
-            by_audience.insert(request.audience.clone(), answer);
+            let response = json!({ "token": token, "expirationTimestamp": expires });
+            by_audience.insert(request.audience.clone(), response);
         }
         Ok(Some(serde_json::Value::Object(by_audience).to_string()))
     }
 
     async fn stage_and_publish(&self, job: &Job<'_>, pod: &PodView) -> Result<SetUp, String> {
-        let Job { of, wanted, driver, rules, folder, .. } = job;
+        let Job { of, wanted, driver, rules, dir, .. } = job;
         let is_attached = !wanted.is_inline && rules.attach_required.unwrap_or(true);
         let publish_context = if is_attached { self.attached(wanted).await? } else { BTreeMap::new() };
         let group = pod.spec().security_context.as_ref().and_then(|context| context.fs_group);
@@ -186,13 +186,13 @@ impl CsiVolumes {
             let place = if hidden { &mut secrets } else { &mut context };
             place.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens);
         }
-        let target = self.drivers.folder.target(&of.pod.uid, &wanted.name);
-        let staged = if is_staged(driver, wanted) { folder.staged() } else { "".into() };
+        let target = self.drivers.dir.target(&of.pod.uid, &wanted.name);
+        let staged = if is_staged(driver, wanted) { dir.staged() } else { "".into() };
         let parents = [target.parent(), Some(&*staged).filter(|staged| !staged.as_os_str().is_empty())];
         for parent in parents.into_iter().flatten() {
             std::fs::create_dir_all(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
         }
-        folder.add_user(&user(of)).map_err(|error| format!("cannot note the use of the volume: {error}"))?;
+        dir.add_user(&user(of)).map_err(|error| format!("cannot record the use of the volume: {error}"))?;
         if is_staged(driver, wanted) {
             let request = NodeStageVolumeRequest {
                 volume_id: wanted.handle.clone(),
@@ -224,7 +224,7 @@ impl CsiVolumes {
 
     /// Has the driver grow the file system, if the volume has grown and the claim does not say so yet.
     async fn expand(&self, job: &Job<'_>) -> Result<(), String> {
-        let Job { of, wanted, driver, folder, .. } = job;
+        let Job { of, wanted, driver, dir, .. } = job;
         let Source::Claimed { claim: claim_name, volume } = &of.source else { return Ok(()) };
         if !driver.can(NodeRpc::ExpandVolume) || wanted.is_read_only {
             return Ok(());
@@ -243,10 +243,10 @@ impl CsiVolumes {
         let bytes = Quantity::try_from(&capacity).map_or(0, Quantity::value);
         let request = NodeExpandVolumeRequest {
             volume_id: wanted.handle.clone(),
-            volume_path: self.drivers.folder.target(&of.pod.uid, &wanted.name).display().to_string(),
+            volume_path: self.drivers.dir.target(&of.pod.uid, &wanted.name).display().to_string(),
             capacity_range: Some(CapacityRange { required_bytes: bytes, limit_bytes: 0 }),
             staging_target_path: if is_staged(driver, wanted) {
-                folder.staged().display().to_string()
+                dir.staged().display().to_string()
             } else {
                 String::new()
             },
@@ -284,16 +284,16 @@ impl VolumePlugin for CsiVolumes {
         let wanted = DriverVolume::of(of).ok_or("it is no volume of a CSI driver")?;
         let driver = self.driver(&wanted.driver)?;
         let (rules, timeout) = self.rules(&wanted).await?;
-        let folder = self.drivers.folder.volume(&wanted.driver, &wanted.handle);
+        let dir = self.drivers.dir.volume(&wanted.driver, &wanted.handle);
         let lock = self.lock(&wanted);
         let _working = lock.lock().await;
-        let job = Job { of, wanted, driver, rules, timeout, folder };
+        let job = Job { of, wanted, driver, rules, timeout, dir };
         let key = (of.pod.uid.clone(), of.name.clone());
         let is_published = self.published().contains_key(&key);
         let set_up = if is_published && job.rules.requires_republish != Some(true) {
             let takes_fs_group =
                 !job.driver.can(NodeRpc::VolumeMountGroup) && job.wanted.takes_fs_group(&job.rules);
-            SetUp { path: self.drivers.folder.target(&of.pod.uid, &job.wanted.name), takes_fs_group }
+            SetUp { path: self.drivers.dir.target(&of.pod.uid, &job.wanted.name), takes_fs_group }
         } else {
             let set_up = self.stage_and_publish(&job, pod).await?;
             self.published().insert(key, timeout);
@@ -305,16 +305,16 @@ impl VolumePlugin for CsiVolumes {
 
     async fn tear_down(&self, of: &VolumeUse, _: &Path) -> Result<(), String> {
         let Some(wanted) = DriverVolume::of(of) else { return Ok(()) };
-        let folder = self.drivers.folder.volume(&wanted.driver, &wanted.handle);
+        let dir = self.drivers.dir.volume(&wanted.driver, &wanted.handle);
         let lock = self.lock(&wanted);
         let _working = lock.lock().await;
         let user = user(of);
-        if !folder.has_user(&user) {
+        if !dir.has_user(&user) {
             return Ok(()); // The driver was never called.
         }
         let timeout = self.published().remove(&(of.pod.uid.clone(), of.name.clone())).unwrap_or(TIMEOUT);
         let driver = self.driver(&wanted.driver)?;
-        let target = self.drivers.folder.target(&of.pod.uid, &wanted.name);
+        let target = self.drivers.dir.target(&of.pod.uid, &wanted.name);
         let request = NodeUnpublishVolumeRequest {
             volume_id: wanted.handle.clone(),
             target_path: target.display().to_string(),
@@ -323,9 +323,9 @@ impl VolumePlugin for CsiVolumes {
         let left = |path: &Path, error| {
             format!("driver {} has unmounted {}, but: {error}", wanted.driver, path.display())
         };
-        self.drivers.folder.remove_target(&target).map_err(|error| left(&target, error))?;
-        if !folder.has_others(&user) {
-            let staged = folder.staged();
+        self.drivers.dir.remove_target(&target).map_err(|error| left(&target, error))?;
+        if !dir.has_others(&user) {
+            let staged = dir.staged();
             if is_staged(&driver, &wanted) {
                 let request = NodeUnstageVolumeRequest {
                     volume_id: wanted.handle.clone(),
@@ -335,7 +335,7 @@ impl VolumePlugin for CsiVolumes {
             }
             remove_empty(&staged).map_err(|error| left(&staged, error))?;
         }
-        folder.remove_user(&user).map_err(|error| error.to_string())
+        dir.remove_user(&user).map_err(|error| error.to_string())
     }
 
     async fn space(&self, of: &VolumeUse) -> Option<Space> {
@@ -343,7 +343,7 @@ impl VolumePlugin for CsiVolumes {
         let driver = self.drivers.get(&wanted.driver).filter(|driver| driver.can(NodeRpc::GetVolumeStats))?;
         let request = NodeGetVolumeStatsRequest {
             volume_id: wanted.handle.clone(),
-            volume_path: self.drivers.folder.target(&of.pod.uid, &wanted.name).display().to_string(),
+            volume_path: self.drivers.dir.target(&of.pod.uid, &wanted.name).display().to_string(),
             staging_target_path: String::new(),
         };
         let usage = driver.client.call(&request, SPACE_DEADLINE).await.ok()?.usage;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ffi::CStr, io, os::fd::OwnedFd};
 
-use naru_files::IMPLICIT_FOLDER;
+use naru_files::IMPLICIT_DIR;
 use rustix::{
     fs::{Dir, FileType, Gid, Mode, OFlags, Uid},
     io::Errno,
@@ -20,14 +20,13 @@ const CHANGE_STEPS: usize = 200;
 
 /// `root` is the mounted overlay of `layers`, of which the highest is the first.
 pub(crate) fn inherit(root: &OwnedFd, layers: &[OwnedFd]) -> io::Result<()> {
-    let layer =
-        |root: &OwnedFd| Ok(Layer { has_implicit: has(root, IMPLICIT_FOLDER), folder: root.try_clone()? });
+    let layer = |root: &OwnedFd| Ok(Layer { has_implicit: has(root, IMPLICIT_DIR), dir: root.try_clone()? });
     visit(root, &layers.iter().map(layer).collect::<io::Result<Vec<_>>>()?, 0, &mut 0)
 }
 
 /// A layer's contribution to a merged directory.
 struct Layer {
-    folder: OwnedFd,
+    dir: OwnedFd,
     /// Whether any directory of the whole layer is implicit.
     has_implicit: bool,
 }
@@ -36,11 +35,11 @@ fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) ->
     let mut names = BTreeSet::new();
     // The lowest layer has nothing to inherit.
     for layer in layers.iter().rev().skip(1).filter(|layer| layer.has_implicit) {
-        for entry in Dir::read_from(&layer.folder)? {
+        for entry in Dir::read_from(&layer.dir)? {
             spend(steps, 1)?;
             let entry = entry?;
-            let may_be_folder = matches!(entry.file_type(), FileType::Directory | FileType::Unknown);
-            if may_be_folder && ![c".", c".."].contains(&entry.file_name()) {
+            let may_be_dir = matches!(entry.file_type(), FileType::Directory | FileType::Unknown);
+            if may_be_dir && ![c".", c".."].contains(&entry.file_name()) {
                 names.insert(entry.file_name().to_owned());
             }
         }
@@ -51,12 +50,12 @@ fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) ->
         if below.len() < 2 {
             continue;
         }
-        let folder = open(merged, &name)?;
-        if let Some(index @ 1..) = below.iter().position(|layer| !has(&layer.folder, IMPLICIT_FOLDER)) {
-            copy_owner_and_mode(&below[index].folder, &folder, steps)?;
+        let dir = open(merged, &name)?;
+        if let Some(index @ 1..) = below.iter().position(|layer| !has(&layer.dir, IMPLICIT_DIR)) {
+            copy_owner_and_mode(&below[index].dir, &dir, steps)?;
         }
         if depth < MAX_DEPTH {
-            visit(&folder, &below, depth + 1, steps)?;
+            visit(&dir, &below, depth + 1, steps)?;
         }
     }
     Ok(())
@@ -66,14 +65,14 @@ fn visit(merged: &OwnedFd, layers: &[Layer], depth: usize, steps: &mut usize) ->
 fn visible(layers: &[Layer], name: &CStr) -> io::Result<Vec<Layer>> {
     let mut found = Vec::new();
     for layer in layers {
-        let folder = match open(&layer.folder, name) {
-            Ok(folder) => folder,
+        let dir = match open(&layer.dir, name) {
+            Ok(dir) => dir,
             Err(Errno::NOENT) => continue,
             Err(Errno::NOTDIR | Errno::LOOP) => break, // A non-directory hides the layers below.
             Err(error) => return Err(error.into()),
         };
-        let is_opaque = has(&folder, "trusted.overlay.opaque");
-        found.push(Layer { folder, ..*layer });
+        let is_opaque = has(&dir, "trusted.overlay.opaque");
+        found.push(Layer { dir, ..*layer });
         if is_opaque {
             break;
         }
@@ -96,14 +95,14 @@ fn open(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
     rustix::fs::openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-fn has(folder: &OwnedFd, attribute: &str) -> bool {
-    rustix::fs::fgetxattr(folder, attribute, &mut [0; 1]).is_ok()
+fn has(dir: &OwnedFd, attribute: &str) -> bool {
+    rustix::fs::fgetxattr(dir, attribute, &mut [0; 1]).is_ok()
 }
 
 fn spend(steps: &mut usize, more: usize) -> io::Result<()> {
     *steps += more;
     if *steps > MAX_STEPS {
-        return Err(io::Error::other("too many files are in layers that do not list their folders"));
+        return Err(io::Error::other("too many files are in layers that do not list their directories"));
     }
     Ok(())
 }

@@ -21,26 +21,26 @@ const FIRST_PROJECT: u32 = 1 << 30;
 pub trait Quotas: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::Unsupported`] if the file system cannot do it.
-    fn limit(&self, folder: &Path, bytes: u64) -> io::Result<()>;
+    fn limit(&self, dir: &Path, bytes: u64) -> io::Result<()>;
 }
 
 /// Project quotas of XFS and ext4.
 pub struct ProjectQuotas;
 
 impl Quotas for ProjectQuotas {
-    fn limit(&self, folder: &Path, bytes: u64) -> io::Result<()> {
+    fn limit(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let mut hasher = DefaultHasher::new();
-        folder.hash(&mut hasher);
-        project_quota::limit(folder, FIRST_PROJECT | (hasher.finish() as u32 >> 2), bytes)
+        dir.hash(&mut hasher);
+        project_quota::limit(dir, FIRST_PROJECT | (hasher.finish() as u32 >> 2), bytes)
     }
 }
 
-pub struct Folders {
+pub struct VolumeDirs {
     root: PathBuf,
     quotas: Box<dyn Quotas>,
 }
 
-impl Folders {
+impl VolumeDirs {
     pub fn new(root: PathBuf, quotas: Box<dyn Quotas>) -> Self {
         Self { root, quotas }
     }

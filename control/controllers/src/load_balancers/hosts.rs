@@ -20,7 +20,7 @@ use naru_model::{
     pod::is_node_ready,
 };
 
-use super::{addresses, asked_address, ports, wants_balancer};
+use super::{addresses, ports, requested_address, wants_balancer};
 use crate::framework::{Cache, Change, decoded};
 
 /// Kubernetes' label for nodes that load balancers leave out.
@@ -31,7 +31,7 @@ const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
 
 /// A node with an address outside the cluster's address block.
 #[derive(PartialEq, Eq)]
-struct Machine {
+struct Host {
     name: String,
     address: Ipv4Addr,
     /// The port on which the agent serves logs and exec.
@@ -42,7 +42,7 @@ struct Machine {
 /// The Services by address, protocol and port, as `NAMESPACE/NAME`.
 type Owners = HashMap<(Ipv4Addr, (String, i32)), String>;
 
-impl Machine {
+impl Host {
     fn of(node: &Node, cluster: Block) -> Option<Self> {
         if node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED)) {
             return None;
@@ -67,7 +67,7 @@ impl Machine {
 pub fn are_changed(change: &Change<'_>, cluster: Block, cache: &Cache) -> bool {
     if change.is::<Node>() {
         let mut states =
-            change.states().map(|entry| decoded::<Node>(entry).and_then(|node| Machine::of(&node, cluster)));
+            change.states().map(|entry| decoded::<Node>(entry).and_then(|node| Host::of(&node, cluster)));
         let (new, old) = (states.next().flatten(), states.next().flatten());
         return new != old || change.is_deleted;
     }
@@ -95,7 +95,7 @@ pub fn share(
     cluster: Block,
     cache: &Cache,
 ) -> HashMap<String, Result<Vec<IpAddr>, String>> {
-    let machines: Vec<_> = cache.list::<Node>(None).filter_map(|node| Machine::of(&node, cluster)).collect();
+    let hosts: Vec<_> = cache.list::<Node>(None).filter_map(|node| Host::of(&node, cluster)).collect();
     let api = cache.get::<EndpointSlice>("default", "kubernetes");
     let api_ports: Vec<_> =
         api.iter().flat_map(|api| api.ports.iter().flatten()).filter_map(|of| of.port).collect();
@@ -106,10 +106,10 @@ pub fn share(
     });
     let (mut owners, mut shares) = (Owners::new(), HashMap::new());
     for service in wanting {
-        let is_wanted = |machine: &&Machine| {
-            asked_address(service).is_none_or(|asked| asked.parse() == Ok(machine.address))
+        let is_wanted = |host: &&Host| {
+            requested_address(service).is_none_or(|requested| requested.parse() == Ok(host.address))
         };
-        let wanted: Vec<_> = machines.iter().filter(is_wanted).collect();
+        let wanted: Vec<_> = hosts.iter().filter(is_wanted).collect();
         if !wanted.is_empty() {
             let claimed = claim(service, &wanted, &api_ports, &mut owners);
             shares.insert(service.uid().to_owned(), claimed.map(|()| serving(service, wanted, cache)));
@@ -119,30 +119,25 @@ pub fn share(
 }
 
 /// Gives the Service all of its ports on these nodes, or none.
-fn claim(
-    service: &Service,
-    machines: &[&Machine],
-    api_ports: &[i32],
-    owners: &mut Owners,
-) -> Result<(), String> {
+fn claim(service: &Service, hosts: &[&Host], api_ports: &[i32], owners: &mut Owners) -> Result<(), String> {
     let mut claims = Vec::new();
     for (protocol, port) in ports(service) {
-        let refusal = |owner: &str| format!("port {port}/{protocol} of the nodes belongs to {owner}");
+        let rejection = |owner: &str| format!("port {port}/{protocol} of the nodes belongs to {owner}");
         // A Service must not lock administrators out, or partition the cluster.
         match (protocol.as_str(), port) {
-            ("TCP", 22) => return Err(refusal("SSH")),
-            ("TCP", _) if api_ports.contains(&port) => return Err(refusal("the API server")),
-            ("TCP", _) if machines.iter().any(|node| node.agent_port == Some(port)) => {
-                return Err(refusal("a node agent"));
+            ("TCP", 22) => return Err(rejection("SSH")),
+            ("TCP", _) if api_ports.contains(&port) => return Err(rejection("the API server")),
+            ("TCP", _) if hosts.iter().any(|node| node.agent_port == Some(port)) => {
+                return Err(rejection("a node agent"));
             }
-            ("UDP", 4789) => return Err(refusal("the tunnel between them")),
-            _ if NODE_PORTS.contains(&port) => return Err(refusal("the range of node ports")),
+            ("UDP", 4789) => return Err(rejection("the tunnel between them")),
+            _ if NODE_PORTS.contains(&port) => return Err(rejection("the range of node ports")),
             _ => {}
         }
-        for machine in machines {
-            let claim = (machine.address, (protocol.clone(), port));
+        for host in hosts {
+            let claim = (host.address, (protocol.clone(), port));
             if let Some(owner) = owners.get(&claim) {
-                return Err(refusal(&format!("the Service {owner}")));
+                return Err(rejection(&format!("the Service {owner}")));
             }
             claims.push(claim);
         }
@@ -153,18 +148,18 @@ fn claim(
 }
 
 /// The addresses of the nodes that can serve clients now. If none can, all are kept: the Service may just be asleep.
-fn serving(service: &Service, mut machines: Vec<&Machine>, cache: &Cache) -> Vec<IpAddr> {
-    let mut prefer = |is_better: &dyn Fn(&Machine) -> bool| {
-        if machines.iter().any(|machine| is_better(machine)) {
-            machines.retain(|machine| is_better(machine));
+fn serving(service: &Service, mut hosts: Vec<&Host>, cache: &Cache) -> Vec<IpAddr> {
+    let mut prefer = |is_better: &dyn Fn(&Host) -> bool| {
+        if hosts.iter().any(|host| is_better(host)) {
+            hosts.retain(|host| is_better(host));
         }
     };
-    prefer(&|machine| machine.is_ready);
+    prefer(&|host| host.is_ready);
     if is_local(service) {
         let nodes = nodes_with_endpoints(service, cache);
-        prefer(&|machine| nodes.contains(&machine.name));
+        prefer(&|host| nodes.contains(&host.name));
     }
-    let addresses: BTreeSet<_> = machines.iter().map(|machine| IpAddr::from(machine.address)).collect();
+    let addresses: BTreeSet<_> = hosts.iter().map(|host| IpAddr::from(host.address)).collect();
     addresses.into_iter().collect()
 }
 

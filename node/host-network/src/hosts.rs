@@ -24,7 +24,7 @@ use naru_model::loopback::Block;
 
 use crate::{
     HostNetwork, NetworkError, ipv6, ipv6_range,
-    netlink::{Hop, MachineRoute, Netlink, Tunnel, VXLAN_PORT},
+    netlink::{Hop, HostRoute, Netlink, Tunnel, VXLAN_PORT},
     nft::{nft, remove_table},
 };
 
@@ -68,7 +68,7 @@ fn next_hop_v6(node: Ipv4Addr) -> Ipv6Addr {
 /// The nodes of `all` on other hosts. Skips nodes with an address inside the cluster's range, whose control plane is
 /// not connected to other hosts. Also skips ranges outside the pod pool, which would take addresses away from this
 /// host.
-fn on_other_machines(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<NodeRange> {
+fn on_other_hosts(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<NodeRange> {
     let is_other = |node: &&NodeRange| {
         node.address != own.address
             && node.pods != own.pods
@@ -80,7 +80,7 @@ fn on_other_machines(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<N
 
 /// The routes to `nodes`, for each range the fallback route first. Each node comes with the interface that reaches it
 /// directly, if any.
-fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: bool) -> Vec<MachineRoute> {
+fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: bool) -> Vec<HostRoute> {
     let of_node = |(node, segment): &(NodeRange, Option<u32>)| {
         let hop = |gateway, interface: Option<u32>| interface.map(|interface| Hop { gateway, interface });
         let first: (IpNet, _) = (node.pods.into(), hop(node.address.into(), segment.or(tunnel)));
@@ -89,8 +89,8 @@ fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: boo
         std::iter::once(first).chain(second)
     };
     let with_last = |(range, hop): (IpNet, Option<Hop>)| {
-        let last = MachineRoute { range, hop: None };
-        std::iter::once(last).chain(hop.map(|hop| MachineRoute { range, hop: Some(hop) }))
+        let last = HostRoute { range, hop: None };
+        std::iter::once(last).chain(hop.map(|hop| HostRoute { range, hop: Some(hop) }))
     };
     nodes.iter().flat_map(of_node).flat_map(with_last).collect()
 }
@@ -150,7 +150,7 @@ impl HostNetwork {
     /// [`NetworkError::Foreign`] if somebody else has an interface of its name, which stays as it is.
     pub async fn open_tunnel(&self, cluster: Block, address: Ipv4Addr) -> Result<u32, NetworkError> {
         let (name, wanted) = (tunnel_name(cluster), tunnel_of(cluster, address));
-        let way = self.netlink.find_by_address(address).await?;
+        let uplink = self.netlink.find_by_address(address).await?;
         if let Some(old) = self.netlink.find(&name).await? {
             match old.tunnel {
                 Some(tunnel) if tunnel == wanted => {}
@@ -163,7 +163,7 @@ impl HostNetwork {
             self.netlink.add_tunnel(&name, wanted, &hardware_address(address)).await?;
         }
         let tunnel = self.netlink.set_up(&name).await?;
-        let mtu = way.mtu.saturating_sub(TUNNEL_HEADERS).max(MIN_MTU);
+        let mtu = uplink.mtu.saturating_sub(TUNNEL_HEADERS).max(MIN_MTU);
         if tunnel.mtu != mtu {
             self.netlink.set_mtu(tunnel.index, mtu).await?;
         }
@@ -177,7 +177,7 @@ impl HostNetwork {
     pub async fn connect_nodes(&self, own: NodeRange, nodes: &[NodeRange]) -> Result<(), NetworkError> {
         let Some(cluster) = Block::of(own.pods.network()) else { return Ok(()) };
         let mut others = Vec::new();
-        for node in on_other_machines(cluster, own, nodes) {
+        for node in on_other_hosts(cluster, own, nodes) {
             others.push((node, self.netlink.segment_of(node.address).await));
         }
         let guarded = nft(&guard(cluster, &others)).await;
@@ -187,7 +187,7 @@ impl HostNetwork {
         };
         let has_ipv6 = ipv6(own.pods.network()).is_some();
         let wanted = routes(&others, tunnel.as_ref().ok().copied(), has_ipv6);
-        self.set_machine_routes(cluster, &wanted).await?;
+        self.set_host_routes(cluster, &wanted).await?;
         tunnel?;
         guarded.map(drop).map_err(NetworkError::io("cannot keep others out of the tunnel with nft"))
     }
@@ -221,7 +221,7 @@ impl HostNetwork {
 
     /// Removes the cluster's routes to other hosts, and its tunnel: the whole cluster is on this host from now on.
     pub async fn disconnect_nodes(&self, cluster: Block) -> Result<(), NetworkError> {
-        self.set_machine_routes(cluster, &[]).await?;
+        self.set_host_routes(cluster, &[]).await?;
         let name = tunnel_name(cluster);
         let Some(found) = self.netlink.find(&name).await? else { return Ok(()) };
         let number = tunnel_of(cluster, Ipv4Addr::UNSPECIFIED).number;
@@ -232,22 +232,21 @@ impl HostNetwork {
         self.netlink.remove(found.index).await
     }
 
-    pub(crate) async fn set_machine_routes(
+    pub(crate) async fn set_host_routes(
         &self,
         cluster: Block,
-        wanted: &[MachineRoute],
+        wanted: &[HostRoute],
     ) -> Result<(), NetworkError> {
         let ranges = [Some(cluster.range().into()), ipv6_range(cluster.range()).map(IpNet::from)];
-        let is_of_cluster =
-            |route: &MachineRoute| ranges.iter().flatten().any(|all| all.contains(&route.range));
-        let mut there = self.netlink.machine_routes().await?;
+        let is_of_cluster = |route: &HostRoute| ranges.iter().flatten().any(|all| all.contains(&route.range));
+        let mut there = self.netlink.host_routes().await?;
         there.retain(is_of_cluster);
         for route in wanted.iter().filter(|route| !there.contains(route)) {
-            self.netlink.set_machine_route(route).await?;
+            self.netlink.set_host_route(route).await?;
         }
         let is_wanted = |range: IpNet| wanted.iter().any(|route| route.range == range);
         for route in there.iter().filter(|route| !is_wanted(route.range)) {
-            self.netlink.remove_machine_route(route).await?;
+            self.netlink.remove_host_route(route).await?;
         }
         Ok(())
     }
@@ -291,29 +290,29 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_never_answers_for_another() {
+    fn this_host_never_responds_for_another() {
         let far = (node("10.0.1.3", "10.5.128.0/18"), None);
         let ranges = ["10.5.128.0/18", "fd6e:6172:7500::a05:8000/114"];
-        let unreachable = ranges.map(|range| MachineRoute { range: range.parse().unwrap(), hop: None });
+        let unreachable = ranges.map(|range| HostRoute { range: range.parse().unwrap(), hop: None });
         assert_eq!(routes(&[far], None, true), unreachable);
         assert!(unreachable.iter().all(|route| routes(&[far], Some(TUNNEL), true).contains(route)));
     }
 
     #[test]
-    fn other_nodes_take_no_addresses_of_this_machine() {
+    fn other_nodes_take_no_addresses_of_this_host() {
         let own = node("10.0.0.1", "10.5.0.0/18");
         let other = node("10.0.0.2", "10.5.64.0/18");
         let all = [
             own,
             other,
-            node("10.0.0.1", "10.5.128.0/18"), // Another node on this host.
-            node("10.0.0.3", "10.5.0.0/18"),   // A node that claims our pods,
-            node("10.0.0.4", "10.4.0.0/17"),   // the services,
-            node("10.0.0.5", "10.4.0.0/14"),   // everything,
-            node("10.0.0.6", "192.168.0.0/24"), // or somebody else's network.
+            node("10.0.0.1", "10.5.128.0/18"),   // Another node on this host.
+            node("10.0.0.3", "10.5.0.0/18"),     // A node that claims our pods,
+            node("10.0.0.4", "10.4.0.0/17"),     // the services,
+            node("10.0.0.5", "10.4.0.0/14"),     // everything,
+            node("10.0.0.6", "192.168.0.0/24"),  // or somebody else's network.
             node("10.4.255.7", "10.5.192.0/18"), // Its host cannot be reached.
         ];
-        assert_eq!(on_other_machines(cluster(), own, &all), [other]);
+        assert_eq!(on_other_hosts(cluster(), own, &all), [other]);
     }
 
     #[test]

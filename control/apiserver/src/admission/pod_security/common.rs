@@ -18,7 +18,7 @@ impl Violation {
 }
 
 /// A container of any kind: regular, init or ephemeral.
-pub(super) struct Part<'a> {
+pub(super) struct AnyContainer<'a> {
     pub name: &'a str,
     pub image: Option<&'a str>,
     pub security: Option<&'a SecurityContext>,
@@ -27,10 +27,10 @@ pub(super) struct Part<'a> {
     pub lifecycle: Option<&'a Lifecycle>,
 }
 
-/// Makes a [`Part`] of a container. Ephemeral containers have the same fields but another type.
-macro_rules! part {
+/// Makes a [`AnyContainer`] of a container. Ephemeral containers have the same fields but another type.
+macro_rules! container {
     ($container:ident) => {
-        Part {
+        AnyContainer {
             name: &$container.name,
             image: $container.image.as_deref(),
             security: $container.security_context.as_ref(),
@@ -46,16 +46,16 @@ macro_rules! part {
 }
 
 /// All containers of a pod: init, regular and ephemeral.
-pub(super) fn containers(spec: &PodSpec) -> impl Iterator<Item = Part<'_>> {
+pub(super) fn containers(spec: &PodSpec) -> impl Iterator<Item = AnyContainer<'_>> {
     let ordinary =
-        spec.init_containers.iter().flatten().chain(&spec.containers).map(|container| part!(container));
-    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| part!(container));
+        spec.init_containers.iter().flatten().chain(&spec.containers).map(|container| container!(container));
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| container!(container));
     ordinary.chain(ephemeral)
 }
 
 /// The names of the containers whose security context satisfies `is_so`.
 pub(super) fn those_with(spec: &PodSpec, is_so: impl Fn(Option<&SecurityContext>) -> bool) -> Vec<&str> {
-    containers(spec).filter(|part| is_so(part.security)).map(|part| part.name).collect()
+    containers(spec).filter(|container| is_so(container.security)).map(|container| container.name).collect()
 }
 
 /// `container "a"` or `containers "a", "b"`.
@@ -100,10 +100,10 @@ pub(super) fn bad_seccomp(spec: &PodSpec) -> Option<Violation> {
     let of_pod = spec.security_context.as_ref().and_then(|context| context.seccomp_profile.as_ref());
     let is_pod = of_pod.is_some_and(|profile| is_bad(&profile.type_));
     let mut names = Vec::new();
-    for part in containers(spec) {
-        let profile = part.security.and_then(|context| context.seccomp_profile.as_ref());
+    for container in containers(spec) {
+        let profile = container.security.and_then(|context| context.seccomp_profile.as_ref());
         if profile.is_some_and(|profile| is_bad(&profile.type_)) {
-            names.push(part.name);
+            names.push(container.name);
         }
     }
     let who = setters(is_pod, &names);

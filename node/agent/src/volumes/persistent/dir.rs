@@ -36,7 +36,7 @@ impl VolumePlugin for LocalVolumes {
                 Err(format!("{} is no block device, but the volumeMode is Block", path.display()))
             }
             (false, true) => Err(format!(
-                "{} is a block device: mount its file system on the node, and name that folder in the PersistentVolume",
+                "{} is a block device: mount its file system on the node, and name that directory in the PersistentVolume",
                 path.display()
             )),
             (is_device, _) => Ok(SetUp { path, takes_fs_group: !of.is_read_only && !is_device }),

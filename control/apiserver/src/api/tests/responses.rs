@@ -80,20 +80,20 @@ async fn responses_to_writes_have_the_accepted_form() {
 #[tokio::test]
 async fn the_timeout_parameter_limits_a_request() {
     let cluster = Cluster::start().await;
-    let answer = cluster.get(&format!("{MAPS}?timeout=abc")).await;
+    let response = cluster.get(&format!("{MAPS}?timeout=abc")).await;
     assert_eq!(
-        (answer.status, answer.message()),
+        (response.status, response.message()),
         (400, "invalid timeout specified in the request URL - time: invalid duration \"abc\"")
     );
     cluster.get(&format!("{MAPS}?timeout=32s")).await.expect(200);
     // This revision does not exist yet, and the server would wait for it for seconds.
     let began = std::time::Instant::now();
-    let answer = cluster.get(&format!("{MAPS}?resourceVersion=999999&timeout=50ms")).await;
+    let response = cluster.get(&format!("{MAPS}?resourceVersion=999999&timeout=50ms")).await;
     assert_eq!(
-        (answer.status, answer.message()),
+        (response.status, response.message()),
         (504, "Timeout: request did not complete within the allotted timeout")
     );
-    assert_eq!(answer.body["reason"], "Timeout");
+    assert_eq!(response.body["reason"], "Timeout");
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
 }
 
@@ -103,13 +103,13 @@ async fn requests_time_out_but_watches_do_not() {
     let cluster = Cluster::start_within(Some(admin), Duration::from_millis(200)).await;
     let mut watch = cluster.watch(&format!("{MAPS}?watch=1")).await;
     for query in ["resourceVersion=999999", "resourceVersion=999999&timeout=1m"] {
-        let answer = cluster.get(&format!("{MAPS}?{query}")).await;
+        let response = cluster.get(&format!("{MAPS}?{query}")).await;
         assert_eq!(
-            (answer.status, answer.message()),
+            (response.status, response.message()),
             (504, "Timeout: request did not complete within the allotted timeout"),
             "{query}"
         );
-        assert_eq!(answer.body["details"], json!({}));
+        assert_eq!(response.body["details"], json!({}));
     }
     // The watch has lasted longer than the limit by now.
     cluster.post(MAPS, &config_map("late", json!({}))).await.expect(201);
@@ -124,16 +124,16 @@ async fn requests_time_out_but_watches_do_not() {
 async fn authentication_counts_against_the_request_timeout() {
     // A token review webhook that never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).expect("a certificate");
-    std::fs::write(folder.path().join("ca.pem"), authority.cert.pem()).expect("written");
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).expect("a certificate");
+    std::fs::write(dir.path().join("ca.pem"), ca.cert.pem()).expect("written");
     let server = format!("https://{}", silent.local_addr().expect("an address"));
     let config = json!({
         "current-context": "x",
         "contexts": [{ "name": "x", "context": { "cluster": "x" } }],
         "clusters": [{ "name": "x", "cluster": { "server": server, "certificate-authority": "ca.pem" } }],
     });
-    let kubeconfig = folder.path().join("config");
+    let kubeconfig = dir.path().join("config");
     std::fs::write(&kubeconfig, config.to_string()).expect("written");
     let reviews = TokenReviewSettings { kubeconfig, version: "v1".into(), period: Duration::ZERO };
     let settings = AuthenticationSettings { reviews: Some(reviews), ..AuthenticationSettings::default() };
@@ -144,7 +144,7 @@ async fn authentication_counts_against_the_request_timeout() {
 #[tokio::test]
 async fn every_response_has_an_audit_id_that_the_client_may_set() {
     let cluster = Cluster::start().await;
-    let id = |answer: &Answer| answer.headers["audit-id"].to_str().expect("text").to_owned();
+    let id = |response: &TestResponse| response.headers["audit-id"].to_str().expect("text").to_owned();
     let (first, second) = (cluster.get(MAPS).await, cluster.get("/nowhere").await);
     for id in [id(&first), id(&second)] {
         assert_eq!(uuid::Uuid::parse_str(&id).expect("an id").get_version_num(), 4);
@@ -164,8 +164,8 @@ async fn each_health_check_has_its_own_path() {
         "/readyz/shutdown",
         "/healthz/poststarthook/rbac/bootstrap-roles",
     ] {
-        let answer = cluster.get(path).await;
-        assert_eq!((answer.status, answer.body), (200, json!("ok")), "{path}");
+        let response = cluster.get(path).await;
+        assert_eq!((response.status, response.body), (200, json!("ok")), "{path}");
     }
     for path in ["/livez/informer-sync", "/healthz/shutdown", "/readyz/poststarthook"] {
         assert_eq!(cluster.get(path).await.status, 404, "{path}");
@@ -173,7 +173,7 @@ async fn each_health_check_has_its_own_path() {
 }
 
 #[tokio::test]
-async fn unknown_paths_are_answered_with_404() {
+async fn unknown_paths_return_404() {
     let cluster = Cluster::start().await;
     cluster
         .post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &bad_input::definition())
@@ -188,17 +188,17 @@ async fn unknown_paths_are_answered_with_404() {
         "/apis/example.com/v1/things",
         "/openapi/v3/apis/none",
     ] {
-        let answer = cluster.get(path).await;
-        assert_eq!(answer.headers[header::CONTENT_TYPE], "text/plain; charset=utf-8", "{path}");
-        assert_eq!((answer.status, answer.body), (404, json!("404 page not found\n")), "{path}");
+        let response = cluster.get(path).await;
+        assert_eq!(response.headers[header::CONTENT_TYPE], "text/plain; charset=utf-8", "{path}");
+        assert_eq!((response.status, response.body), (404, json!("404 page not found\n")), "{path}");
     }
     for path in ["/api/v2", "/api/v1/things", "/apis/apps/v9", "/apis/apps/v1/things", "/version/old"] {
-        let answer = cluster.get(path).await;
+        let response = cluster.get(path).await;
         assert_eq!(
-            (answer.status, answer.message()),
+            (response.status, response.message()),
             (404, "the server could not find the requested resource")
         );
-        assert_eq!(answer.body["details"], json!({}), "{path}");
+        assert_eq!(response.body["details"], json!({}), "{path}");
     }
     let paths = cluster.get("/").await.expect(200);
     assert_eq!(cluster.get("/index.html").await.expect(200), paths);
@@ -207,9 +207,9 @@ async fn unknown_paths_are_answered_with_404() {
 #[tokio::test]
 async fn an_unknown_resource_is_403_for_users_without_rights() {
     let cluster = Cluster::start_for(Some(User::new("jane", vec![]))).await;
-    let answer = cluster.get("/apis/example.com/v1/namespaces/shop/pandas").await;
+    let response = cluster.get("/apis/example.com/v1/namespaces/shop/pandas").await;
     assert_eq!(
-        (answer.status, answer.message()),
+        (response.status, response.message()),
         (
             403,
             "pandas.example.com is forbidden: User \"jane\" cannot list resource \"pandas\" in API group \"example.com\" in \
@@ -235,9 +235,9 @@ async fn metadata_can_be_requested_for_objects_and_lists() {
         ("DELETE", &format!("{MAPS}/a"), METADATA_LIST, format!("{many} (*core.ConfigMap)")),
         ("GET", &format!("{deployments}/web/scale"), METADATA_LIST, format!("{many} (*autoscaling.Scale)")),
     ] {
-        let answer = cluster.exchange(method, path, JSON, accept, Bytes::new()).await;
-        assert_eq!((answer.status, answer.message()), (406, expected.as_str()), "{method} {path}");
-        assert_eq!(answer.body["reason"], "NotAcceptable");
+        let response = cluster.exchange(method, path, JSON, accept, Bytes::new()).await;
+        assert_eq!((response.status, response.message()), (406, expected.as_str()), "{method} {path}");
+        assert_eq!(response.body["reason"], "NotAcceptable");
     }
     // The request was refused before it deleted anything.
     let maps = cluster.get_as(MAPS, METADATA_LIST).await.expect(200);
@@ -245,22 +245,22 @@ async fn metadata_can_be_requested_for_objects_and_lists() {
 }
 
 #[tokio::test]
-async fn a_token_request_can_be_answered_with_metadata_only() {
+async fn a_token_request_can_return_metadata_only() {
     let cluster = Cluster::start().await;
     let path = "/api/v1/namespaces/shop/serviceaccounts/default/token";
-    let ask = async |accept: &str| {
+    let send_request = async |accept: &str| {
         cluster.exchange("POST", path, JSON, accept, json!({ "spec": {} }).to_string().into()).await
     };
     for accept in [JSON, &format!("{TABLE},{JSON}")] {
-        let token = ask(accept).await.expect(201);
+        let token = send_request(accept).await.expect(201);
         assert_eq!(token["kind"], "TokenRequest");
         assert!(token["status"]["token"].is_string(), "{token}");
     }
-    let metadata = ask(METADATA).await.expect(201);
+    let metadata = send_request(METADATA).await.expect(201);
     is_metadata(&metadata, "default");
     assert!(metadata.get("status").is_none(), "{metadata}");
     for accept in [TABLE, METADATA_LIST, "text/plain"] {
-        assert_eq!(ask(accept).await.status, 406, "{accept}");
+        assert_eq!(send_request(accept).await.status, 406, "{accept}");
     }
 }
 
@@ -303,9 +303,9 @@ async fn admins_can_dump_priority_levels_queues_and_requests() {
             "",
         ),
     ] {
-        let answer = cluster.get(&format!("{DUMPS}/{name}")).await;
-        assert_eq!(answer.headers["content-type"], "text/plain; charset=utf-8");
-        let table = answer.expect(200);
+        let response = cluster.get(&format!("{DUMPS}/{name}")).await;
+        assert_eq!(response.headers["content-type"], "text/plain; charset=utf-8");
+        let table = response.expect(200);
         let table = table.as_str().expect("text");
         let words = table.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.starts_with(head) && words.contains(row), "{table}");
@@ -349,18 +349,18 @@ async fn timestamps_are_parsed_as_in_go() {
         ),
         ("2026-01-02T03:04:60.000006Z", "parsing time \"2026-01-02T03:04:60.000006Z\": second out of range"),
     ] {
-        let answer = cluster.post(LEASES, &lease("d", sent)).await;
-        assert_eq!(answer.status, 400, "{}", answer.body);
+        let response = cluster.post(LEASES, &lease("d", sent)).await;
+        assert_eq!(response.status, 400, "{}", response.body);
         assert_eq!(
-            answer.message(),
+            response.message(),
             format!("Lease in version \"v1\" cannot be handled as a Lease: {why}"),
             "{sent}"
         );
     }
     let patch = json!({ "spec": { "renewTime": "2026-01-02T03:04:05Z" } });
-    let answer = cluster.patch(&format!("{LEASES}/a"), MERGE, &patch).await;
-    assert_eq!(answer.status, 422, "{}", answer.body);
-    assert!(answer.message().contains("cannot parse \"Z\" as \".000000\""), "{}", answer.body);
+    let response = cluster.patch(&format!("{LEASES}/a"), MERGE, &patch).await;
+    assert_eq!(response.status, 422, "{}", response.body);
+    assert!(response.message().contains("cannot parse \"Z\" as \".000000\""), "{}", response.body);
     let patch = json!({ "spec": { "renewTime": "2026-01-02T03:04:06.000000Z" } });
     cluster.patch(&format!("{LEASES}/a"), MERGE, &patch).await.expect(200);
     // Only a MicroTime needs a fraction, and strings that look like a time stay unchanged.

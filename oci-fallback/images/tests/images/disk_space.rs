@@ -34,7 +34,7 @@ fn images_go_by_their_last_use_and_layers_with_the_last_image() {
     }
     assert_eq!(entries(&dir.path().join("layers")), 5);
     drop(store.unpack(&first).unwrap());
-    assert!(store.remove_unused([], 0, Duration::ZERO).unwrap().is_empty(), "there is room enough");
+    assert!(store.remove_unused([], 0, Duration::ZERO).unwrap().is_empty(), "there is enough space");
     let recent = store.remove_unused([], u64::MAX, Duration::from_mins(2)).unwrap();
     assert!(recent.is_empty(), "all were added or used just now");
     let removed = store.remove_unused(["third:v1"], u64::MAX, Duration::ZERO).unwrap();
@@ -160,14 +160,14 @@ fn killed_at_any_moment_it_lists_only_images_that_are_whole() {
     let scratch = tempfile::tempdir().unwrap();
     for round in 0..20 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "room::churn", "--ignored", "--nocapture"])
+            .args(["--exact", "disk_space::churn", "--ignored", "--nocapture"])
             .envs([(CHURN, dir.path()), ("TMPDIR", scratch.path())])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
         let listed = lines.by_ref().filter(|line| line.contains(LISTED)).take(1 + round % 3).count();
-        assert!(listed > 0, "the process ended by itself");
+        assert!(listed > 0, "the process exited unexpectedly");
         std::thread::sleep(Duration::from_millis(round as u64 * 7 % 50));
         child.kill().unwrap();
         child.wait().unwrap();

@@ -18,16 +18,16 @@ pub struct Usage {
 
 impl Usage {
     /// The usage of the whole host. `None` if the kernel does not report it.
-    pub fn of_machine() -> Option<Self> {
+    pub fn of_host() -> Option<Self> {
         let read = |path: &Path| fs::read_to_string(path).ok();
         let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file));
         let cpu = of_cgroup("cpu.stat").and_then(|text| cpu_of_cgroup(&text)).or_else(|| {
-            cpu_of_machine(&read(Path::new("/proc/stat"))?, rustix::param::clock_ticks_per_second())
+            cpu_of_host(&read(Path::new("/proc/stat"))?, rustix::param::clock_ticks_per_second())
         })?;
         // The host's root cgroup has no such file.
         let working_set_bytes = match of_cgroup("memory.current") {
             Some(current) => memory_of_cgroup(&current, &of_cgroup("memory.stat")?)?,
-            None => memory_of_machine(&read(Path::new("/proc/meminfo"))?)?,
+            None => memory_of_host(&read(Path::new("/proc/meminfo"))?)?,
         };
         Some(Self { cpu, working_set_bytes })
     }
@@ -44,7 +44,7 @@ fn cpu_of_cgroup(stat: &str) -> Option<Duration> {
 }
 
 /// `cpu USER NICE SYSTEM IDLE IOWAIT IRQ SOFTIRQ STEAL …`, in ticks; what guests used is part of USER.
-fn cpu_of_machine(stat: &str, ticks_per_second: u64) -> Option<Duration> {
+fn cpu_of_host(stat: &str, ticks_per_second: u64) -> Option<Duration> {
     let ticks: Vec<u64> =
         stat.lines().next()?.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
     let &[user, nice, system, _idle, _waiting, irq, softirq, steal, ..] = ticks.as_slice() else {
@@ -59,7 +59,7 @@ fn memory_of_cgroup(current: &str, stat: &str) -> Option<u64> {
     Some(current.saturating_sub(number(stat, "inactive_file")?))
 }
 
-fn memory_of_machine(meminfo: &str) -> Option<u64> {
+fn memory_of_host(meminfo: &str) -> Option<u64> {
     let of = |name| number(meminfo, name);
     let used = of("MemTotal")?.checked_sub(of("MemFree")?)?;
     Some(used.saturating_sub(of("Inactive(file)")?) * 1024)
@@ -72,22 +72,22 @@ mod tests {
     #[test]
     fn cpu_usage_is_read_from_proc_stat_or_the_cgroup() {
         let stat = "cpu  100 20 30 5000 700 4 6 40 11 0\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
-        assert_eq!(cpu_of_machine(stat, 100), Some(Duration::from_secs(2)));
-        assert_eq!(cpu_of_machine("cpu  1 2 3\n", 100), None);
+        assert_eq!(cpu_of_host(stat, 100), Some(Duration::from_secs(2)));
+        assert_eq!(cpu_of_host("cpu  1 2 3\n", 100), None);
         assert_eq!(cpu_of_cgroup("usage_usec 1500\nuser_usec 1000\n"), Some(Duration::from_micros(1500)));
     }
 
     #[test]
     fn the_working_set_excludes_inactive_file_memory() {
         let meminfo = "MemTotal:        1000 kB\nMemFree:          400 kB\nInactive:         300 kB\nInactive(file):    50 kB\n";
-        assert_eq!(memory_of_machine(meminfo), Some(550 * 1024));
+        assert_eq!(memory_of_host(meminfo), Some(550 * 1024));
         assert_eq!(memory_of_cgroup("5000\n", "anon 10\ninactive_file 1000\n"), Some(4000));
     }
 
     #[test]
-    fn cpu_and_memory_usage_of_this_machine_can_be_read() {
-        let one = Usage::of_machine().expect("Linux tells");
-        let other = Usage::of_machine().expect("Linux tells");
+    fn cpu_and_memory_usage_of_this_host_can_be_read() {
+        let one = Usage::of_host().expect("Linux tells");
+        let other = Usage::of_host().expect("Linux tells");
         assert!(one.working_set_bytes > 0 && other.cpu >= one.cpu, "{one:?}, then {other:?}");
     }
 }

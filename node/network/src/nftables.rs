@@ -44,14 +44,14 @@ const MAX_PORTS: usize = 16;
 
 /// This node's nftables rules.
 #[derive(Debug)]
-pub(super) struct Kernel {
+pub(super) struct Nftables {
     /// Whether an earlier process has left rules of NetworkPolicies.
     pub had_policies: bool,
     /// Locked while rules are written, so that of two changes the later one comes last.
-    state: Mutex<State>,
+    state: Mutex<RulesState>,
     /// Locked while NetworkPolicy rules are written, so that changes are applied in order.
     policies: Mutex<PolicyRules>,
-    /// The queue of `conntrack` arguments for flows to delete. [`Kernel::end_flows`] consumes it, and keeps the
+    /// The queue of `conntrack` arguments for flows to delete. [`Nftables::end_flows`] consumes it, and keeps the
     /// receiver locked.
     lost_flows: mpsc::Sender<Vec<String>>,
     flows_to_end: Mutex<mpsc::Receiver<Vec<String>>>,
@@ -67,7 +67,7 @@ struct LostFlows {
 }
 
 #[derive(Debug)]
-struct State {
+struct RulesState {
     rules: Rules,
     /// Whether the agent has sent the services. Until then, the rules of an earlier process stay.
     is_told: bool,
@@ -95,7 +95,7 @@ pub(super) struct Update {
     pub ports: Vec<(Listen, Targets)>,
 }
 
-impl Kernel {
+impl Nftables {
     /// Changes nothing yet: the rules of an earlier process stay until there are new ones.
     ///
     /// # Errors
@@ -106,7 +106,11 @@ impl Kernel {
         Ok(Self {
             had_policies: tables.contains(&policy_table_name(node)),
             policies: Mutex::new(PolicyRules::new(node, families.clone())),
-            state: Mutex::new(State { rules: Rules::new(node, families), is_told: false, is_written: false }),
+            state: Mutex::new(RulesState {
+                rules: Rules::new(node, families),
+                is_told: false,
+                is_written: false,
+            }),
             lost_flows,
             flows_to_end: Mutex::new(flows_to_end),
         })

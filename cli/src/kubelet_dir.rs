@@ -19,40 +19,40 @@ const OF_KUBELET: &str = "cpu_manager_state";
 const LOCK: &str = "naru.lock";
 
 /// A directory that no other node uses while this value lives.
-pub struct KubeletFolder {
+pub struct KubeletDir {
     pub path: PathBuf,
     _lock: File,
 }
 
 /// The requested directory, or else the default one if drivers can run in containers here. `None` if the node should
 /// use one inside its own data directory.
-pub fn choose(asked: Option<&Path>, has_linux_containers: bool) -> anyhow::Result<Option<KubeletFolder>> {
-    if let Some(asked) = asked {
-        let path = std::path::absolute(asked)?;
-        let folder =
-            claim(&path).with_context(|| format!("cannot use the kubelet folder {}", path.display()))?;
-        return Ok(Some(folder));
+pub fn choose(requested: Option<&Path>, has_linux_containers: bool) -> anyhow::Result<Option<KubeletDir>> {
+    if let Some(requested) = requested {
+        let path = std::path::absolute(requested)?;
+        let dir =
+            claim(&path).with_context(|| format!("cannot use the kubelet directory {}", path.display()))?;
+        return Ok(Some(dir));
     }
     let usual = Path::new(USUAL);
     if !has_linux_containers || usual.join(OF_KUBELET).exists() {
         return Ok(None);
     }
-    let folder = claim(usual);
-    if let Err(error) = &folder {
+    let dir = claim(usual);
+    if let Err(error) = &dir {
         tracing::info!(%error, "storage drivers that expect the kubelet in {USUAL} cannot be used");
     }
-    Ok(folder.ok())
+    Ok(dir.ok())
 }
 
-fn claim(path: &Path) -> io::Result<KubeletFolder> {
+fn claim(path: &Path) -> io::Result<KubeletDir> {
     fs::create_dir_all(path)?;
     let lock = File::options().create(true).truncate(false).write(true).open(path.join(LOCK))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            let text = "another node uses it; choose another folder with --kubelet-dir";
+            let text = "another node uses it; choose another directory with --kubelet-dir";
             Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
         }
-        locked => locked.map(|()| KubeletFolder { path: path.into(), _lock: lock }).map_err(io::Error::from),
+        locked => locked.map(|()| KubeletDir { path: path.into(), _lock: lock }).map_err(io::Error::from),
     }
 }
 
@@ -61,12 +61,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_nodes_never_share_a_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let first = choose(Some(folder.path()), false).expect("it is free").expect("it was asked for");
-        assert!(choose(Some(folder.path()), false).is_err());
+    fn two_nodes_never_share_a_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let first = choose(Some(dir.path()), false).expect("it is free").expect("it was requested");
+        assert!(choose(Some(dir.path()), false).is_err());
         drop(first);
-        assert!(choose(Some(folder.path()), false).is_ok());
-        assert!(choose(None, false).expect("no folder").is_none());
+        assert!(choose(Some(dir.path()), false).is_ok());
+        assert!(choose(None, false).expect("no directory").is_none());
     }
 }

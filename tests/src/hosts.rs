@@ -1,6 +1,6 @@
 //! Simulates several hosts on one, for clusters with more than one member or node.
 //!
-//! Each [`Machine`] has a network, mounts, processes and a host name of its own (Linux namespaces), an address, and a
+//! Each [`Host`] has a network, mounts, processes and a host name of its own (Linux namespaces), an address, and a
 //! data directory. The test itself is an administrator's computer in the same [`Network`]: its clients, kubectl and
 //! curl reach every host by address. There is no route to the outside. All processes of a host exit with its init
 //! process, which exits when the value is dropped or the test is killed.
@@ -19,7 +19,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 use tempfile::TempDir;
 
 use crate::{
-    ANY_DISK, Answer, Kubectl, eventually,
+    ANY_DISK, CommandOutput, Kubectl, eventually,
     kubectl::finish,
     linux::{leave_network, run},
     naru_binary, sample, signal,
@@ -42,7 +42,7 @@ const LAST_LINES: usize = 80;
 
 /// Two segments, `10.0.0.0/24` and `10.0.1.0/24`. The test is a host in both (`.254`), and the router between them.
 pub struct Network {
-    machines: u8,
+    hosts: u8,
 }
 
 impl Network {
@@ -59,42 +59,41 @@ impl Network {
             run("ip", &["link", "set", &bridge, "up"]);
         }
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("the test forwards packets");
-        Self { machines: 0 }
+        Self { hosts: 0 }
     }
 
     /// A host that runs nothing yet. The first one has the address `10.0.0.1`.
-    pub fn machine(&mut self, name: &str) -> Machine {
-        self.machine_on(0, name)
+    pub fn host(&mut self, name: &str) -> Host {
+        self.host_on(0, name)
     }
 
     /// A host on the second segment, which the others reach through the router. The router knows no pod addresses.
-    pub fn machine_behind_router(&mut self, name: &str) -> Machine {
-        self.machine_on(1, name)
+    pub fn host_behind_router(&mut self, name: &str) -> Host {
+        self.host_on(1, name)
     }
 
     /// Gives a host that is switched off another address.
-    pub fn give_address(&mut self, machine: &mut Machine) {
-        assert!(machine.init.is_none(), "{} runs", machine.name);
-        machine.address = self.next_address(machine.address.octets()[2]);
+    pub fn give_address(&mut self, host: &mut Host) {
+        assert!(host.init.is_none(), "{} runs", host.name);
+        host.address = self.next_address(host.address.octets()[2]);
     }
 
     fn next_address(&mut self, segment: u8) -> Ipv4Addr {
-        self.machines += 1;
-        Ipv4Addr::new(10, 0, segment, self.machines)
+        self.hosts += 1;
+        Ipv4Addr::new(10, 0, segment, self.hosts)
     }
 
-    fn machine_on(&mut self, segment: u8, name: &str) -> Machine {
-        let dir = tempfile::Builder::new().prefix("naru-machine-").tempdir().expect("a temp dir");
+    fn host_on(&mut self, segment: u8, name: &str) -> Host {
+        let dir = tempfile::Builder::new().prefix("naru-host-").tempdir().expect("a temp dir");
         let address = self.next_address(segment);
-        let mut machine =
-            Machine { name: name.to_owned(), address, dir, init: None, programs: BTreeMap::new() };
-        machine.boot();
-        machine
+        let mut host = Host { name: name.to_owned(), address, dir, init: None, programs: BTreeMap::new() };
+        host.boot();
+        host
     }
 
     /// Drops all packets between two groups of hosts on one segment, until [`Network::heal`]. The test itself reaches
     /// both. Replaces an earlier partition.
-    pub fn partition(&self, one: &[&Machine], other: &[&Machine]) {
+    pub fn partition(&self, one: &[&Host], other: &[&Host]) {
         let [one, other] =
             [one, other].map(|group| group.iter().map(|of| of.link()).collect::<Vec<_>>().join(", "));
         let rule = "add rule bridge partition forward";
@@ -134,7 +133,7 @@ fn router(segment: u8) -> Ipv4Addr {
 }
 
 /// A host in a [`Network`].
-pub struct Machine {
+pub struct Host {
     /// The host name, which is also the name of its node.
     pub name: String,
     pub address: Ipv4Addr,
@@ -150,7 +149,7 @@ struct Program {
     process: Option<Child>,
 }
 
-impl Machine {
+impl Host {
     /// The URL of the Kubernetes API, if this host is a member of the control plane.
     pub fn url(&self) -> String {
         format!("https://{}:6443", self.address)
@@ -199,8 +198,8 @@ impl Machine {
         let [data, kubelet] = ["node", "kubelet"].map(|name| self.path(name));
         let plugins = self.network_plugins().display().to_string();
         let join = ["node", "--join", url, "--token", token, "--name", &self.name];
-        let folders = ["--data-dir", &data, "--kubelet-dir", &kubelet, "--cni-conf-dir", &plugins];
-        owned(&[&join[..], &folders, &ANY_DISK].concat())
+        let dirs = ["--data-dir", &data, "--kubelet-dir", &kubelet, "--cni-conf-dir", &plugins];
+        owned(&[&join[..], &dirs, &ANY_DISK].concat())
     }
 
     /// The directory with the configuration of network plugins, which does not exist at first.
@@ -247,8 +246,8 @@ impl Machine {
             if said.lines().any(|line| line.starts_with("naru server is ready")) {
                 return Ok(());
             }
-            let ended = process.try_wait().expect("a child");
-            assert!(ended.is_none(), "{what}: it ended with {ended:?}:\n{}", tail(&log));
+            let exited = process.try_wait().expect("a child");
+            assert!(exited.is_none(), "{what}: it exited with {exited:?}:\n{}", tail(&log));
             Err(tail(&log))
         })
         .await;
@@ -266,11 +265,11 @@ impl Machine {
 
     /// Stops a program as `systemctl stop` would, and waits until it has exited. Returns its exit code.
     pub async fn stop(&mut self, program: &str) -> i32 {
-        let (what, log) = (format!("naru {program} on {} ends", self.name), self.log_file(program));
+        let (what, log) = (format!("naru {program} on {} exits", self.name), self.log_file(program));
         let process = self.process(program);
         signal(process.id(), Signal::TERM);
-        let ended = async || process.try_wait().expect("a child").ok_or_else(|| tail(&log));
-        eventually(&what, ended).await;
+        let exited = async || process.try_wait().expect("a child").ok_or_else(|| tail(&log));
+        eventually(&what, exited).await;
         let status = self.take_process(program).wait().expect("a child");
         status.code().unwrap_or(-1)
     }
@@ -282,7 +281,7 @@ impl Machine {
         process.wait().expect("it ends");
     }
 
-    /// Suspends a program until [`Machine::resume`], while its connections stay open.
+    /// Suspends a program until [`Host::resume`], while its connections stay open.
     pub fn pause(&mut self, program: &str) {
         signal(self.process(program).id(), Signal::STOP);
     }
@@ -305,14 +304,14 @@ impl Machine {
     }
 
     /// Runs a program on this host.
-    pub fn run(&self, program: &str, args: &[&str]) -> Answer {
+    pub fn run(&self, program: &str, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(program);
         command.args(args).env("KUBECONFIG", self.kubeconfig()).env("HOME", self.dir());
         self.inside(move || finish(&mut command))
     }
 
     /// Runs `naru ARGS` on this host. It is terminated after a minute, with the exit code 124.
-    pub fn naru<S: AsRef<str>>(&self, args: &[S]) -> Answer {
+    pub fn naru<S: AsRef<str>>(&self, args: &[S]) -> CommandOutput {
         let binary = naru_binary().display().to_string();
         let args = args.iter().map(AsRef::as_ref);
         self.run("timeout", &["60", &binary].into_iter().chain(args).collect::<Vec<_>>())
@@ -321,11 +320,11 @@ impl Machine {
     /// Gets `http://AUTHORITY/` from this host and returns the response, whatever its status. An example authority is
     /// `10.4.0.7:8080`.
     pub fn get(&self, authority: &str) -> Result<String, String> {
-        let answer = self.run("curl", &["-sS", "--max-time", "5", &format!("http://{authority}/")]);
-        if answer.code == 0 {
-            Ok(answer.stdout)
+        let response = self.run("curl", &["-sS", "--max-time", "5", &format!("http://{authority}/")]);
+        if response.code == 0 {
+            Ok(response.stdout)
         } else {
-            Err(format!("from {}: {}", self.name, answer.stderr))
+            Err(format!("from {}: {}", self.name, response.stderr))
         }
     }
 
@@ -353,16 +352,16 @@ impl Machine {
     /// process started this way, or the host never shuts down.
     pub fn inside<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
         let init = self.init.as_ref().unwrap_or_else(|| panic!("{} is switched off", self.name));
-        let init = pidfd_open(Pid::from_child(init), PidfdFlags::empty()).expect("the machine runs");
+        let init = pidfd_open(Pid::from_child(init), PidfdFlags::empty()).expect("the host runs");
         on_own_thread(move || {
             // All threads of a process share one root directory, unless they unshare it.
-            unshare(CloneFlags::CLONE_FS).expect("a root folder of its own");
-            setns(init, NAMESPACES).expect("the machine can be entered");
+            unshare(CloneFlags::CLONE_FS).expect("a root directory of its own");
+            setns(init, NAMESPACES).expect("the host can be entered");
             action()
         })
     }
 
-    /// Pulls the network cable out, until [`Machine::plug_in`].
+    /// Pulls the network cable out, until [`Host::plug_in`].
     pub fn unplug(&self) {
         run("ip", &["link", "set", &self.link(), "down"]);
     }
@@ -373,7 +372,7 @@ impl Machine {
 
     /// The network's end of this host's link.
     fn link(&self) -> String {
-        format!("machine{}", self.address.octets()[3])
+        format!("host{}", self.address.octets()[3])
     }
 
     /// Cuts the power: all processes of the host are killed at once. Its directory stays.
@@ -395,13 +394,13 @@ impl Machine {
     /// Removes the cgroups of this host's pods, which no namespace isolates.
     fn remove_cgroups(&self) {
         for pod in std::fs::read_dir(self.dir().join("node/pods")).into_iter().flatten().flatten() {
-            let folders = format!("*/pod{}*", pod.file_name().display());
-            let args = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &folders, "-delete"];
+            let dirs = format!("*/pod{}*", pod.file_name().display());
+            let args = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &dirs, "-delete"];
             let _ = finish(Command::new("find").args(args));
         }
     }
 
-    /// Switches the host on (again), with its address and its directory. Its programs need [`Machine::start_again`].
+    /// Switches the host on (again), with its address and its directory. Its programs need [`Host::start_again`].
     pub fn boot(&mut self) {
         assert!(self.init.is_none(), "{} runs already", self.name);
         let mut command = Command::new("sh");
@@ -434,7 +433,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for Host {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for log in ["server.log", "node.log", "node/runtime.log"] {
@@ -477,17 +476,17 @@ mod tests {
     use super::*;
 
     /// Whether `from` reaches port 80 of `to`. A lost packet is sent again after a second.
-    fn reaches(from: &Machine, to: &Machine) -> bool {
+    fn reaches(from: &Host, to: &Host) -> bool {
         let address = SocketAddr::new(to.address.into(), 80);
         from.inside(|| TcpStream::connect_timeout(&address, Duration::from_secs(3)).is_ok())
     }
 
     #[test]
-    fn machines_reach_each_other_unless_they_are_cut_off() {
+    fn hosts_reach_each_other_unless_they_are_cut_off() {
         let mut network = Network::start();
-        let (mut amber, birch) = (network.machine("amber"), network.machine("birch"));
-        let cedar = network.machine_behind_router("cedar");
-        let listen = |on: &Machine| on.inside(|| TcpListener::bind("0.0.0.0:80").expect("a port"));
+        let (mut amber, birch) = (network.host("amber"), network.host("birch"));
+        let cedar = network.host_behind_router("cedar");
+        let listen = |on: &Host| on.inside(|| TcpListener::bind("0.0.0.0:80").expect("a port"));
         let _servers = [&birch, &cedar].map(listen);
         assert!(reaches(&amber, &birch) && reaches(&amber, &cedar) && reaches(&cedar, &birch));
         assert_eq!(amber.run("hostname", &[]).ok(), "amber\n");

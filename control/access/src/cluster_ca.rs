@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    auth::{JoinToken, pki::AUTHORITY_NAME},
+    auth::{JoinToken, pki::CA_NAME},
     dialing,
 };
 
@@ -42,12 +42,12 @@ pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<Certificat
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
-    let asked = ServerName::try_from(AUTHORITY_NAME).expect("it is a host name");
-    let stream = TlsConnector::from(Arc::new(config)).connect(asked, stream).await;
+    let requested = ServerName::try_from(CA_NAME).expect("it is a host name");
+    let stream = TlsConnector::from(Arc::new(config)).connect(requested, stream).await;
     let stream = stream.map_err(|error| explain(&error))?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let authority = shown.iter().find(|certificate| token.is_of(certificate));
-    authority.cloned().ok_or_else(|| OTHER_CLUSTER.into())
+    let ca = shown.iter().find(|certificate| token.is_of(certificate));
+    ca.cloned().ok_or_else(|| OTHER_CLUSTER.into())
 }
 
 fn explain(error: &std::io::Error) -> String {
@@ -58,7 +58,7 @@ fn explain(error: &std::io::Error) -> String {
         }
         Some(Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        )) => "the server's certificate is not valid yet: the clocks of the two machines differ".into(),
+        )) => "the server's certificate is not valid yet: the clocks of the two hosts differ".into(),
         _ => dialing::tls_error(error),
     }
 }
@@ -81,10 +81,10 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authority = others.iter().find(|certificate| self.token.is_of(certificate));
-        let authority = authority.ok_or(CertificateError::ApplicationVerificationFailure)?;
+        let ca = others.iter().find(|certificate| self.token.is_of(certificate));
+        let ca = ca.ok_or(CertificateError::ApplicationVerificationFailure)?;
         let mut roots = RootCertStore::empty();
-        roots.add(authority.clone())?;
+        roots.add(ca.clone())?;
         let issued = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
             .map_err(|error| Error::General(error.to_string()))?;
@@ -125,12 +125,12 @@ mod tests {
     use super::*;
     use crate::auth::pki::Pki;
 
-    /// Connects to a server whose certificate is for `name`, with a token for `authority` or else for the server's own
+    /// Connects to a server whose certificate is for `name`, with a token for `ca` or else for the server's own
     /// CA.
-    async fn ask(name: &str, authority: Option<&[u8]>) -> Result<(), String> {
-        let folder = tempfile::tempdir().expect("a folder");
-        let pki = Pki::open(folder.path(), &[name.to_owned()]).expect("certificates");
-        let own = CertificateDer::from_pem_slice(pki.authority().as_bytes()).expect("a certificate");
+    async fn handshake(name: &str, ca: Option<&[u8]>) -> Result<(), String> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let pki = Pki::open(dir.path(), &[name.to_owned()]).expect("certificates");
+        let own = CertificateDer::from_pem_slice(pki.ca().as_bytes()).expect("a certificate");
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -140,16 +140,16 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let serve = async { acceptor.accept(listener.accept().await.expect("a client").0).await };
-        let token = JoinToken::random(authority.unwrap_or(&own));
+        let token = JoinToken::random(ca.unwrap_or(&own));
         let (_server, found) = tokio::join!(serve, find("127.0.0.1", port, &token));
         found.map(|found| assert_eq!(found, own))
     }
 
     #[tokio::test]
-    async fn a_server_is_trusted_if_its_authority_is_that_of_the_token() {
-        assert_eq!(ask("127.0.0.1", None).await, Ok(()));
-        assert_eq!(ask("127.0.0.1", Some(b"another")).await, Err(OTHER_CLUSTER.into()));
-        let refused = ask("localhost", None).await.expect_err("it has another name");
+    async fn a_server_is_trusted_if_its_ca_is_that_of_the_token() {
+        assert_eq!(handshake("127.0.0.1", None).await, Ok(()));
+        assert_eq!(handshake("127.0.0.1", Some(b"another")).await, Err(OTHER_CLUSTER.into()));
+        let refused = handshake("localhost", None).await.expect_err("it has another name");
         assert!(refused.ends_with("certificate is valid for localhost, not 127.0.0.1"), "{refused}");
     }
 }

@@ -9,17 +9,17 @@ use std::{
 use sha2::{Digest, Sha256};
 
 #[derive(Debug, Clone)]
-pub struct KubeletFolder(PathBuf);
+pub struct KubeletDir(PathBuf);
 
-impl KubeletFolder {
+impl KubeletDir {
     pub fn new(root: PathBuf) -> Self {
         Self(root)
     }
 
     /// Creates the directories that driver pods mount.
     pub fn create(&self) -> io::Result<()> {
-        for folder in [self.registrations(), self.0.join("pods"), self.0.join("plugins")] {
-            fs::create_dir_all(folder)?;
+        for dir in [self.registrations(), self.0.join("pods"), self.0.join("plugins")] {
+            fs::create_dir_all(dir)?;
         }
         Ok(())
     }
@@ -34,9 +34,9 @@ impl KubeletFolder {
     }
 
     /// The directory of a volume on this node, shared by all pods that use it.
-    pub fn volume(&self, driver: &str, handle: &str) -> VolumeFolder {
+    pub fn volume(&self, driver: &str, handle: &str) -> VolumeDir {
         let name = hex::encode(Sha256::digest(handle));
-        VolumeFolder(self.0.join("plugins/kubernetes.io/csi").join(driver).join(name))
+        VolumeDir(self.0.join("plugins/kubernetes.io/csi").join(driver).join(name))
     }
 
     /// The path at which a driver publishes a volume for a pod.
@@ -61,40 +61,40 @@ impl KubeletFolder {
 /// The directory of one volume: the mount that all pods of the node share, and a state record for each pod that uses
 /// it. Records are written before a driver is called, so that an interrupted operation can be undone.
 #[derive(Debug, Clone)]
-pub struct VolumeFolder(PathBuf);
+pub struct VolumeDir(PathBuf);
 
-impl VolumeFolder {
+impl VolumeDir {
     /// The path at which the driver stages the volume.
     pub fn staged(&self) -> PathBuf {
         self.0.join("globalmount")
     }
 
-    fn notes(&self) -> PathBuf {
+    fn records(&self) -> PathBuf {
         self.0.join("users")
     }
 
     pub fn add_user(&self, user: &str) -> io::Result<()> {
-        fs::create_dir_all(self.notes())?;
-        fs::File::create(self.notes().join(user))?.sync_all()
+        fs::create_dir_all(self.records())?;
+        fs::File::create(self.records().join(user))?.sync_all()
     }
 
     pub fn has_user(&self, user: &str) -> bool {
-        self.notes().join(user).exists()
+        self.records().join(user).exists()
     }
 
     pub fn has_others(&self, user: &str) -> bool {
-        let notes = fs::read_dir(self.notes()).into_iter().flatten().flatten();
-        notes.into_iter().any(|note| note.file_name() != user)
+        let records = fs::read_dir(self.records()).into_iter().flatten().flatten();
+        records.into_iter().any(|record| record.file_name() != user)
     }
 
     /// Removes the user's state record, and the directory after the last record.
     pub fn remove_user(&self, user: &str) -> io::Result<()> {
-        match fs::remove_file(self.notes().join(user)) {
+        match fs::remove_file(self.records().join(user)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         // The directory stays while other pods use the volume.
-        let _ = fs::remove_dir(self.notes());
+        let _ = fs::remove_dir(self.records());
         let _ = fs::remove_dir(&self.0);
         Ok(())
     }
@@ -118,12 +118,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_folder_goes_with_its_last_user() {
-        let root = tempfile::tempdir().expect("a folder");
-        let volume = KubeletFolder::new(root.path().into()).volume("a.example", "../../etc");
+    fn a_volume_directory_goes_with_its_last_user() {
+        let root = tempfile::tempdir().expect("a directory");
+        let volume = KubeletDir::new(root.path().into()).volume("a.example", "../../etc");
         assert!(volume.0.starts_with(root.path()) && !volume.0.display().to_string().contains(".."));
-        volume.add_user("1").expect("a note");
-        volume.add_user("2").expect("a note");
+        volume.add_user("1").expect("a record");
+        volume.add_user("2").expect("a record");
         assert!(volume.has_others("1") && volume.has_user("1") && !volume.has_user("3"));
         volume.remove_user("1").expect("gone");
         assert!(!volume.has_others("2") && volume.0.exists());
@@ -134,16 +134,16 @@ mod tests {
 
     #[test]
     fn files_that_a_driver_left_behind_are_not_removed() {
-        let root = tempfile::tempdir().expect("a folder");
-        let folder = KubeletFolder::new(root.path().into());
-        folder.create().expect("folders");
-        let target = folder.target("uid", "data");
-        fs::create_dir_all(&target).expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = KubeletDir::new(root.path().into());
+        dir.create().expect("directories");
+        let target = dir.target("uid", "data");
+        fs::create_dir_all(&target).expect("a directory");
         fs::write(target.join("file"), "precious").expect("a file");
-        folder.remove_target(&target).expect_err("it is not empty");
+        dir.remove_target(&target).expect_err("it is not empty");
         fs::remove_file(target.join("file")).expect("gone");
-        folder.remove_target(&target).expect("it is empty");
-        folder.remove_target(&target).expect("gone already");
+        dir.remove_target(&target).expect("it is empty");
+        dir.remove_target(&target).expect("gone already");
         assert!(!root.path().join("pods/uid").exists() && root.path().join("pods").exists());
     }
 }

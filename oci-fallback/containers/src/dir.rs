@@ -43,22 +43,22 @@ pub(crate) const WORK: &str = "work";
 const LOCK: &str = "lock";
 
 /// Creates a directory that only its owner can access: specs hold secrets.
-pub(crate) fn create(folder: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().mode(0o700).create(folder)
+pub(crate) fn create(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(dir)
 }
 
 /// Replaces a file atomically, so that no reader ever sees half of it.
-pub(crate) fn write_json(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
-    let draft = folder.join(format!(".{name}"));
+pub(crate) fn write_json(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    let draft = dir.join(format!(".{name}"));
     let _ = fs::remove_file(&draft);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
     file.write_all(&serde_json::to_vec(value)?)?;
-    fs::rename(&draft, folder.join(name))
+    fs::rename(&draft, dir.join(name))
 }
 
 /// `None` if there is no such file.
-pub(crate) fn read_json<T: DeserializeOwned>(folder: &Path, name: &str) -> io::Result<Option<T>> {
-    match fs::read(folder.join(name)) {
+pub(crate) fn read_json<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
+    match fs::read(dir.join(name)) {
         Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             Ok(None)
@@ -70,9 +70,9 @@ pub(crate) fn read_json<T: DeserializeOwned>(folder: &Path, name: &str) -> io::R
 /// Locks the directory until the file and all its duplicates are closed. `None` if it is already locked.
 ///
 /// A monitor inherits the file as its standard input, so there is no moment in between without an owner.
-pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
+pub(crate) fn lock(dir: &Path) -> io::Result<Option<File>> {
     let file =
-        OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(folder.join(LOCK))?;
+        OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(dir.join(LOCK))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(file)),
         Err(Errno::WOULDBLOCK) => Ok(None),
@@ -81,8 +81,8 @@ pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
 }
 
 /// Records that this process has inherited the directory's lock.
-pub(crate) fn take_over(folder: &Path) -> io::Result<()> {
-    fs::write(folder.join(LOCK), std::process::id().to_string())
+pub(crate) fn take_over(dir: &Path) -> io::Result<()> {
+    fs::write(dir.join(LOCK), std::process::id().to_string())
 }
 
 /// Releases the directory's lock while this process keeps running.
@@ -91,45 +91,45 @@ pub(crate) fn release() {
 }
 
 /// Whether a process holds the directory's lock.
-pub(crate) fn is_owned(folder: &Path) -> bool {
-    let Ok(file) = File::open(folder.join(LOCK)) else { return false };
+pub(crate) fn is_owned(dir: &Path) -> bool {
+    let Ok(file) = File::open(dir.join(LOCK)) else { return false };
     flock(&file, FlockOperation::NonBlockingLockShared).is_err()
 }
 
 /// Waits until no process holds the directory's lock, or until `is_enough`.
-pub(crate) fn is_released_within(folder: &Path, timeout: Duration, is_enough: impl Fn() -> bool) -> bool {
+pub(crate) fn is_released_within(dir: &Path, timeout: Duration, is_enough: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
-    let mut pause = Duration::from_millis(1);
-    while is_owned(folder) {
+    let mut backoff = Duration::from_millis(1);
+    while is_owned(dir) {
         if is_enough() {
             break;
         }
         if Instant::now() > deadline {
             return false;
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(20));
+        std::thread::sleep(backoff);
+        backoff = (backoff * 2).min(Duration::from_millis(20));
     }
     true
 }
 
 /// Kills the process that holds the directory's lock, if there is one.
-pub(crate) fn kill_owner(folder: &Path) {
-    let pid = fs::read_to_string(folder.join(LOCK)).ok().and_then(|pid| pid.parse().ok());
-    if let Some(pid) = pid.and_then(Pid::from_raw).filter(|_| is_owned(folder)) {
+pub(crate) fn kill_owner(dir: &Path) {
+    let pid = fs::read_to_string(dir.join(LOCK)).ok().and_then(|pid| pid.parse().ok());
+    if let Some(pid) = pid.and_then(Pid::from_raw).filter(|_| is_owned(dir)) {
         let _ = kill_process(pid, Signal::KILL);
     }
 }
 
 /// The names of the subdirectories.
-pub(crate) fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+pub(crate) fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 /// Removes a directory that may be gone already, however deeply a container nested directories in it.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
-    match naru_files::guest_files::remove(folder) {
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    match naru_files::guest_files::remove(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -142,21 +142,21 @@ pub(crate) fn is_name(name: &str) -> bool {
 }
 
 /// Connects to a socket in the directory, even if its path is too long for a socket address.
-pub(crate) fn connect(folder: &Path, name: &str) -> io::Result<UnixStream> {
-    let folder = open_folder(folder)?;
-    UnixStream::connect(short_path(&folder, name))
+pub(crate) fn connect(dir: &Path, name: &str) -> io::Result<UnixStream> {
+    let dir = open_dir(dir)?;
+    UnixStream::connect(short_path(&dir, name))
 }
 
 /// Creates a listening socket in the directory.
-pub(crate) fn listen(folder: &Path, name: &str) -> io::Result<UnixListener> {
-    let folder = open_folder(folder)?;
-    UnixListener::bind(short_path(&folder, name))
+pub(crate) fn listen(dir: &Path, name: &str) -> io::Result<UnixListener> {
+    let dir = open_dir(dir)?;
+    UnixListener::bind(short_path(&dir, name))
 }
 
-fn open_folder(path: &Path) -> io::Result<OwnedFd> {
+fn open_dir(path: &Path) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-fn short_path(folder: &OwnedFd, name: &str) -> PathBuf {
-    format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()).into()
+fn short_path(dir: &OwnedFd, name: &str) -> PathBuf {
+    format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()).into()
 }

@@ -17,7 +17,7 @@ const CONTAINER: &str = ".container.note";
 
 /// The state record of a sandbox. While the sandbox is being created or removed, only `cgroup` is set.
 #[derive(Clone, PartialEq, Message)]
-pub struct SandboxNote {
+pub struct SandboxRecord {
     #[prost(message, optional, tag = "1")]
     pub config: Option<PodSandboxConfig>,
     #[prost(string, tag = "2")]
@@ -33,23 +33,23 @@ pub struct SandboxNote {
 }
 
 /// The state records of one sandbox and its containers.
-pub struct Notes {
-    folder: PathBuf,
+pub struct StateRecords {
+    dir: PathBuf,
     /// Whether changes are still recorded. Locked while a record is written, so that the last one is the newest.
     is_open: Mutex<bool>,
 }
 
-impl Notes {
-    pub fn new(folder: PathBuf) -> Self {
-        Self { folder, is_open: Mutex::new(true) }
+impl StateRecords {
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, is_open: Mutex::new(true) }
     }
 
     /// The state records of an earlier process: the sandbox and its containers, oldest first. `None` if they cannot be
     /// read.
-    pub fn read(folder: &Path) -> Option<(SandboxNote, Vec<ContainerStatus>)> {
-        let sandbox = SandboxNote::decode(&*fs::read(folder.join(SANDBOX)).ok()?).ok()?;
+    pub fn read(dir: &Path) -> Option<(SandboxRecord, Vec<ContainerStatus>)> {
+        let sandbox = SandboxRecord::decode(&*fs::read(dir.join(SANDBOX)).ok()?).ok()?;
         let is_container = |path: &PathBuf| path.to_string_lossy().ends_with(CONTAINER);
-        let files = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path()).filter(is_container);
+        let files = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path()).filter(is_container);
         let mut containers: Vec<_> =
             files.filter_map(|path| ContainerStatus::decode(&*fs::read(path).ok()?).ok()).collect();
         containers.sort_by_key(|container| container.created_at);
@@ -59,28 +59,30 @@ impl Notes {
     /// Records that the next process is to remove the sandbox.
     pub fn unfinished(&self, cgroup: Option<&Path>) {
         let cgroup = cgroup.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
-        self.sandbox(&SandboxNote { cgroup, ..SandboxNote::default() });
+        self.sandbox(&SandboxRecord { cgroup, ..SandboxRecord::default() });
     }
 
-    pub fn sandbox(&self, note: &SandboxNote) {
-        self.change(|| write(&self.folder, SANDBOX, note));
+    pub fn sandbox(&self, record: &SandboxRecord) {
+        self.change(|| write(&self.dir, SANDBOX, record));
     }
 
     pub fn new_container(&self, status: &ContainerStatus) {
-        self.change(|| write(&self.folder, &container_file(&status.id), status));
+        self.change(|| write(&self.dir, &container_file(&status.id), status));
     }
 
     /// Replaces the state record of a container, unless it was removed meanwhile.
     pub fn container(&self, id: &str, status: impl FnOnce() -> ContainerStatus) {
         let file = container_file(id);
-        self.change(|| {
-            if self.folder.join(&file).exists() { write(&self.folder, &file, &status()) } else { Ok(()) }
-        });
+        self.change(
+            || {
+                if self.dir.join(&file).exists() { write(&self.dir, &file, &status()) } else { Ok(()) }
+            },
+        );
     }
 
     pub fn forget_container(&self, id: &str) {
         let _is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
-        let _ = fs::remove_file(self.folder.join(container_file(id))); // The container may never have had a record.
+        let _ = fs::remove_file(self.dir.join(container_file(id))); // The container may never have had a record.
     }
 
     /// Stops recording changes.
@@ -91,8 +93,8 @@ impl Notes {
     fn change(&self, write: impl FnOnce() -> io::Result<()>) {
         let is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_open && let Err(error) = write() {
-            let folder = self.folder.display();
-            tracing::warn!(%folder, %error, "a Linux container will not survive the end of this runtime");
+            let dir = self.dir.display();
+            tracing::warn!(%dir, %error, "a Linux container will not survive the exit of this runtime");
         }
     }
 }
@@ -102,8 +104,8 @@ fn container_file(id: &str) -> String {
 }
 
 /// Replaces the file atomically.
-fn write(folder: &Path, name: &str, note: &impl Message) -> io::Result<()> {
-    let draft = folder.join("draft");
-    fs::write(&draft, note.encode_to_vec())?;
-    fs::rename(draft, folder.join(name))
+fn write(dir: &Path, name: &str, record: &impl Message) -> io::Result<()> {
+    let draft = dir.join("draft");
+    fs::write(&draft, record.encode_to_vec())?;
+    fs::rename(draft, dir.join(name))
 }

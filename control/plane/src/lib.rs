@@ -34,7 +34,7 @@ pub use naru_apiserver::{
 };
 use naru_apiserver::{
     api::{
-        State,
+        ServerState,
         aggregation::{Aggregator, Follower, Metrics, RemoteNamespaces},
     },
     fairness::Fairness,
@@ -260,7 +260,7 @@ impl ControlPlane {
         serving.refresh();
         let aggregator = Arc::new(Aggregator::new(pki.proxy_client.clone()));
         let fairness = Arc::new(Fairness::new(settings.max_requests_inflight, &client.store().snapshot()));
-        let state = State::new(
+        let state = ServerState::new(
             registry.clone(),
             authenticator,
             fairness.clone(),

@@ -24,7 +24,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use naru_access::log_limit::LogLimiter;
-use naru_apiserver::api::{self, Caller, State};
+use naru_apiserver::api::{self, Caller, ServerState};
 use naru_connections::{BodyWith, Connection, Connections};
 
 use naru_store::Store;
@@ -65,7 +65,7 @@ pub(super) struct Server {
     store: Store,
     /// `None` while the API is not ready. Clients wait until then. Other members do not, since the API may need them to
     /// become ready.
-    state: watch::Sender<Option<Arc<State>>>,
+    state: watch::Sender<Option<Arc<ServerState>>>,
     connections: Connections,
     error_counts: Arc<ClientErrorCounts>,
     tasks: TaskTracker,
@@ -90,7 +90,7 @@ impl Server {
     }
 
     /// Starts serving clients.
-    pub(super) fn open(&self, state: Arc<State>) {
+    pub(super) fn open(&self, state: Arc<ServerState>) {
         self.state.send_replace(Some(state));
     }
 
@@ -172,7 +172,7 @@ async fn serve_one(
     stream: TlsStream<TcpStream>,
     caller: Caller,
     connection: Arc<Connection>,
-    state: Arc<State>,
+    state: Arc<ServerState>,
     error_counts: &ClientErrorCounts,
     shutdown: CancellationToken,
 ) {

@@ -8,17 +8,18 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use naru_apimachinery::Served;
-use naru_model::{ApiError, Object};
-use naru_store::{Draft, Entry, Key, Revision};
-use serde_json::json;
+use naru_model::ApiError;
+use naru_store::{Entry, Key};
 
 use super::{
     body::Body,
-    encoding::Encoding,
-    form::{self, Form},
-    handler::{Exchange, State, json_response},
-    list, resource_metrics, resources, reviews,
+    exchange::Exchange,
+    form, resource_metrics,
+    responses::{created, json_response},
+    reviews,
     select::Filter,
+    state::ServerState,
+    unstored::{listed, unstored},
 };
 use crate::registry::ApiCall;
 
@@ -49,7 +50,7 @@ async fn bind(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Bod
         return Err(ApiError::BadRequest("name is required".into()));
     }
     registry.bind(&ApiCall { served: &pods, name: &name, ..*call }, binding).await?;
-    Ok(resources::created())
+    Ok(created())
 }
 
 async fn components(
@@ -58,7 +59,7 @@ async fn components(
     call: &ApiCall<'_>,
     verb: &str,
 ) -> Result<Response<Body>, ApiError> {
-    let (form, encoding) = resources::negotiate(&exchange, served)?;
+    let (form, encoding) = exchange.negotiate(served)?;
     form.check(verb != "get", || form::go_type(served, verb != "get"))?;
     let entries = entries(exchange.state).await?;
     if verb == "get" {
@@ -71,33 +72,8 @@ async fn components(
     listed(served, (form, encoding), chosen).await
 }
 
-/// The response to a list of computed objects.
-pub(super) async fn listed(
-    served: &Served,
-    (form, encoding): (Form, Encoding),
-    entries: Vec<Arc<Entry>>,
-) -> Result<Response<Body>, ApiError> {
-    let body = list::handle(served, (form, encoding), entries, json!({})).await?;
-    Ok(resources::list_response(encoding, body))
-}
-
-/// The entry that `object` would have if it were stored under `key`, without a revision.
-pub(super) fn unstored<T: Object>(key: Key, object: &T) -> Result<Arc<Entry>, ApiError> {
-    unstored_draft(key, Draft::new(object))
-}
-
-/// Like [`unstored`], for an object that is already serialized.
-pub(super) fn unstored_draft(
-    key: Key,
-    draft: Result<Draft, serde_json::Error>,
-) -> Result<Arc<Entry>, ApiError> {
-    let mut draft = draft.map_err(|error| ApiError::Internal(error.to_string()))?;
-    draft.revision_at = 0;
-    Ok(Arc::new(Entry::new(key, Revision(0), &draft)))
-}
-
 /// The ComponentStatuses: the store and the tasks of this process, under Kubernetes' names for them.
-async fn entries(state: &State) -> Result<Vec<Arc<Entry>>, ApiError> {
+async fn entries(state: &ServerState) -> Result<Vec<Arc<Entry>>, ApiError> {
     let stopping = state.shutdown.is_cancelled().then(|| "the server is shutting down".to_owned());
     let store = state.registry.store().read_index().await.err().map(|error| error.to_string());
     let parts = [("controller-manager", stopping.clone()), ("scheduler", stopping), ("etcd-0", store)];

@@ -9,7 +9,7 @@ use naru_model::ResourceInfo;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{aggregation::aggregated_resources, traffic_metrics};
+use super::traffic_metrics;
 
 /// The version of `apidiscovery.k8s.io` that `accept` prefers; `None` if it does not request aggregated discovery.
 pub fn aggregated_version(accept: &str) -> Option<&'static str> {
@@ -305,6 +305,64 @@ fn of_version<'a>(kinds: &'a Kinds, group: &str, version: &str) -> Vec<&'a Serve
     let mut served: Vec<&Served> = kinds.all().iter().map(AsRef::as_ref).filter(is_of).collect();
     served.sort_by_key(|served| served.info.plural);
     served
+}
+
+/// The resources of an `APIResourceList` in the aggregated form.
+pub fn aggregated_resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
+    let listed = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let whole = listed.iter().filter(|resource| !name(resource).contains('/'));
+    let mut whole: Vec<Value> = whole.cloned().collect();
+    // Metrics are subresources of resources that the list lacks. As in Kubernetes, these get neither a kind nor verbs.
+    for subresource in listed {
+        if let Some((parent, _)) = name(subresource).split_once('/')
+            && !whole.iter().any(|resource| resource["name"] == parent)
+        {
+            let namespaced = &subresource["namespaced"];
+            whole.push(json!({ "name": parent, "namespaced": namespaced, "singularName": "", "verbs": [] }));
+        }
+    }
+    let mut resources: Vec<Value> = Vec::new();
+    for resource in &whole {
+        let mut item = json!({
+            "resource": resource["name"],
+            "responseKind": kind(group, version, resource),
+            "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
+            "singularResource": resource["singularName"],
+            "verbs": resource["verbs"],
+        });
+        for list in ["shortNames", "categories"] {
+            if resource[list].is_array() {
+                item[list] = resource[list].clone();
+            }
+        }
+        let prefix = format!("{}/", name(resource));
+        let subresources: Vec<Value> = listed
+            .iter()
+            .filter_map(|sub| Some((sub, name(sub).strip_prefix(&prefix)?)))
+            .map(|(sub, name)| {
+                json!({ "subresource": name, "responseKind": kind(group, version, sub), "verbs": sub["verbs"] })
+            })
+            .collect();
+        if !subresources.is_empty() {
+            item["subresources"] = subresources.into();
+        }
+        resources.push(item);
+    }
+    resources
+}
+
+fn name(resource: &Value) -> &str {
+    resource["name"].as_str().unwrap_or_default()
+}
+
+fn kind(group: &str, version: &str, resource: &Value) -> Value {
+    if resource["kind"].is_null() {
+        return json!({ "group": "", "version": "", "kind": "" });
+    }
+    let own = |field: &str, default: &str| {
+        resource[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_owned()
+    };
+    json!({ "group": own("group", group), "version": own("version", version), "kind": resource["kind"] })
 }
 
 #[cfg(test)]

@@ -1,135 +1,28 @@
 //! Discovery and OpenAPI documents over HTTP. Each is made when it is first requested, and then cached.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use k8s_openapi::jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimePrinter};
+use naru_apimachinery::Kinds;
+use naru_model::ApiError;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::{
-    aggregation::{self, Aggregator},
+    aggregated,
+    aggregation::Aggregator,
     body::Body,
     discovery,
+    document_cache::{Document, v3_document},
     encoding::Encoding,
-    form::{self, Form},
-    handler::{Exchange, State, json_response},
+    exchange::Exchange,
+    form::Form,
     openapi,
+    responses::json_response,
+    state::ServerState,
+    zpages::PAGES,
 };
-use naru_apimachinery::{Kinds, Served};
-use naru_model::ApiError;
-
-/// The pages about the server itself.
-pub const PAGES: &[&str] =
-    &["/flagz", "/healthz", "/livez", "/metrics", "/metrics/slis", "/readyz", "/statusz", "/version"];
-
-/// The cached documents.
-#[derive(Default)]
-pub struct Documents {
-    /// Locked for one map operation.
-    cached: Mutex<CachedDocuments>,
-}
-
-/// The documents for one set of served resources.
-#[derive(Default)]
-struct CachedDocuments {
-    of: Weak<Kinds>,
-    /// By path and format.
-    documents: HashMap<String, Document>,
-    /// Hashes of OpenAPI v3 documents by path. The index contains all of them, but few of the documents are
-    /// ever requested.
-    tags: HashMap<String, String>,
-}
-
-impl CachedDocuments {
-    /// An empty cache for `kinds`. Keeps the hashes of documents without custom resources, as these cannot
-    /// have changed.
-    fn of(kinds: &Arc<Kinds>, mut tags: HashMap<String, String>) -> Self {
-        let (custom, built_in): (Vec<_>, Vec<_>) = kinds.all().iter().partition(|of| of.kind.is_custom());
-        let paths = |of: Vec<&Arc<Served>>| -> HashSet<String> {
-            of.into_iter().map(|served| openapi::group_version_path(served)).collect()
-        };
-        let (custom, built_in) = (paths(custom), paths(built_in));
-        tags.retain(|path, _| built_in.contains(path) && !custom.contains(path));
-        Self { of: Arc::downgrade(kinds), documents: HashMap::new(), tags }
-    }
-}
-
-/// A document and its hash, which clients know as its ETag.
-#[derive(Clone)]
-pub struct Document {
-    bytes: Bytes,
-    pub etag: String,
-}
-
-impl Document {
-    pub fn new(value: &Value) -> Self {
-        Self::of_bytes(form::to_bytes(value))
-    }
-
-    fn of_bytes(bytes: Bytes) -> Self {
-        let etag = hex::encode_upper(Sha256::digest(&bytes));
-        Self { bytes, etag }
-    }
-}
-
-impl Documents {
-    /// The cached document `name`; calls `make` if there is none yet.
-    fn get(
-        &self,
-        kinds: &Arc<Kinds>,
-        name: String,
-        make: impl FnOnce() -> Result<Value, ApiError>,
-    ) -> Result<Document, ApiError> {
-        self.get_or(kinds, name, || Ok(Document::new(&make()?)))
-    }
-
-    fn get_or(
-        &self,
-        kinds: &Arc<Kinds>,
-        name: String,
-        make: impl FnOnce() -> Result<Document, ApiError>,
-    ) -> Result<Document, ApiError> {
-        let known = self.cached(kinds).documents.get(&name).cloned();
-        if let Some(document) = known {
-            return Ok(document);
-        }
-        // Made without the lock. Two requests may do the same work at the same time, which does no harm.
-        let document = make()?;
-        self.cached(kinds).documents.insert(name, document.clone());
-        Ok(document)
-    }
-
-    /// The hash of the OpenAPI v3 document for `path`, such as `apis/apps/v1`.
-    fn v3_tag(&self, kinds: &Arc<Kinds>, path: &str) -> Result<String, ApiError> {
-        let known = self.cached(kinds).tags.get(path).cloned();
-        if let Some(tag) = known {
-            return Ok(tag);
-        }
-        let tag = Document::new(&v3_document(kinds, path)?).etag;
-        self.cached(kinds).tags.insert(path.to_owned(), tag.clone());
-        Ok(tag)
-    }
-
-    /// Drops the documents whose names begin with `prefix`.
-    fn forget(&self, kinds: &Arc<Kinds>, prefix: &str) {
-        self.cached(kinds).documents.retain(|name, _| !name.starts_with(prefix));
-    }
-
-    /// The cache for `kinds`. A cache for other kinds is replaced.
-    fn cached(&self, kinds: &Arc<Kinds>) -> MutexGuard<'_, CachedDocuments> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if cached.of.as_ptr() != Arc::as_ptr(kinds) {
-            let tags = std::mem::take(&mut cached.tags);
-            *cached = CachedDocuments::of(kinds, tags);
-        }
-        cached
-    }
-}
 
 /// Handles `/`, `/index.html`, `/api…`, `/apis…` and `/openapi…`.
 pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
@@ -139,7 +32,7 @@ pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
         && let Some(remote) = exchange.state.aggregator.find(group, version)
         && remote.openapi_hash.is_some()
     {
-        return aggregation::pass_on(exchange, &remote).await;
+        return aggregated::pass_on(exchange, &remote).await;
     }
     let path = if path.len() > 1 { path.trim_end_matches('/') } else { path }.to_owned();
     let (state, accept) = (exchange.state.clone(), exchange.accept().to_owned());
@@ -259,7 +152,7 @@ const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2@v1.0+pro
 const V2_PROTOBUF_RESPONSE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 fn discovery_document(
-    state: &State,
+    state: &ServerState,
     path: &str,
     accept: &str,
     host: &str,
@@ -307,7 +200,7 @@ fn paths(kinds: &Kinds) -> Vec<String> {
     paths
 }
 
-fn openapi_document(state: &State, path: &str, accept: &str) -> Result<(Document, String), ApiError> {
+fn openapi_document(state: &ServerState, path: &str, accept: &str) -> Result<(Document, String), ApiError> {
     let kinds = &*state.registry.kinds();
     let documents = &state.documents;
     match path {
@@ -334,18 +227,8 @@ fn openapi_document(state: &State, path: &str, accept: &str) -> Result<(Document
     }
 }
 
-/// The v3 document of a group version, or of a path above it.
-fn v3_document(kinds: &Kinds, path: &str) -> Result<Value, ApiError> {
-    let served = kinds.all().iter().filter(|served| openapi::group_version_path(served) == path);
-    let served: Vec<Arc<Served>> = served.cloned().collect();
-    match served.as_slice() {
-        [] => openapi::v3_root_document(kinds.all(), path).ok_or(ApiError::NoSuchPath),
-        served => Ok(openapi::v3_document(served)),
-    }
-}
-
 /// The v2 document in one format, with the parts of other servers. The newest of each format is cached.
-fn v2_document(state: &State, kinds: &Arc<Kinds>, is_protobuf: bool) -> Result<Document, ApiError> {
+fn v2_document(state: &ServerState, kinds: &Arc<Kinds>, is_protobuf: bool) -> Result<Document, ApiError> {
     let form = if is_protobuf { V2_PROTOBUF } else { "/openapi/v2" };
     let parts = state.aggregator.parts();
     let name = parts.tag().map_or_else(|| form.to_owned(), |tag| format!("{form} {tag}"));

@@ -2,11 +2,10 @@
 
 use http::Response;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use naru_model::ApiError;
 use serde::{Deserialize, Serialize};
 
-use super::{body::Body, handler::Exchange, options::DeleteOptions, resources};
-use naru_model::ApiError;
-
+use super::{body::Body, exchange::Exchange, options::DeleteOptions, responses::created};
 use crate::{admission::matching::Operation, registry::ApiCall};
 
 /// An `Eviction` of `policy/v1`.
@@ -38,5 +37,5 @@ pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
     let (options, dry_run) = eviction.delete_options.unwrap_or_default().check()?;
     let call = ApiCall { dry_run: dry_run || call.dry_run, ..*call };
     registry.evict(&call, &options).await?;
-    Ok(resources::created())
+    Ok(created())
 }

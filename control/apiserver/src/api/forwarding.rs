@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use naru_model::ApiError;
 use tokio_util::sync::CancellationToken;
 
-use super::{body::Body, handler::Exchange, websocket};
+use super::{body::Body, exchange::Exchange};
 use crate::upstream::Upstream;
 
 /// Size of the buffer for each direction of a tunnel, in bytes.
@@ -133,7 +133,7 @@ pub fn passed_on(headers: &HeaderMap) -> HeaderMap {
 /// headers.
 fn without_bearer(headers: &mut HeaderMap) {
     const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
-    let offered = websocket::offered_protocols(headers);
+    let offered = offered_protocols(headers);
     if !offered.iter().any(|protocol| protocol.starts_with(BEARER)) {
         return;
     }
@@ -170,6 +170,16 @@ pub async fn rejection(response: Response<Incoming>) -> ApiError {
         }
         _ => ApiError::Internal(text),
     }
+}
+
+/// The WebSocket protocols that the client offers.
+pub fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
+    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
+    offered
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .collect()
 }
 
 #[cfg(test)]

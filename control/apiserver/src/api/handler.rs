@@ -1,6 +1,6 @@
 //! Handles an HTTP request: authenticates it, finds its handler, and turns every outcome into a response.
 
-use std::{collections::BTreeMap, net::IpAddr, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
+use std::{net::IpAddr, panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -9,147 +9,30 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use naru_access::{
     audit::{self, Record, Target},
-    auth::{Attributes, Authenticator, ClientCertificate, User, pki::RenewedIdentity},
+    auth::{ClientCertificate, User},
     notes::Notes,
 };
-use naru_apimachinery::{decode::Text, protobuf};
-use naru_model::{ApiError, version::Build};
-use naru_tasks::Supervisor;
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
+use naru_model::ApiError;
+use serde_json::Value;
 
 use super::{
-    aggregation::{self, Aggregator},
-    body::{Body, BodyMemory, Payload},
-    deadline::{self, Deadline},
-    documents::{self, Documents},
+    aggregated,
+    body::{Body, Payload},
+    deadline::Deadline,
+    documents,
     encoding::{Encoding, compress},
+    exchange::Exchange,
     form, health, images, impersonation, members,
-    metrics::{self, Metrics, RequestKind},
+    metrics::{self, RequestKind},
     not_found, probes,
     query::Query,
     recording, resources,
+    responses::{failure, json_response, text_response},
     seats::RequestSeats,
-    slis::Indicators,
     snapshot,
-    storage_drivers::NodeStorageDrivers,
+    state::ServerState,
     traffic_metrics,
-    zpages::ProcessInfo,
 };
-use crate::node_client::NodeClient;
-use crate::{
-    backup::BackupSources, fairness::Fairness, images::ImageLibrary, pod_traffic::NodeTraffic,
-    registry::Registry, resource_metrics::ResourceMetrics,
-};
-
-/// Everything that the handlers of all requests share.
-pub struct State {
-    pub(super) registry: Registry,
-    pub(super) authenticator: Authenticator,
-    pub(super) images: Arc<ImageLibrary>,
-    /// The files that are saved with the objects.
-    pub(super) backup: BackupSources,
-    pub(super) nodes: NodeClient,
-    pub(super) resource_metrics: Arc<ResourceMetrics>,
-    pub(super) traffic: NodeTraffic,
-    pub(super) aggregator: Arc<Aggregator>,
-    pub(super) documents: Documents,
-    pub(super) metrics: Metrics,
-    pub(super) indicators: Indicators,
-    pub(super) fairness: Arc<Fairness>,
-    pub(super) body_memory: BodyMemory,
-    process: ProcessInfo,
-    build: Build,
-    /// Longest duration of a request.
-    request_timeout: Duration,
-    /// Cancelled when the server shuts down; ends watches and other long-running responses.
-    pub(super) shutdown: CancellationToken,
-    /// The supervised tasks of the process, for their health and metrics.
-    pub(super) supervisor: Supervisor,
-}
-
-impl State {
-    /// `fairness` gives requests their seats. `kubelet_client` is the client certificate for node agents. The shutdown
-    /// of `parts` ends long-running responses.
-    ///
-    /// # Errors
-    /// The certificate cannot be used for TLS.
-    pub fn new(
-        registry: Registry,
-        authenticator: Authenticator,
-        fairness: Arc<Fairness>,
-        images: Arc<ImageLibrary>,
-        aggregator: Arc<Aggregator>,
-        kubelet_client: &Arc<RenewedIdentity>,
-        supervisor: Supervisor,
-    ) -> Result<Self, String> {
-        let nodes = NodeClient::new(kubelet_client)?;
-        let resource_metrics = ResourceMetrics::new(registry.store().clone(), nodes.clone());
-        let shutdown = supervisor.shutdown().clone();
-        let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());
-        Ok(Self {
-            registry,
-            authenticator,
-            images,
-            backup: BackupSources::default(),
-            nodes,
-            resource_metrics: Arc::new(resource_metrics),
-            traffic,
-            aggregator,
-            documents: Documents::default(),
-            metrics: Metrics::default(),
-            indicators: Indicators::default(),
-            fairness,
-            body_memory: BodyMemory::default(),
-            process: ProcessInfo::new(BTreeMap::new()),
-            build: Build::default(),
-            request_timeout: deadline::DEFAULT,
-            shutdown,
-            supervisor,
-        })
-    }
-
-    /// Replaces the longest duration of a request.
-    #[must_use]
-    pub fn with_request_timeout(self, request_timeout: Duration) -> Self {
-        Self { request_timeout, ..self }
-    }
-
-    /// Sets the files that a snapshot of the cluster has.
-    #[must_use]
-    pub fn with_backup(self, backup: BackupSources) -> Self {
-        Self { backup, ..self }
-    }
-
-    /// Sets the process's flags and their values, for `/flagz`.
-    #[must_use]
-    pub fn with_flags(self, flags: BTreeMap<String, String>) -> Self {
-        Self { process: ProcessInfo::new(flags), ..self }
-    }
-
-    /// Sets the version and origin of the binary, for `/version`.
-    #[must_use]
-    pub fn with_build(self, build: Build) -> Self {
-        Self { build, ..self }
-    }
-
-    /// The storage drivers of all nodes, for controllers.
-    pub fn storage_drivers(&self) -> NodeStorageDrivers {
-        let (nodes, store) = (self.nodes.clone(), self.registry.store().clone());
-        NodeStorageDrivers { nodes, store, shutdown: self.shutdown.clone() }
-    }
-
-    /// Requests to pods and Services, as nodes have counted them.
-    pub fn traffic(&self) -> &NodeTraffic {
-        &self.traffic
-    }
-
-    /// CPU and memory use of nodes and pods. It needs to be run to have any figures.
-    pub fn resource_metrics(&self) -> &Arc<ResourceMetrics> {
-        &self.resource_metrics
-    }
-}
 
 /// The client at the other end of a connection.
 #[derive(Debug, Default)]
@@ -158,72 +41,12 @@ pub struct Caller {
     pub address: Option<IpAddr>,
 }
 
-/// One request, with its body still unread.
-pub struct Exchange<'a> {
-    pub state: &'a Arc<State>,
-    pub user: Arc<User>,
-    pub parts: &'a Parts,
-    pub query: Query<'a>,
-    pub body: Payload,
-    /// The request's labels in the metrics.
-    pub label: &'a mut RequestKind,
-    /// The encoding that the client wants.
-    pub encoding: &'a mut Encoding,
-    /// The seats that the request holds.
-    pub seats: &'a mut RequestSeats,
-    /// The request's audit record; `None` if it is not recorded.
-    pub record: Option<&'a Record>,
-    /// Warnings and annotations that the request has produced.
-    pub notes: &'a Notes,
-}
-
-/// The encodings of request bodies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ContentType {
-    Json,
-    Yaml,
-    Protobuf,
-}
-
-impl ContentType {
-    pub fn parse(text: &str) -> Result<Self, ApiError> {
-        match text {
-            "" | "application/json" => Ok(Self::Json),
-            "application/yaml" | "text/yaml" => Ok(Self::Yaml),
-            "application/vnd.kubernetes.protobuf" => Ok(Self::Protobuf),
-            _ => Err(Self::unsupported(", application/vnd.kubernetes.protobuf")),
-        }
-    }
-
-    /// The error for an unsupported encoding. `more` lists the encodings that are accepted beside JSON and YAML.
-    fn unsupported(more: &str) -> ApiError {
-        ApiError::UnsupportedMediaType(format!(
-            "the body of the request was in an unknown format - accepted media types include: application/json, \
-             application/yaml{more}"
-        ))
-    }
-
-    /// Converts `body` to JSON; an empty one stays empty.
-    pub fn to_json(self, body: Bytes) -> Result<Text, ApiError> {
-        if body.is_empty() {
-            return Ok(Text::of_json(body));
-        }
-        match self {
-            Self::Json => Ok(Text::of_json(body)),
-            Self::Yaml => Text::of_yaml(&body).map_err(|error| {
-                ApiError::BadRequest(format!("error converting YAML to JSON: yaml: {error}"))
-            }),
-            Self::Protobuf => {
-                let value =
-                    protobuf::to_json(&body).map_err(|error| ApiError::BadRequest(error.to_string()))?;
-                Ok(Text::of_json(form::to_bytes(&value)))
-            }
-        }
-    }
-}
-
 /// Handles one request of `caller`, also if its handler fails or panics.
-pub async fn handle(state: Arc<State>, caller: Arc<Caller>, request: Request<Incoming>) -> Response<Body> {
+pub async fn handle(
+    state: Arc<ServerState>,
+    caller: Arc<Caller>,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let began = state.metrics.begin();
     let (parts, body) = request.into_parts();
     let body = Payload::Unread(body.into());
@@ -321,7 +144,7 @@ fn identify_response(parts: &Parts, response: &mut Response<Body>) {
 
 /// Authenticates the request, and applies impersonation.
 async fn identify(
-    state: &State,
+    state: &ServerState,
     certificate: &ClientCertificate,
     parts: &Parts,
     record: Option<&Record>,
@@ -372,12 +195,12 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
         ("apis", Some(group), Some(rest)) => {
             let version = rest.split('/').next().unwrap_or_default();
             if let Some(remote) = exchange.state.aggregator.find(group, version) {
-                return aggregation::handle(exchange, &remote).boxed().await;
+                return aggregated::handle(exchange, &remote).boxed().await;
             }
             if matches!(group, traffic_metrics::CUSTOM | traffic_metrics::EXTERNAL)
                 && !exchange.state.aggregator.has_group(group)
             {
-                return traffic_metrics::handle(exchange).boxed().await;
+                return aggregated::handle_traffic_metrics(exchange).boxed().await;
             }
             if rest.contains('/') {
                 return resources::handle(exchange).await;
@@ -442,149 +265,6 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
         ("naru", Some("v1"), Some(_)) => images::handle(exchange).boxed().await,
         _ => Err(ApiError::NoSuchPath),
     }
-}
-
-impl<'a> Exchange<'a> {
-    pub fn header(&self, name: header::HeaderName) -> &str {
-        self.parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
-    }
-    pub fn accept(&self) -> &str {
-        self.header(header::ACCEPT)
-    }
-    pub fn content_type(&self) -> &str {
-        self.header(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim()
-    }
-
-    /// Reads the body as the JSON of an object. `has_message` tells whether protobuf is accepted. The audit
-    /// log gets the decoded object, not this body.
-    pub async fn read_object(self, has_message: bool) -> Result<Text, ApiError> {
-        let content_type = ContentType::parse(self.content_type())?;
-        if content_type == ContentType::Protobuf && !has_message {
-            return Err(ContentType::unsupported(""));
-        }
-        content_type.to_json(self.body.read().await?)
-    }
-
-    /// Reads the body as a message of `kind`, which is not a stored object. The audit log gets the decoded
-    /// message, completed by `default`.
-    pub async fn read_message<T: Serialize + DeserializeOwned>(
-        self,
-        kind: &str,
-        default: impl FnOnce(&mut T),
-    ) -> Result<T, ApiError> {
-        let record = self.record;
-        let text = self.read_object(true).await?;
-        let mut message = resources::decode_as(kind, &text.json)?;
-        default(&mut message);
-        if let Some(record) = record {
-            record.request_body(|| form::to_bytes(&message));
-        }
-        Ok(message)
-    }
-
-    /// The server's address as the client knows it, such as `127.0.0.1:6443`.
-    pub fn host(&self) -> &str {
-        match self.parts.uri.authority() {
-            Some(authority) => authority.as_str(),
-            None => self.header(header::HOST),
-        }
-    }
-
-    pub fn get_only(&self) -> Result<(), ApiError> {
-        if self.parts.method == Method::GET { Ok(()) } else { Err(ApiError::MethodNotAllowed) }
-    }
-
-    /// Takes a seat and authorizes the request, for a non-resource URL.
-    pub async fn enter_path(&mut self) -> Result<(), ApiError> {
-        let (attributes, user) = (self.path_attributes(), self.user.clone());
-        self.seats.take(self.state, &user, &attributes, (1, self.parts.uri.path())).await?;
-        self.authorize_path().await
-    }
-
-    /// Takes `width` seats and authorizes a request of `user`. If the body is still arriving, the order is reversed:
-    /// the request is authorized, reads its body, and only then takes seats, so that slow uploads hold none.
-    pub async fn enter(
-        &mut self,
-        user: &User,
-        attributes: &Attributes<'_>,
-        width: u32,
-    ) -> Result<(), ApiError> {
-        let seats = (width, self.parts.uri.path());
-        if self.body.is_complete() {
-            self.seats.take(self.state, user, attributes, seats).await?;
-            return self.authorize(user, attributes).await;
-        }
-        self.seats.classify(self.state, user, attributes);
-        self.authorize(user, attributes).await?;
-        self.body.gather(&self.state.body_memory).await?;
-        self.seats.take(self.state, user, attributes, seats).await
-    }
-
-    /// Authorizes the request, for a non-resource URL.
-    pub async fn authorize_path(&self) -> Result<(), ApiError> {
-        self.authorize(&self.user, &self.path_attributes()).await
-    }
-
-    fn path_attributes(&self) -> Attributes<'a> {
-        let verb = match self.parts.method {
-            Method::GET => "get",
-            Method::HEAD => "head",
-            Method::POST => "post",
-            Method::PUT => "put",
-            Method::PATCH => "patch",
-            Method::DELETE => "delete",
-            _ => "other",
-        };
-        Attributes { verb, path: self.parts.uri.path(), ..Attributes::default() }
-    }
-}
-
-pub fn json_response(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
-    response
-}
-
-pub fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
-    let mut response = json_response(status, Bytes::from(text));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-/// The response for an error: its `Status`.
-pub fn failure(error: &ApiError) -> Response<Body> {
-    if let ApiError::Internal(why) = error {
-        tracing::error!(%why, "a request failed");
-    }
-    let status = error.to_status();
-    let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = json_response(code, form::to_bytes(&status));
-    let retry_after = status.details.and_then(|details| details.retry_after_seconds);
-    if let Some(seconds) = retry_after {
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds.max(1)));
-    }
-    response
-}
-
-/// A `Status` for a success without an object to return.
-pub fn success(details: Value) -> Bytes {
-    form::to_bytes(&json!({
-        "kind": "Status",
-        "apiVersion": "v1",
-        "metadata": {},
-        "status": "Success",
-        "details": details,
-    }))
-}
-
-/// A response with a body that is already encoded.
-pub fn encoded_response(content_type: HeaderValue, body: Body) -> Response<Body> {
-    let mut response = json_response(StatusCode::OK, body);
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    response
 }
 
 /// Adds a header `Warning: 299 - "text"` for each warning.

@@ -8,21 +8,20 @@
 
 use std::time::Duration;
 
+use futures::StreamExt;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
+use naru_model::ApiError;
+use naru_store::Revision;
 use serde_json::json;
 use tokio_util::io::ReaderStream;
 
-use futures::StreamExt;
-
 use super::{
     body::{self, Body},
+    exchange::Exchange,
     form,
-    handler::{Exchange, json_response, success},
+    responses::{json_response, success},
 };
-use naru_model::ApiError;
-use naru_store::Revision;
-
 use crate::images::LibraryError;
 
 const PIECE_BYTES: usize = 256 << 10;

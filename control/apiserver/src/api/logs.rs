@@ -6,19 +6,18 @@ use futures::StreamExt;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyDataStream;
 use k8s_openapi::api::core::v1::Pod;
+use naru_model::ApiError;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{
     body::Body,
+    exchange::Exchange,
     forwarding,
-    handler::{Exchange, json_response},
     query::Query,
+    responses::json_response,
     websocket::{self, Content},
 };
-use crate::node_client::container;
-use naru_model::ApiError;
-
-use crate::registry::ApiCall;
+use crate::{node_client::container, registry::ApiCall};
 
 /// Handles `GET …/pods/NAME/log`.
 pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {

@@ -10,7 +10,7 @@ use naru_model::{
     validation::{FieldErrors, Path},
 };
 
-use super::{form, handler::Exchange};
+use super::{exchange::Exchange, form};
 use crate::registry::{ApiCall, Configuration};
 
 /// The content type of server-side apply.

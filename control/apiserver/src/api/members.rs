@@ -17,8 +17,9 @@ use serde_json::json;
 
 use super::{
     body::Body,
+    exchange::Exchange,
     form,
-    handler::{Exchange, json_response, success},
+    responses::{json_response, success},
 };
 
 const MAX_NAME: usize = 253;

@@ -4,6 +4,7 @@
 //! response, and errors under the API's paths are a `Status`. Not here: connections and TLS (`plane`), authorization
 //! (`auth`), the rules for objects (`registry`).
 
+mod aggregated; // Requests for groups that other API servers serve.
 pub mod aggregation; // Groups that other API servers serve.
 mod body;
 mod body_piece;
@@ -11,9 +12,11 @@ mod computed;
 mod connections;
 mod deadline; // Time limits of requests.
 mod discovery;
+mod document_cache;
 mod documents; // Discovery and OpenAPI over HTTP.
 mod encoding; // JSON, YAML, protobuf; gzip.
 mod evictions;
+mod exchange; // One request.
 mod extra_thread; // For requests with long bodies.
 mod form; // Complete objects, tables, or metadata only.
 mod forwarding; // Forwards requests to other servers.
@@ -36,22 +39,26 @@ mod recording; // Fills the audit log.
 mod resource_metrics; // The group `metrics.k8s.io`.
 mod resource_path; // Parses the paths of resources.
 mod resources;
+mod responses;
 mod reviews;
 mod seats; // Seats of priority and fairness.
 mod select;
 mod slis; // Metrics of health checks.
 mod snapshot;
+mod state;
 mod storage_drivers; // Controllers call drivers on nodes.
 mod streams; // exec, attach, portforward.
 #[cfg(test)]
 mod tests;
 mod tokens; // Tokens of service accounts.
 mod traffic_metrics; // Requests to pods as metrics for autoscalers.
+mod unstored; // Entries for computed objects.
 mod watch;
 mod websocket; // Watches and logs for browsers.
 mod yaml;
 mod zpages; // Pages about the server.
 
 pub use body::Body;
-pub use handler::{Caller, State, handle};
+pub use handler::{Caller, handle};
+pub use state::ServerState;
 pub use storage_drivers::NodeStorageDrivers;

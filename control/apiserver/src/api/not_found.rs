@@ -1,15 +1,16 @@
 //! Responses for unknown paths: a `Status` below the API's own groups, and a line of text elsewhere, as in Kubernetes.
 
 use http::{HeaderValue, Response, StatusCode, header};
+use naru_model::ApiError;
 
 use super::{
     body::Body,
-    handler::{State, failure, text_response},
+    responses::{failure, text_response},
+    state::ServerState,
 };
-use naru_model::ApiError;
 
 /// The 404 for `path`.
-pub fn handle(state: &State, path: &str) -> Response<Body> {
+pub fn handle(state: &ServerState, path: &str) -> Response<Body> {
     if is_of_the_api(state, path) {
         return failure(&ApiError::NoSuchPath);
     }
@@ -20,7 +21,7 @@ pub fn handle(state: &State, path: &str) -> Response<Body> {
 }
 
 /// Whether the path is below `/api`, `/version` or a built-in group.
-fn is_of_the_api(state: &State, path: &str) -> bool {
+fn is_of_the_api(state: &ServerState, path: &str) -> bool {
     let mut segments = path.trim_start_matches('/').split('/');
     match (segments.next(), segments.next()) {
         (Some("api" | "version"), _) => true,

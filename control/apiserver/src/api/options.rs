@@ -8,8 +8,8 @@ use naru_model::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    handler::{ContentType, Exchange},
-    managers, resources,
+    exchange::{ContentType, Exchange, decode_as},
+    managers,
 };
 
 /// The options in the query of a write; the defaults for a read.
@@ -167,7 +167,7 @@ pub async fn of_delete(exchange: Exchange<'_>) -> Result<(Delete, bool), ApiErro
         record.request_body(|| bytes.clone());
     }
     if !bytes.is_empty() {
-        let options: DeleteOptions = resources::decode_as("DeleteOptions", &bytes)?;
+        let options: DeleteOptions = decode_as("DeleteOptions", &bytes)?;
         let kind = options.kind.as_deref().unwrap_or_default();
         // Another kind of object was probably not meant as a delete.
         if !["", "DeleteOptions"].contains(&kind) {

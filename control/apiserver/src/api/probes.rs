@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use http::{Response, StatusCode};
+use naru_model::ApiError;
 use tokio::sync::Semaphore;
 
 use super::{
     body::Body,
-    handler::{State, text_response},
     health::{Check, Health, report, single},
     query::Query,
+    responses::{PLAIN, text_response},
+    state::ServerState,
 };
-use naru_model::ApiError;
 
-pub const PLAIN: &str = "text/plain; charset=utf-8";
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Steps of the start, by the names that Kubernetes has for them. They always pass: a member only serves
@@ -33,7 +33,7 @@ const BEFORE_SERVING: &[&str] = &[
 
 /// Handles `/ENDPOINT` or `/ENDPOINT/CHECK`.
 pub async fn handle(
-    state: &State,
+    state: &ServerState,
     endpoint: &str,
     check: Option<&str>,
     query: &Query<'_>,
@@ -59,7 +59,7 @@ pub async fn handle(
 }
 
 /// Runs all checks for the metrics of their results, so that these exist even if nobody requests the server's health.
-pub async fn observe(state: &State) {
+pub async fn observe(state: &ServerState) {
     for endpoint in ["healthz", "livez", "readyz"] {
         for check in checks(state, endpoint == "readyz").await {
             state.indicators.observe(endpoint, &check);
@@ -67,7 +67,7 @@ pub async fn observe(state: &State) {
     }
 }
 
-async fn checks(state: &State, for_readiness: bool) -> Vec<Check> {
+async fn checks(state: &ServerState, for_readiness: bool) -> Vec<Check> {
     let store = match tokio::time::timeout(TIMEOUT, state.registry.store().read_index()).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(error.to_string()),

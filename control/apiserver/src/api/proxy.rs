@@ -13,9 +13,8 @@ use naru_model::{ApiError, Object};
 use naru_store::{Key, Store};
 use rand::seq::IndexedRandom as _;
 
-use super::{body::Body, forwarding, handler::Exchange};
-use crate::registry::ApiCall;
-use crate::upstream::Upstream;
+use super::{body::Body, exchange::Exchange, forwarding};
+use crate::{registry::ApiCall, upstream::Upstream};
 
 /// Handles `…/NAME/proxy` and all paths below it. `requested` is the path after `proxy` in the URL, and `path` the one that
 /// the server gets, which admission may have changed.

@@ -1,27 +1,10 @@
 //! Passes the facts about a request from its handler to the audit log.
 
 use http::Response;
-
-use super::{body::Body, form, handler::Exchange, metrics::RequestKind};
-use naru_access::{
-    audit::{AuditedResponse, ID, Record},
-    auth::{Attributes, User},
-};
+use naru_access::audit::{AuditedResponse, ID, Record};
 use naru_apimachinery::{AnyObject, Served};
-use naru_model::ApiError;
 
-impl Exchange<'_> {
-    /// Authorizes the request, and records the decision.
-    pub async fn authorize(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), ApiError> {
-        let authorizer = self.state.registry.authorizer();
-        let Some(record) = self.record.filter(|record| record.is_recorded()) else {
-            return authorizer.authorize(user, attributes).await;
-        };
-        let decision = authorizer.decide(user, attributes).await;
-        record.decided(&decision);
-        decision.enforce(user, attributes)
-    }
-}
+use super::{body::Body, form, metrics::RequestKind};
 
 /// Records the object of a create or an update as Kubernetes does: decoded, with defaults, in the version of
 /// the request, and before admission changes it.

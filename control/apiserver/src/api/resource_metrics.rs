@@ -16,10 +16,10 @@ use naru_store::{Entry, Key, Scope};
 
 use super::{
     body::Body,
-    computed::{listed, unstored},
-    handler::{Exchange, json_response},
-    resources,
+    exchange::Exchange,
+    responses::json_response,
     select::Filter,
+    unstored::{listed, unstored},
 };
 use crate::{
     registry::ApiCall,
@@ -33,7 +33,7 @@ pub async fn handle(
     call: &ApiCall<'_>,
     verb: &str,
 ) -> Result<Response<Body>, ApiError> {
-    let (form, encoding) = resources::negotiate(&exchange, served)?;
+    let (form, encoding) = exchange.negotiate(served)?;
     let state = exchange.state;
     // The metrics have the same plural as the core resource that they describe: `nodes` or `pods`.
     let source = served.info.plural;

@@ -3,11 +3,11 @@
 use std::{borrow::Cow, sync::Arc};
 
 use http::Method;
-use percent_encoding::percent_decode_str;
-
-use super::{handler::Exchange, metrics::RequestKind, query::Query};
 use naru_apimachinery::Served;
 use naru_model::ApiError;
+use percent_encoding::percent_decode_str;
+
+use super::{exchange::Exchange, metrics::RequestKind, query::Query};
 
 /// The parts of a resource's URL path.
 pub struct ResourcePath {

@@ -7,7 +7,7 @@ use naru_access::{
     audit::{Level, Target},
     auth::Attributes,
 };
-use naru_apimachinery::{Served, Subresource, decode, protobuf};
+use naru_apimachinery::{Subresource, decode};
 use naru_model::{ApiError, Patch, selector::FieldSelector};
 use naru_store::{Entry, Scope};
 use serde_json::{Value, json};
@@ -17,13 +17,14 @@ use super::{
     computed, connections,
     encoding::Encoding,
     evictions,
+    exchange::Exchange,
     extra_thread::{LONG_BODY, run_on_extra_thread},
     form::{self, Form},
-    handler::{Exchange, encoded_response, json_response, success},
     list, logs, managers,
     options::{self, WriteOptions},
     proxy, recording,
     resource_path::ResourcePath,
+    responses::{created, encoded_response, json_response, list_response, success},
     streams, tokens, watch,
     websocket::{self, Content},
 };
@@ -51,7 +52,7 @@ pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
     }
     *exchange.label = path.label(&exchange.query, verb);
     // If no encoding is acceptable, the error is JSON.
-    *exchange.encoding = negotiate(&exchange, served).map_or(Encoding::Json, |(_, encoding)| encoding);
+    *exchange.encoding = exchange.negotiate(served).map_or(Encoding::Json, |(_, encoding)| encoding);
     let user = exchange.user.clone();
     // Query parameters of connections are for the other server, not options of a write.
     let verb_of_options = if path.is_connection() { "" } else { verb };
@@ -146,17 +147,9 @@ fn width(exchange: &Exchange<'_>, call: &ApiCall<'_>, verb: &str) -> u32 {
     fairness::width_of_list(limit.filter(|limit| *limit > 0).map_or(objects, |limit| limit.min(objects)))
 }
 
-/// The form and encoding in the `Accept` header.
-pub fn negotiate(exchange: &Exchange<'_>, served: &Served) -> Result<(Form, Encoding), ApiError> {
-    let accept = exchange.accept();
-    let has_message =
-        accept.contains("protobuf") && protobuf::has_message(&served.api_version, served.info.kind);
-    Form::negotiate(accept, exchange.query.text("includeObject"), has_message)
-}
-
 async fn get(exchange: &Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
-    let (form, _) = negotiate(exchange, call.served)?;
+    let (form, _) = exchange.negotiate(call.served)?;
     form.check(false, || form::go_type(call.served, false))?;
     match exchange.query.text("resourceVersion") {
         "" => drop(registry.store().read_index().await?),
@@ -174,7 +167,7 @@ async fn whole(
 ) -> Result<Response<Body>, ApiError> {
     let state = exchange.state;
     let registry = &state.registry;
-    let (form, encoding) = negotiate(&exchange, call.served)?;
+    let (form, encoding) = exchange.negotiate(call.served)?;
     // Checked before the work is done. Kubernetes does that afterwards.
     if verb != "watch" {
         let is_list = matches!(verb, "list" | "deletecollection");
@@ -225,14 +218,6 @@ async fn whole(
     }
 }
 
-/// The response to a list. A `body` in protobuf is already encoded; YAML is made from JSON later.
-pub(super) fn list_response(encoding: Encoding, body: Body) -> Response<Body> {
-    match encoding {
-        Encoding::Protobuf => encoded_response(encoding.content_type(), body),
-        Encoding::Json | Encoding::Yaml => json_response(StatusCode::OK, body),
-    }
-}
-
 async fn watch_collection(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
@@ -260,7 +245,7 @@ async fn read_or_update(
     verb: &str,
 ) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
-    let (form, _) = negotiate(&exchange, call.served)?;
+    let (form, _) = exchange.negotiate(call.served)?;
     form.check(false, || form::go_type(call.served, false))?;
     match verb {
         "get" => get(&exchange, call).await,
@@ -291,7 +276,7 @@ async fn read_or_update(
 
 async fn scale(exchange: Exchange<'_>, call: &ApiCall<'_>, verb: &str) -> Result<Response<Body>, ApiError> {
     let registry = &exchange.state.registry;
-    let (form, _) = negotiate(&exchange, call.served)?;
+    let (form, _) = exchange.negotiate(call.served)?;
     form.check(false, || "*autoscaling.Scale".into())?;
     let value = match verb {
         "get" => registry.scale(call)?,
@@ -317,19 +302,6 @@ async fn bind(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Response<Bod
     let binding = exchange.read_message("Binding", |_| ()).await?;
     registry.bind(call, binding).await?;
     Ok(created())
-}
-
-/// A `Status` 201 for a success without an object to return.
-pub(super) fn created() -> Response<Body> {
-    let status =
-        json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201 });
-    json_response(StatusCode::CREATED, form::to_bytes(&status))
-}
-
-pub(super) fn decode_as<T: serde::de::DeserializeOwned>(kind: &str, json: &[u8]) -> Result<T, ApiError> {
-    naru_model::json::from_slice(json).map_err(|error| {
-        ApiError::BadRequest(format!("{kind} in version \"v1\" cannot be handled as a {kind}: {error}"))
-    })
 }
 
 /// The response to a write: the object in the requested form.

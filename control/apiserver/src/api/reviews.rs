@@ -26,10 +26,12 @@ use naru_store::Key;
 
 use super::{
     body::Body,
-    computed,
+    exchange::Exchange,
     form::{self, Form},
-    handler::{Exchange, State, json_response},
     recording,
+    responses::json_response,
+    state::ServerState,
+    unstored::unstored_draft,
 };
 use crate::registry::ApiCall;
 
@@ -46,11 +48,11 @@ pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
     let mut errors = FieldErrors::default();
     fill(&state, call, &mut *review, &mut errors).await;
     call.check("", errors)?;
-    let entry = computed::unstored_draft(Key::new(&call.served.qualified, "", ""), review.draft())?;
+    let entry = unstored_draft(Key::new(&call.served.qualified, "", ""), review.draft())?;
     Ok(json_response(StatusCode::CREATED, form.object(call.served, &entry)?))
 }
 
-async fn fill(state: &State, call: &ApiCall<'_>, review: &mut dyn AnyObject, errors: &mut FieldErrors) {
+async fn fill(state: &ServerState, call: &ApiCall<'_>, review: &mut dyn AnyObject, errors: &mut FieldErrors) {
     if let Some(review) = review.get_mut::<TokenReview>() {
         if review.spec.token.is_empty() {
             return errors.required(&Path::new("spec").child("token"), "");
@@ -81,7 +83,7 @@ async fn fill(state: &State, call: &ApiCall<'_>, review: &mut dyn AnyObject, err
     }
 }
 
-async fn token_status(state: &State, review: &TokenReview) -> TokenReviewStatus {
+async fn token_status(state: &ServerState, review: &TokenReview) -> TokenReviewStatus {
     let requested = review.spec.audiences.clone().filter(|audiences| !audiences.is_empty());
     let audiences = requested.unwrap_or_else(|| state.authenticator.issuer().api_audiences());
     match state.authenticator.authenticate_token(&review.spec.token, &audiences, state.registry.store()).await
@@ -193,7 +195,7 @@ fn check_values(operator: &str, values: &[String], path: &Path, errors: &mut Fie
 }
 
 async fn of_subject(
-    state: &State,
+    state: &ServerState,
     spec: &SubjectAccessReviewSpec,
     errors: &mut FieldErrors,
 ) -> SubjectAccessReviewStatus {
@@ -209,7 +211,7 @@ async fn of_subject(
 }
 
 async fn decide(
-    state: &State,
+    state: &ServerState,
     user: &User,
     requested: (Option<&ResourceAttributes>, Option<&NonResourceAttributes>),
     errors: &mut FieldErrors,
@@ -295,7 +297,7 @@ fn label_selector(of: &LabelSelectorAttributes) -> String {
     terms.collect::<Vec<_>>().join(",")
 }
 
-fn rules(state: &State, user: &User, namespace: &str) -> SubjectRulesReviewStatus {
+fn rules(state: &ServerState, user: &User, namespace: &str) -> SubjectRulesReviewStatus {
     let mut status = SubjectRulesReviewStatus::default();
     let (rules, problems) = state.registry.authorizer().rules(user, namespace);
     for rule in rules {

@@ -4,11 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{HeaderName, Response};
-
-use super::{body::Body, handler::State};
 use naru_access::auth::{Attributes, User};
 use naru_model::ApiError;
 
+use super::{body::Body, state::ServerState};
 use crate::fairness::{Permit, Schema};
 
 const SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -26,7 +25,7 @@ pub struct RequestSeats {
 impl RequestSeats {
     /// Finds the request's FlowSchema, so that the response names it even if the request is refused before it takes a
     /// seat.
-    pub fn classify(&mut self, state: &State, user: &User, attributes: &Attributes<'_>) {
+    pub fn classify(&mut self, state: &ServerState, user: &User, attributes: &Attributes<'_>) {
         self.schema = Some(state.fairness.classify(user, attributes));
     }
 
@@ -38,7 +37,7 @@ impl RequestSeats {
     /// Waits for `width` seats at the request's priority level; `path` is that of its URL.
     pub async fn take(
         &mut self,
-        state: &State,
+        state: &ServerState,
         user: &User,
         attributes: &Attributes<'_>,
         (width, path): (u32, &str),

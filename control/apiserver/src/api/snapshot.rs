@@ -9,10 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use naru_model::ApiError;
 use tokio::sync::mpsc;
 
-use super::{
-    body::Body,
-    handler::{Exchange, json_response},
-};
+use super::{body::Body, exchange::Exchange, responses::json_response};
 use crate::backup::Backup;
 
 const PIECE_BYTES: usize = 256 << 10;

@@ -9,18 +9,19 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, header};
 use http_body_util::Empty;
 use k8s_openapi::api::core::v1::Pod;
+use naru_model::ApiError;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{
     body::Body,
     connections::{self, Options},
+    exchange::Exchange,
     forwarding,
-    handler::Exchange,
 };
-use crate::node_client::{self, container};
-use naru_model::ApiError;
-
-use crate::registry::ApiCall;
+use crate::{
+    node_client::{self, container},
+    registry::ApiCall,
+};
 
 /// The headers with which client and agent negotiate the protocol.
 const NEGOTIATION: [HeaderName; 7] = [

@@ -26,7 +26,7 @@ mod reads;
 mod responses;
 mod tables;
 
-use super::{Caller, State, handle};
+use super::{Caller, ServerState, handle};
 use crate::testing::TestClient;
 use naru_access::auth::{
     Attributes, AuthenticationSettings, Authenticator, ClientCertificate, TokenIssuer, User, pki::Pki,
@@ -46,7 +46,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 struct Cluster {
     address: SocketAddr,
     client: TestClient,
-    state: Arc<State>,
+    state: Arc<ServerState>,
     shutdown: CancellationToken,
     _dir: TestDir,
 }
@@ -122,7 +122,7 @@ impl Cluster {
         let client = crate::testing::client();
         let images = ImageLibrary::open(&dir.0.join("images"), client.store().clone()).await;
         let shutdown = CancellationToken::new();
-        let state = State::new(
+        let state = ServerState::new(
             client.registry().clone(),
             authenticator,
             Arc::new(Fairness::new(DEFAULT_SEATS, &client.store().snapshot())),

@@ -22,8 +22,9 @@ use serde_json::json;
 
 use super::{
     body::Body,
+    exchange::Exchange,
     form::{self, Form},
-    handler::{Exchange, json_response},
+    responses::json_response,
 };
 use crate::{admission::matching::Operation, registry::ApiCall};
 

@@ -8,7 +8,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::{Response, StatusCode};
 use k8s_openapi::api::core::v1::Service;
 use naru_apimachinery::pod_traffic::{METRICS, Metric, TrafficCounts, TrafficRates};
 use naru_model::{ApiError, Object as _, quantity::Quantity, rfc3339::whole_seconds, selector::Selector};
@@ -16,28 +15,13 @@ use naru_store::{Entry, Key, Scope};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::{
-    aggregation,
-    body::Body,
-    form,
-    handler::{Exchange, json_response},
-    query::Query,
-};
+use super::query::Query;
 use crate::{pod_traffic::NodeTraffic, registry::Registry};
 
 pub const CUSTOM: &str = "custom.metrics.k8s.io";
 pub const EXTERNAL: &str = "external.metrics.k8s.io";
 /// The groups with their versions, the preferred one first.
 pub const GROUPS: [(&str, &[&str]); 2] = [(CUSTOM, &["v1beta2", "v1beta1"]), (EXTERNAL, &["v1beta1"])];
-
-/// Handles a request below `/apis/custom.metrics.k8s.io/` or `/apis/external.metrics.k8s.io/`.
-pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
-    aggregation::enter(&mut exchange).await?;
-    exchange.get_only()?;
-    let (state, uri) = (exchange.state, &exchange.parts.uri);
-    let response = find(&state.registry, &state.traffic, uri.path(), uri.query()).await?;
-    Ok(json_response(StatusCode::OK, form::to_bytes(&response)))
-}
 
 /// The metrics at a path, with its query.
 pub async fn find(

@@ -63,23 +63,13 @@ pub fn carry(
     Ok(response)
 }
 
-/// The protocols that the client offers.
-pub fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
-    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
-    offered
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .map(str::trim)
-        .collect()
-}
-
 /// Chooses a protocol; also returns the headers that accept the WebSocket.
 fn agree(headers: &HeaderMap, content: Content) -> Result<(String, HeaderMap), ApiError> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION).map(HeaderValue::as_bytes);
     let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| version == Some(b"13")) else {
         return Err(ApiError::BadRequest("unable to upgrade: a WebSocket needs version 13 and a key".into()));
     };
-    let offered = offered_protocols(headers);
+    let offered = forwarding::offered_protocols(headers);
     // Events have the same format in every protocol.
     let is_known = |name: &&str| matches!(content, Content::Events(_)) || PROTOCOLS.contains(name);
     let chosen = offered.iter().copied().find(is_known).or(offered.is_empty().then_some(""));

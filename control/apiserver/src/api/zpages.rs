@@ -12,11 +12,13 @@ use serde_json::{Value, json};
 
 use super::{
     body::Body,
-    documents::PAGES,
     form,
-    handler::{json_response, text_response},
-    probes::PLAIN,
+    responses::{PLAIN, json_response, text_response},
 };
+
+/// The pages about the server itself.
+pub const PAGES: &[&str] =
+    &["/flagz", "/healthz", "/livez", "/metrics", "/metrics/slis", "/readyz", "/statusz", "/version"];
 
 const SERVER: &str = "kube-apiserver";
 const WARNING: &str = "Warning: This endpoint is not meant to be machine parseable, has no formatting compatibility \

@@ -13,16 +13,15 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::StatusCode;
+use naru_access::auth::User;
+use naru_store::Store;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::{Aggregator, Remote, fetch::RemoteRequest, follower::RECHECK};
-use naru_access::auth::User;
-use naru_store::Store;
-
 use crate::api::{
-    documents::Document,
+    document_cache::Document,
     openapi::{merge, upgrade},
 };
 

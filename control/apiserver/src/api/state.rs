@@ -1,0 +1,125 @@
+//! The state that all requests to one API server share.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use naru_access::auth::{Authenticator, pki::RenewedIdentity};
+use naru_model::version::Build;
+use naru_tasks::Supervisor;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    aggregation::Aggregator, body::BodyMemory, deadline, document_cache::Documents, metrics::Metrics,
+    slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
+};
+use crate::{
+    backup::BackupSources, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
+    pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
+};
+
+/// Everything that the handlers of all requests share.
+pub struct ServerState {
+    pub(super) registry: Registry,
+    pub(super) authenticator: Authenticator,
+    pub(super) images: Arc<ImageLibrary>,
+    /// The files that are saved with the objects.
+    pub(super) backup: BackupSources,
+    pub(super) nodes: NodeClient,
+    pub(super) resource_metrics: Arc<ResourceMetrics>,
+    pub(super) traffic: NodeTraffic,
+    pub(super) aggregator: Arc<Aggregator>,
+    pub(super) documents: Documents,
+    pub(super) metrics: Metrics,
+    pub(super) indicators: Indicators,
+    pub(super) fairness: Arc<Fairness>,
+    pub(super) body_memory: BodyMemory,
+    pub(super) process: ProcessInfo,
+    pub(super) build: Build,
+    /// Longest duration of a request.
+    pub(super) request_timeout: Duration,
+    /// Cancelled when the server shuts down; ends watches and other long-running responses.
+    pub(super) shutdown: CancellationToken,
+    /// The supervised tasks of the process, for their health and metrics.
+    pub(super) supervisor: Supervisor,
+}
+
+impl ServerState {
+    /// `fairness` gives requests their seats. `kubelet_client` is the client certificate for node agents. The shutdown
+    /// of `supervisor` ends long-running responses.
+    ///
+    /// # Errors
+    /// The certificate cannot be used for TLS.
+    pub fn new(
+        registry: Registry,
+        authenticator: Authenticator,
+        fairness: Arc<Fairness>,
+        images: Arc<ImageLibrary>,
+        aggregator: Arc<Aggregator>,
+        kubelet_client: &Arc<RenewedIdentity>,
+        supervisor: Supervisor,
+    ) -> Result<Self, String> {
+        let nodes = NodeClient::new(kubelet_client)?;
+        let resource_metrics = ResourceMetrics::new(registry.store().clone(), nodes.clone());
+        let shutdown = supervisor.shutdown().clone();
+        let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());
+        Ok(Self {
+            registry,
+            authenticator,
+            images,
+            backup: BackupSources::default(),
+            nodes,
+            resource_metrics: Arc::new(resource_metrics),
+            traffic,
+            aggregator,
+            documents: Documents::default(),
+            metrics: Metrics::default(),
+            indicators: Indicators::default(),
+            fairness,
+            body_memory: BodyMemory::default(),
+            process: ProcessInfo::new(BTreeMap::new()),
+            build: Build::default(),
+            request_timeout: deadline::DEFAULT,
+            shutdown,
+            supervisor,
+        })
+    }
+
+    /// Replaces the longest duration of a request.
+    #[must_use]
+    pub fn with_request_timeout(self, request_timeout: Duration) -> Self {
+        Self { request_timeout, ..self }
+    }
+
+    /// Sets the files that a snapshot of the cluster has.
+    #[must_use]
+    pub fn with_backup(self, backup: BackupSources) -> Self {
+        Self { backup, ..self }
+    }
+
+    /// Sets the process's flags and their values, for `/flagz`.
+    #[must_use]
+    pub fn with_flags(self, flags: BTreeMap<String, String>) -> Self {
+        Self { process: ProcessInfo::new(flags), ..self }
+    }
+
+    /// Sets the version and origin of the binary, for `/version`.
+    #[must_use]
+    pub fn with_build(self, build: Build) -> Self {
+        Self { build, ..self }
+    }
+
+    /// The storage drivers of all nodes, for controllers.
+    pub fn storage_drivers(&self) -> NodeStorageDrivers {
+        let (nodes, store) = (self.nodes.clone(), self.registry.store().clone());
+        NodeStorageDrivers { nodes, store, shutdown: self.shutdown.clone() }
+    }
+
+    /// Requests to pods and Services, as nodes have counted them.
+    pub fn traffic(&self) -> &NodeTraffic {
+        &self.traffic
+    }
+
+    /// CPU and memory use of nodes and pods. It needs to be run to have any figures.
+    pub fn resource_metrics(&self) -> &Arc<ResourceMetrics> {
+        &self.resource_metrics
+    }
+}

@@ -4,7 +4,7 @@
 //! So it can join any conformant cluster, and restarting it harms no workload: everything it knows is read back from those
 //! two.
 //!
-//! Each pod has a task of its own (`pod`). All pods share one watch, one stream of runtime events, one image puller and one
+//! Each pod has a task of its own (`lifecycle`). All pods share one watch, one stream of runtime events, one image puller and one
 //! writer of statuses.
 //!
 //! Not here: running containers (the runtime), routing traffic (the data plane), choosing nodes (the scheduler).
@@ -16,13 +16,15 @@ mod csi; // Storage drivers.
 mod fakes; // A runtime and a cluster in memory.
 mod identity; // Names: labels, directories, references.
 mod images;
+mod lifecycle; // Keeps pods running.
 mod logs;
+mod node; // Handles that most tasks share.
 mod node_api; // The node's own HTTPS server.
-mod pod; // Keeps pods running.
+mod node_status; // Registers the node, and renews its Lease.
+mod pod; // The model of a pod, and pure decisions.
 mod runtime; // The container runtime.
 mod services;
 mod settings;
-mod shared; // State that all tasks of an agent share.
 mod status; // Statuses and events.
 mod volumes;
 
@@ -30,21 +32,22 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path, sync::
 
 use naru_files::memory_dir;
 use naru_tasks::Supervisor;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use cluster::ApiServers;
 use cluster::KubeClient;
 use csi::{Announcer, KubeletDir};
 use identity::Directories;
+use lifecycle::{PodManager, WorkerContext};
 use logs::rotation;
+use node::NodeContext;
 use node_api::NodeApi;
-use pod::{PodManager, Workers};
+use node_status::{NodeStatus, host_allocatable};
 use runtime::{GrpcRuntime, Runtime};
-use services::{DataPlaneFeed, GatewayFeed, NodeFeed};
+use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings};
-use shared::{NodeIdentity, Shared};
-use status::{NodeStatus, host_allocatable};
-use volumes::{NodeDisk, disk_pressure, provisioner, storage_limits};
+use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
 
 /// Runs a node's agent as tasks of `supervisor`, until their shutdown. Workloads keep running after it returns.
 ///
@@ -59,87 +62,112 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
     KubeletDir::new(settings.kubelet_dir.clone())
         .create()
         .map_err(|source| AgentError::DataDir { path: settings.kubelet_dir.clone(), source })?;
-    let client = KubeClient::new(&settings)?;
+    let connect = || {
+        KubeClient::new(&settings.api, settings.client_certificate.as_ref(), settings.api_servers.as_ref())
+            .map_err(AgentError::ApiAccess)
+    };
+    let client = connect()?;
     // Connects only in clusters whose gateways have certificates.
-    let single_object_client = KubeClient::new(&settings)?;
+    let single_object_client = connect()?;
     let runtime: Arc<dyn Runtime> = Arc::new(GrpcRuntime::new(&settings.runtime_socket)?);
     let in_memory = memory_dir::open(&settings.data_dir);
-    let node = NodeIdentity {
-        node_name: settings.node_name.clone(),
-        node_addresses: settings.node_addresses.clone(),
-        cluster_domain: settings.cluster_domain.clone(),
-        directories: Directories::new(&settings.data_dir)
-            .with_texts_in(in_memory.as_ref().map(|memory| memory.path.clone())),
-        kubelet_dir: KubeletDir::new(settings.kubelet_dir.clone()),
-        allocatable: host_allocatable(&settings),
-        disk: NodeDisk::new(settings.data_dir.clone(), settings.disk_threshold),
-        is_host_shared: settings.is_host_shared,
-    };
-    let shared = Arc::new(Shared::new(node, runtime, Arc::new(client.clone()), &supervisor));
-    let workers = shared.workers.clone();
-    let api = NodeApi::bind(&settings, shared.clone(), workers.clone()).await?;
-    let (reset, is_host_shared) = (services::reset_of(&settings), settings.is_host_shared);
+    let directories = Directories::new(&settings.data_dir)
+        .with_texts_in(in_memory.as_ref().map(|memory| memory.path.clone()));
+    let cluster = Arc::new(client.clone());
+    let node = Arc::new(NodeContext::new(&settings.node_name, directories, runtime, cluster, &supervisor));
+    let storage = Arc::new(NodeStorage::new(&settings, &node));
+    let network = Arc::new(NetworkState::default());
+    let api = NodeApi::bind(&settings, node.clone(), storage.clone()).await?;
 
-    // On a single host, agents listen on addresses of the cluster, which no Service can claim.
-    let (agent_addresses, agents) =
-        tokio::sync::watch::channel((!settings.has_other_hosts).then(Default::default));
-    if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_hosts).cloned() {
-        let (of, api) = (shared.clone(), client.clone());
-        supervisor.keep("node feed", move |shutdown| {
-            NodeFeed::new(of.clone(), address.clone(), agent_addresses.clone()).run(api.clone(), shutdown)
-        });
-    }
     if let Some(servers) = settings.api_servers.clone() {
-        let api = client.clone();
-        supervisor.keep_endless("API servers", move || servers.clone().follow(api.clone()));
+        let client = client.clone();
+        supervisor.keep_endless("API servers", move || servers.clone().follow(client.clone()));
     }
-    let (of, api_client) = (shared.clone(), client.clone());
-    supervisor.keep("storage drivers", move |shutdown| {
-        let announcer = Announcer::new(api_client.clone(), of.node_name.clone());
-        of.drivers.clone().run(announcer, shutdown)
-    });
-    let of = shared.clone();
-    supervisor.keep("pod statuses", move |shutdown| of.statuses.clone().run(shutdown));
+    start_feeds(&settings, &node, &network, &client, single_object_client);
+    start_storage(&node, &storage, &client);
+    let workers =
+        WorkerContext::new(&settings, host_allocatable(&settings), node.clone(), network, storage.clone());
+    start_pods(Arc::new(workers), client.clone());
     let port = api.port();
     supervisor.keep("node API", move |shutdown| api.clone().run(shutdown));
-    let (of, api) = (shared.clone(), client.clone());
     supervisor.keep("node status", move |shutdown| {
-        NodeStatus::new(&settings, api.clone(), of.clone(), port).run(shutdown)
-    });
-    let (of, api) = (shared.clone(), client.clone());
-    supervisor.keep("data plane feed", move |shutdown| {
-        DataPlaneFeed::new(of.clone(), reset.clone(), api.clone(), agents.clone(), is_host_shared)
-            .run(shutdown)
-    });
-    let (of, api) = (shared.clone(), client.clone());
-    supervisor.keep("gateway feed", move |shutdown| {
-        GatewayFeed::new(of.clone(), api.clone(), single_object_client.clone()).run(shutdown)
-    });
-    let of = shared.clone();
-    supervisor.keep("log rotation", move |shutdown| rotation::run(of.clone(), of.workers.clone(), shutdown));
-    let of = shared.clone();
-    supervisor.keep("images", move |shutdown| follow_images(of.clone(), of.workers.clone(), shutdown));
-    let of = shared.clone();
-    supervisor.keep("storage limits", move |shutdown| storage_limits::run(of.clone(), shutdown));
-    let of = shared.clone();
-    supervisor.keep("disk pressure", move |shutdown| {
-        let of = of.clone();
-        async move { disk_pressure::run(&of, shutdown).await }
-    });
-    let (of, api) = (shared.clone(), client.clone());
-    supervisor
-        .keep("volume provisioner", move |shutdown| provisioner::run(of.clone(), api.clone(), shutdown));
-    supervisor.keep("pod manager", move |shutdown| {
-        PodManager::new(shared.clone(), workers.clone()).run(client.clone(), shutdown)
+        NodeStatus::new(&settings, client.clone(), node.clone(), storage.clone(), port).run(shutdown)
     });
     supervisor.shutdown().cancelled().await;
     supervisor.stopped().await;
     Ok(())
 }
 
+/// Starts the tasks that keep the runtime's data plane up to date.
+fn start_feeds(
+    settings: &AgentSettings,
+    node: &Arc<NodeContext>,
+    network: &Arc<NetworkState>,
+    client: &KubeClient,
+    single_object_client: KubeClient,
+) {
+    let supervisor = &node.supervisor;
+    let handles = || (node.clone(), network.clone(), client.clone());
+    // On a single host, agents listen on addresses of the cluster, which no Service can claim.
+    let (agent_addresses, agents) = watch::channel((!settings.has_other_hosts).then(Default::default));
+    if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_hosts).cloned() {
+        let (node, _, client) = handles();
+        supervisor.keep("node feed", move |shutdown| {
+            NodeFeed::new(node.clone(), address.clone(), agent_addresses.clone())
+                .run(client.clone(), shutdown)
+        });
+    }
+    let (reset, is_host_shared) = (services::reset_of(settings), settings.is_host_shared);
+    let (node, network, client) = handles();
+    supervisor.keep("data plane feed", move |shutdown| {
+        let (node, network, client) = (node.clone(), network.clone(), client.clone());
+        DataPlaneFeed::new(node, network, reset.clone(), client, agents.clone(), is_host_shared).run(shutdown)
+    });
+    let (node, network, client) = handles();
+    supervisor.keep("gateway feed", move |shutdown| {
+        GatewayFeed::new(node.clone(), network.clone(), client.clone(), single_object_client.clone())
+            .run(shutdown)
+    });
+}
+
+/// Starts the tasks that provide volumes and watch disk usage.
+fn start_storage(node: &Arc<NodeContext>, storage: &Arc<NodeStorage>, client: &KubeClient) {
+    let supervisor = &node.supervisor;
+    let handles = || (node.clone(), storage.clone(), client.clone());
+    let (node, storage, client) = handles();
+    supervisor.keep("storage drivers", move |shutdown| {
+        storage.drivers.clone().run(Announcer::new(client.clone(), node.node_name.clone()), shutdown)
+    });
+    let (node, storage, client) = handles();
+    supervisor.keep("volume provisioner", move |shutdown| {
+        provisioner::run(node.clone(), storage.volumes.clone(), client.clone(), shutdown)
+    });
+    let (node, storage, _) = handles();
+    supervisor.keep("storage limits", move |shutdown| {
+        let (node, storage) = (node.clone(), storage.clone());
+        async move { storage_limits::run(&node, &storage.limits, shutdown).await }
+    });
+    let (node, storage, _) = handles();
+    supervisor.keep("disk pressure", move |shutdown| {
+        let (node, storage) = (node.clone(), storage.clone());
+        async move { disk_pressure::run(&node, &storage.disk, shutdown).await }
+    });
+}
+
+/// Starts the pod manager, and the tasks that serve its workers.
+fn start_pods(context: Arc<WorkerContext>, client: KubeClient) {
+    let supervisor = context.node.supervisor.clone();
+    let (statuses, node, for_images) = (context.statuses.clone(), context.node.clone(), context.clone());
+    supervisor.keep("pod statuses", move |shutdown| statuses.clone().run(shutdown));
+    supervisor.keep("log rotation", move |shutdown| rotation::run(node.clone(), shutdown));
+    supervisor.keep("images", move |shutdown| follow_images(for_images.clone(), shutdown));
+    supervisor
+        .keep("pod manager", move |shutdown| PodManager::new(context.clone()).run(client.clone(), shutdown));
+}
+
 /// Wakes waiting pods when their images are imported, until `shutdown`.
-async fn follow_images(shared: Arc<Shared>, workers: Workers, shutdown: CancellationToken) {
-    let following = shared.puller.follow(|uid| workers.retry(uid));
+async fn follow_images(context: Arc<WorkerContext>, shutdown: CancellationToken) {
+    let following = context.puller.follow(|uid| context.node.workers.retry(uid));
     let _ = shutdown.run_until_cancelled(following).await;
 }
 

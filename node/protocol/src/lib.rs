@@ -14,8 +14,8 @@ pub const COMPILING: &str = "compiling";
 /// A key of CRI's `ImageStatusResponse.info`: the image is WebAssembly.
 pub const WASM: &str = "wasm";
 
-/// Words in the runtime's error for a Linux container on a node that cannot run any. The reason follows.
-pub const NO_LINUX_CONTAINERS: &str = "Linux containers cannot run on this node";
+/// A gRPC metadata key. It marks the error for a Linux container on a node that cannot run any.
+pub const LINUX_UNAVAILABLE: &str = "naru-linux-unavailable";
 
 /// An annotation of sandboxes: `true` if the node's DNS server comes before those of the pod's DNS configuration.
 pub const USES_NODE_DNS: &str = "naru.dev/uses-node-dns";

@@ -2,8 +2,8 @@
 
 use naru_network::AddressError;
 use naru_oci_fallback::PullError;
-use naru_protocol::NO_LINUX_CONTAINERS;
-use tonic::{Code, Status};
+use naru_protocol::LINUX_UNAVAILABLE;
+use tonic::{Code, Status, metadata::MetadataValue};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PodError {
@@ -31,7 +31,7 @@ pub(super) enum PodError {
     Image(#[from] PullError),
     #[error("image \"{image}\": {message}")]
     Load { image: String, message: String },
-    #[error("image \"{image}\" is a Linux image, and {NO_LINUX_CONTAINERS}: {reason}")]
+    #[error("image \"{image}\" is a Linux image, and Linux containers cannot run on this node: {reason}")]
     LinuxUnavailable { image: String, reason: String },
     #[error("{0}")]
     Invalid(String),
@@ -95,7 +95,11 @@ impl PodError {
 
 impl From<PodError> for Status {
     fn from(error: PodError) -> Self {
-        Self::new(error.code(), shortened(error.to_string()))
+        let mut status = Self::new(error.code(), shortened(error.to_string()));
+        if matches!(error, PodError::LinuxUnavailable { .. }) {
+            status.metadata_mut().insert(LINUX_UNAVAILABLE, MetadataValue::from_static("true"));
+        }
+        status
     }
 }
 

@@ -3,7 +3,7 @@
 //! `kube` only handles text here. If it decoded objects itself, the compiler would generate several decoders for each
 //! kind: for single responses, lists and watches. So `naru_model::json` decodes them all.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use hyper_rustls::FixedServerNameResolver;
@@ -20,15 +20,14 @@ use kube::{
     },
 };
 use naru_model::{json, selector::FieldSelector};
-use rustls::client::Resumption;
+use rustls::client::{ResolvesClientCert, Resumption};
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
 
 use super::{
     ClusterError, ClusterResult,
-    servers::{Dialer, SERVER_NAME},
+    servers::{ApiServers, Dialer, SERVER_NAME},
 };
-use crate::settings::{AgentError, AgentSettings};
 
 /// The agent does the kubelet's job, and the fields that it writes are known as the kubelet's.
 const USER_AGENT: http::HeaderValue = http::HeaderValue::from_static("kubelet/v1.37.0 (naru)");
@@ -51,10 +50,14 @@ pub struct KubeClient(Client);
 
 impl KubeClient {
     /// Connects with the first request. Hundreds of requests share one connection, where the server speaks HTTP/2.
-    pub fn new(settings: &AgentSettings) -> Result<Self, AgentError> {
+    pub fn new(
+        config: &kube::Config,
+        certificate: Option<&Arc<dyn ResolvesClientCert>>,
+        servers: Option<&ApiServers>,
+    ) -> Result<Self, kube::Error> {
         // This fails if another part of the process has installed a provider already, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        connect(settings).map(Self).map_err(AgentError::ApiAccess)
+        connect(config, certificate, servers).map(Self)
     }
 
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> ClusterResult<K> {
@@ -165,10 +168,13 @@ pub fn decode<T: DeserializeOwned>(text: &str) -> ClusterResult<T> {
         .map_err(|error| ClusterError::Unavailable(format!("the API's response cannot be read: {error}")))
 }
 
-fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
-    let config = &settings.api;
+fn connect(
+    config: &kube::Config,
+    certificate: Option<&Arc<dyn ResolvesClientCert>>,
+    servers: Option<&ApiServers>,
+) -> Result<Client, kube::Error> {
     let mut tls = config.rustls_client_config()?;
-    if let Some(certificate) = &settings.client_certificate {
+    if let Some(certificate) = certificate {
         tls.client_auth_cert_resolver = certificate.clone();
         // A resumed TLS session would keep using the certificate of the first session.
         tls.resumption = Resumption::disabled();
@@ -178,7 +184,7 @@ fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
     // Otherwise the kernel holds back the second half of a request for up to 40 ms.
     tcp.set_nodelay(true);
     let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
-    let connector = match &settings.api_servers {
+    let connector = match servers {
         // The URL names only one of the API servers.
         Some(_) => connector.with_server_name_resolver(FixedServerNameResolver::new(
             SERVER_NAME.try_into().expect("it is a host name"),
@@ -188,14 +194,14 @@ fn connect(settings: &AgentSettings) -> Result<Client, kube::Error> {
     let mut http = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
     http.http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW);
-    if settings.api_servers.is_some() {
+    if servers.is_some() {
         // A host that loses power does not close its connections.
         http.timer(TokioTimer::new())
             .http2_keep_alive_interval(PING_EVERY)
             .http2_keep_alive_timeout(PING_DEADLINE)
             .http2_keep_alive_while_idle(true);
     }
-    let dialer = Dialer { servers: settings.api_servers.clone(), named: tcp };
+    let dialer = Dialer { servers: servers.cloned(), named: tcp };
     let http = http.build::<_, Body>(connector.enable_all_versions().wrap_connector(dialer));
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())

@@ -5,8 +5,9 @@
 
 mod calls; // The calls of `Cluster`, over HTTP.
 mod client; // Typed requests and watches.
-mod objects;
-mod servers;
+mod objects; // Caches the objects that pods refer to.
+mod servers; // Fails over between API servers.
+pub mod trust_bundles; // Combines ClusterTrustBundles.
 mod watched_objects; // The objects of a watch.
 
 pub use client::{Kind, KubeClient, WatchEvent};

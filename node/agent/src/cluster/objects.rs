@@ -19,11 +19,8 @@ use k8s_openapi::{
 };
 use naru_model::{pod::RUNTIME_HANDLERS, selector::Selector};
 
-use super::{Cluster, ClusterError, ClusterResult};
-use crate::{
-    identity::PodIdentity,
-    volumes::{PodCertificates, trust_bundles},
-};
+use super::{Cluster, ClusterError, ClusterResult, trust_bundles};
+use crate::identity::PodIdentity;
 
 /// The greatest age of a cached object for a starting container. It is short, so that users who have just
 /// changed the object see their change.
@@ -34,7 +31,6 @@ const FORGET_AFTER: Duration = Duration::from_mins(2);
 const SWEEP_ABOVE: usize = 1024;
 
 pub struct Objects {
-    pub certificates: PodCertificates,
     cluster: Arc<dyn Cluster>,
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
@@ -96,7 +92,6 @@ impl<T> Cache<T> {
 impl Objects {
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
         Self {
-            certificates: PodCertificates::new(cluster.clone()),
             cluster,
             config_maps: Cache::default(),
             secrets: Cache::default(),

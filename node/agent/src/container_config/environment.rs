@@ -11,11 +11,13 @@ use k8s_openapi::{
 use super::{
     expansion::{self, expand},
     field_path::{self, Addresses},
-    resources::{self, Allocatable},
 };
 use crate::{
     cluster::{ClusterError, FRESH, Objects},
-    pod::PodView,
+    pod::{
+        PodView,
+        resources::{self, Allocatable},
+    },
 };
 
 /// Variables in the order in which they were first named.

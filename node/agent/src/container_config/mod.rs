@@ -1,19 +1,19 @@
 //! Turns a pod's spec into the CRI configurations of its sandbox and containers.
 //!
 //! Every reference is resolved here: environment variables, the downward API, `$(VAR)`, requests and limits.
-//! Not here: mounts of volumes (`volumes`), and creating anything (`pod`).
+//! Not here: mounts of volumes (`volumes`), and creating anything (`lifecycle`).
 
 mod dns; // Name servers and search domains.
 mod environment; // Environment variables, command and arguments.
 pub mod expansion; // `$(VAR)` in commands and values.
 pub mod field_path; // The downward API: fields of the pod.
 pub mod hosts_file; // `/etc/hosts` for pods that need one of their own.
-pub mod resources; // Quantities, and requests and limits for CRI.
 
 pub use environment::{Environment, Sources};
 
 use std::{collections::HashMap, path::Path};
 
+use dns::PodDns;
 use k8s_cri::v1::{self as cri, security_profile::ProfileType};
 use k8s_openapi::api::core::v1::{Container, SeccompProfile, SecurityContext};
 use naru_protocol::{STRICT_GROUPS, USES_NODE_DNS};
@@ -25,9 +25,8 @@ use crate::{
         ANNOTATION_POD_GRACE, ANNOTATION_PORTS, ANNOTATION_RESTART_COUNT, LABEL_CONTAINER_NAME,
         LABEL_POD_NAME, LABEL_POD_NAMESPACE, LABEL_POD_UID, log_path,
     },
-    pod::{PodView, definition_hash},
+    pod::{PodView, definition_hash, resources},
 };
-use dns::PodDns;
 
 const MAX_HOSTNAME: usize = 63;
 /// The longest host name that the kernel takes.

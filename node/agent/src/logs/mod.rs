@@ -23,7 +23,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::{identity::log_path, status::pod_status};
+use crate::{identity::log_path, pod::container_statuses};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const BLOCK: u64 = 64 << 10;
@@ -75,7 +75,7 @@ impl LogOptions {
 
 /// The id of the run whose log is meant, or why there is none, in the kubelet's words.
 pub fn choose_run(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Result<String, String> {
-    let statuses = pod_status::by_name(status);
+    let statuses = container_statuses::by_name(status);
     let none = || format!("container {container:?} in pod {pod:?} is not available");
     let status: &ContainerStatus = statuses.get(container).ok_or_else(none)?;
     let state = status.state.clone().unwrap_or_default();
@@ -107,7 +107,7 @@ pub fn choose_run(status: &PodStatus, pod: &str, container: &str, previous: bool
 /// The log of the run `id` if the runtime has forgotten it, as after a node restart. Returns its path in the pod's
 /// directory, where it stays as long as the pod.
 pub fn log_of_lost_run(status: &PodStatus, container: &str, id: &str) -> Option<String> {
-    let statuses = pod_status::by_name(status);
+    let statuses = container_statuses::by_name(status);
     let status = statuses.get(container)?;
     // The restart count belongs to the newest run. Without an id, the newest run is the lost one, and the next has yet
     // to be created.

@@ -10,22 +10,19 @@ use std::{
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    pod::{ContainerRecord, Workers},
-    shared::Shared,
-};
+use crate::{node::NodeContext, pod::ContainerRecord};
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 const MAX_BYTES: u64 = 10 << 20;
 const MAX_FILES: usize = 5;
 
-pub async fn run(shared: Arc<Shared>, workers: Workers, shutdown: CancellationToken) {
+pub async fn run(context: Arc<NodeContext>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
-        for (pod, observed) in workers.observed() {
-            let directory = shared.directories.pod_logs(&pod);
+        for (pod, observed) in context.workers.observed() {
+            let directory = context.directories.pod_logs(&pod);
             let running = observed.containers.iter().filter(|record| record.is_running());
             for record in running {
-                if let Err(error) = rotate(&shared, &directory, record).await {
+                if let Err(error) = rotate(&context, &directory, record).await {
                     tracing::warn!(%error, container = record.id, "log file could not be rotated");
                 }
             }
@@ -33,7 +30,7 @@ pub async fn run(shared: Arc<Shared>, workers: Workers, shutdown: CancellationTo
     }
 }
 
-async fn rotate(shared: &Shared, directory: &Path, record: &ContainerRecord) -> std::io::Result<()> {
+async fn rotate(context: &NodeContext, directory: &Path, record: &ContainerRecord) -> std::io::Result<()> {
     let path = file_of(directory, &record.log_path);
     let Ok(metadata) = tokio::fs::metadata(&path).await else { return Ok(()) };
     if metadata.len() <= MAX_BYTES {
@@ -42,7 +39,7 @@ async fn rotate(shared: &Shared, directory: &Path, record: &ContainerRecord) -> 
     let suffix = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let old = PathBuf::from(format!("{}.{suffix}", path.display()));
     tokio::fs::rename(&path, &old).await?;
-    if let Err(error) = shared.runtime.reopen_log(&record.id).await {
+    if let Err(error) = context.runtime.reopen_log(&record.id).await {
         // Without a new file the runtime goes on writing to the old one: give it its name back.
         tokio::fs::rename(&old, &path).await?;
         return Err(std::io::Error::other(error.message));

@@ -11,8 +11,6 @@ mod stats; // `/metrics` and `/stats`.
 mod streams; // `/exec`, `/attach` and `/portForward`.
 mod traffic; // Requests to pods, and for sleeping Services.
 
-pub use node_usage::NodeUsage;
-
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -23,6 +21,7 @@ use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use node_usage::NodeUsage;
 use percent_encoding::percent_decode_str;
 use rustls::{RootCertStore, ServerConfig, crypto::ring, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -35,9 +34,9 @@ use x509_parser::prelude::FromDer;
 
 use crate::{
     logs::{self, LogOptions, rotation::file_of},
-    pod::Workers,
+    node::NodeContext,
     settings::{AgentError, AgentSettings},
-    shared::Shared,
+    volumes::NodeStorage,
 };
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,8 +52,9 @@ pub struct NodeApi {
 }
 
 struct Context {
-    shared: Arc<Shared>,
-    workers: Workers,
+    node: Arc<NodeContext>,
+    storage: Arc<NodeStorage>,
+    usage: NodeUsage,
     /// Ends the streams of upgraded connections.
     streams: CancellationToken,
 }
@@ -70,8 +70,8 @@ enum Client {
 impl NodeApi {
     pub async fn bind(
         settings: &AgentSettings,
-        shared: Arc<Shared>,
-        workers: Workers,
+        node: Arc<NodeContext>,
+        storage: Arc<NodeStorage>,
     ) -> Result<Arc<Self>, AgentError> {
         let failed = |source| AgentError::Listen { address: settings.listen, source };
         let listener = TcpListener::bind(settings.listen).await.map_err(failed)?;
@@ -79,7 +79,12 @@ impl NodeApi {
         let names = settings.node_addresses.iter().cloned().chain([settings.node_name.clone()]).collect();
         let config = tls_config(names, client_cas(&settings.api)).map_err(AgentError::Tls)?;
         let acceptor = TlsAcceptor::from(Arc::new(config));
-        let context = Arc::new(Context { shared, workers, streams: CancellationToken::new() });
+        let context = Arc::new(Context {
+            node,
+            storage,
+            usage: NodeUsage::new(settings.is_host_shared),
+            streams: CancellationToken::new(),
+        });
         Ok(Arc::new(Self { listener, acceptor, port, context }))
     }
 
@@ -157,7 +162,7 @@ async fn serve(
             let driver_call = drivers::target(&request);
             Ok::<_, Infallible>(match driver_call {
                 Some(target) if client == Client::Master => {
-                    drivers::call(&context.shared.drivers, &target, request.into_body()).await
+                    drivers::call(&context.storage.drivers, &target, request.into_body()).await
                 }
                 _ => context.handle(client, &request).await,
             })
@@ -209,16 +214,16 @@ impl Context {
             Client::Master => (),
         }
         if let ["portForward", namespace, pod] | ["portForward", namespace, pod, _] = parts.as_slice() {
-            let (runtime, shutdown) = (&*self.shared.runtime, self.streams.clone());
-            let call = streams::Call { workers: &self.workers, runtime, request, shutdown };
+            let (runtime, shutdown) = (&*self.node.runtime, self.streams.clone());
+            let call = streams::Call { workers: &self.node.workers, runtime, request, shutdown };
             return streams::handle(streams::port_forward(call, (*namespace, *pod)).await);
         }
         if let [action @ ("exec" | "attach"), namespace, pod, container]
         | [action @ ("exec" | "attach"), namespace, pod, _, container] = parts.as_slice()
         {
-            let (runtime, streams) = (&*self.shared.runtime, self.streams.clone());
+            let (runtime, streams) = (&*self.node.runtime, self.streams.clone());
             let place = (*namespace, *pod, *container);
-            let call = streams::Call { workers: &self.workers, runtime, request, shutdown: streams };
+            let call = streams::Call { workers: &self.node.workers, runtime, request, shutdown: streams };
             return streams::handle(streams::remote_command(call, action, place).await);
         }
         if request.method() != Method::GET {
@@ -230,11 +235,11 @@ impl Context {
                 self.container_logs(namespace, pod, container, &streams::query(request))
             }
             ["pods"] => self.pods(),
-            ["stats", "summary"] => stats::summary(&self.shared, &self.workers).await,
-            ["metrics"] => stats::metrics(&self.shared, &self.workers).await,
-            ["traffic"] => traffic::requests(&self.shared).await,
-            ["wanted"] => traffic::wanted(&self.shared).await,
-            ["metrics", "resource"] => stats::resource(&self.shared, &self.workers).await,
+            ["stats", "summary"] => stats::summary(self).await,
+            ["metrics"] => stats::metrics(self).await,
+            ["traffic"] => traffic::requests(&self.node).await,
+            ["wanted"] => traffic::wanted(&self.node).await,
+            ["metrics", "resource"] => stats::resource(self).await,
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         }
     }
@@ -251,7 +256,7 @@ impl Context {
             Ok(options) => options,
             Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
         };
-        let Some(report) = self.workers.find(namespace, pod) else {
+        let Some(report) = self.node.workers.find(namespace, pod) else {
             return text(StatusCode::NOT_FOUND, format!("pod {pod:?} does not exist\n"));
         };
         if report.pod.container(container).is_none() {
@@ -264,7 +269,7 @@ impl Context {
             Ok(id) => id,
             Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
         };
-        let directory = self.shared.directories.pod_logs(&report.pod.identity);
+        let directory = self.node.directories.pod_logs(&report.pod.identity);
         let record = report.observed.container(&id).map(|record| record.log_path.clone());
         let lost = || logs::log_of_lost_run(&report.status, container, &id);
         let path = record.or_else(|| lost().filter(|path| directory.join(path).exists()));
@@ -274,7 +279,7 @@ impl Context {
                 format!("unable to retrieve container logs for naru://{id}"),
             );
         };
-        let workers = self.workers.clone();
+        let workers = self.node.workers.clone();
         let uid = report.pod.identity.uid.clone();
         let is_running = move || {
             let report = workers.by_uid(&uid);
@@ -300,7 +305,7 @@ impl Context {
             let pod = Pod { status: Some((*report.status).clone()), ..(**report.pod.pod()).clone() };
             serde_json::to_value(pod).unwrap_or_default()
         };
-        let items: Vec<_> = self.workers.reports().iter().map(as_reported).collect();
+        let items: Vec<_> = self.node.workers.reports().iter().map(as_reported).collect();
         json_body(&json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
     }
 }

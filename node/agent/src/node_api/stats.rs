@@ -9,11 +9,9 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Body, host_usage::Usage, json_body, node_usage::NodeUsage, text, traffic};
+use super::{Body, Context, host_usage::Usage, json_body, node_usage::NodeUsage, text, traffic};
 use crate::{
     identity::{LABEL_CONTAINER_NAME, PodIdentity},
-    pod::Workers,
-    shared::Shared,
     volumes::{Space, VolumeUse},
 };
 
@@ -31,14 +29,14 @@ struct Sample {
 }
 
 /// All containers that run, by pod.
-async fn samples(shared: &Shared, workers: &Workers) -> Result<Vec<Sample>, String> {
-    let stats = shared.runtime.container_stats().await.map_err(|error| error.message)?;
+async fn samples(context: &Context) -> Result<Vec<Sample>, String> {
+    let stats = context.node.runtime.container_stats().await.map_err(|error| error.message)?;
     let now = Timestamp::now().as_millisecond();
     let sample = |stats: k8s_cri::v1::ContainerStats| {
         let attributes = stats.attributes?;
         let (cpu, memory) = (stats.cpu?, stats.memory?);
         let pod = PodIdentity::from_labels(&attributes.labels)?;
-        let report = workers.by_uid(&pod.uid);
+        let report = context.node.workers.by_uid(&pod.uid);
         let record = report.as_ref().and_then(|report| report.observed.container(&attributes.id));
         Some(Sample {
             id: attributes.id,
@@ -56,12 +54,12 @@ async fn samples(shared: &Shared, workers: &Workers) -> Result<Vec<Sample>, Stri
 }
 
 /// All containers that run, and what the node has used, if that is known.
-async fn read(shared: &Shared, workers: &Workers) -> Result<(Vec<Sample>, Option<Usage>), String> {
-    match &shared.usage {
-        NodeUsage::Host => Ok((samples(shared, workers).await?, Usage::of_host())),
+async fn read(context: &Context) -> Result<(Vec<Sample>, Option<Usage>), String> {
+    match &context.usage {
+        NodeUsage::Host => Ok((samples(context).await?, Usage::of_host())),
         NodeUsage::Containers(usage) => {
             let mut usage = usage.lock().await;
-            let samples = samples(shared, workers).await?;
+            let samples = samples(context).await?;
             let running =
                 samples.iter().map(|sample| (sample.id.as_str(), sample.cpu_nanos, sample.memory_bytes));
             let usage = usage.with(running);
@@ -71,8 +69,8 @@ async fn read(shared: &Shared, workers: &Workers) -> Result<(Vec<Sample>, Option
 }
 
 /// `/metrics/resource`: the kubelet's names, labels and order.
-pub(super) async fn resource(shared: &Shared, workers: &Workers) -> Response<Body> {
-    match read(shared, workers).await {
+pub(super) async fn resource(context: &Context) -> Response<Body> {
+    match read(context).await {
         Ok((samples, node)) => {
             let node = node.map(|usage| (usage, Timestamp::now().as_millisecond()));
             text(StatusCode::OK, exposition(&samples, node))
@@ -167,12 +165,12 @@ fn exposition(samples: &[Sample], node: Option<(Usage, i64)>) -> String {
 }
 
 /// `/stats/summary`, as far as there are figures.
-pub(super) async fn summary(shared: &Shared, workers: &Workers) -> Response<Body> {
-    let (samples, usage) = match read(shared, workers).await {
+pub(super) async fn summary(context: &Context) -> Response<Body> {
+    let (samples, usage) = match read(context).await {
         Ok(read) => read,
         Err(reason) => return text(StatusCode::SERVICE_UNAVAILABLE, reason),
     };
-    let spaces = shared.volumes.space().await;
+    let spaces = context.storage.volumes.space().await;
     let now = Timestamp::now().to_string();
     let cpu = |nanos: u64| json!({ "time": now, "usageCoreNanoSeconds": nanos });
     let memory = |bytes: u64| json!({ "time": now, "workingSetBytes": bytes, "usageBytes": bytes });
@@ -194,7 +192,7 @@ pub(super) async fn summary(shared: &Shared, workers: &Workers) -> Response<Body
             "volume": spaces.iter().filter(|(of, _)| of.pod == *pod).map(|of| volume(of, &now)).collect::<Vec<_>>(),
         })
     });
-    let mut node = BTreeMap::from([("nodeName", Value::from(shared.node_name.as_str()))]);
+    let mut node = BTreeMap::from([("nodeName", Value::from(context.node.node_name.as_str()))]);
     if let Some(usage) = usage {
         node.insert("cpu", cpu(u64::try_from(usage.cpu.as_nanos()).unwrap_or(u64::MAX)));
         node.insert("memory", memory(usage.working_set_bytes));
@@ -255,8 +253,8 @@ fn time(nanos: i64) -> Option<String> {
 }
 
 /// `/metrics`: the numbers of pods and containers, and the task failures of agent and runtime.
-pub(super) async fn metrics(shared: &Shared, workers: &Workers) -> Response<Body> {
-    let pods = workers.observed();
+pub(super) async fn metrics(context: &Context) -> Response<Body> {
+    let pods = context.node.workers.observed();
     let running =
         pods.iter().flat_map(|(_, observed)| &observed.containers).filter(|record| record.is_running());
     let mut output = String::new();
@@ -269,14 +267,14 @@ pub(super) async fn metrics(shared: &Shared, workers: &Workers) -> Response<Body
     let help = "Panics and early exits of long-running tasks, which were started again.";
     let _ = writeln!(output, "# HELP {name} {help}\n# TYPE {name} counter"); // Writing to a String cannot fail.
     // If the runtime does not respond, its failures are left out.
-    let of_runtime = shared.runtime.task_failures().await.unwrap_or_default();
-    for (process, failures) in [("agent", shared.supervisor.failures()), ("runtime", of_runtime)] {
+    let of_runtime = context.node.runtime.task_failures().await.unwrap_or_default();
+    for (process, failures) in [("agent", context.node.supervisor.failures()), ("runtime", of_runtime)] {
         for (task, count) in failures {
             let _ = writeln!(output, "{name}{{part=\"{task}\",process=\"{process}\"}} {count}");
         }
     }
-    claims(&mut output, &shared.volumes.space().await);
-    traffic::exposition(&mut output, &shared.runtime.traffic().await.unwrap_or_default());
+    claims(&mut output, &context.storage.volumes.space().await);
+    traffic::exposition(&mut output, &context.node.runtime.traffic().await.unwrap_or_default());
     text(StatusCode::OK, output)
 }
 

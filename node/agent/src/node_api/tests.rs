@@ -1,17 +1,13 @@
-use naru_model::DiskThreshold;
 use naru_tasks::Supervisor;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::json;
 
 use super::*;
 use crate::{
-    container_config::resources::Allocatable,
-    csi::KubeletDir,
     fakes::{FakeCluster, FakeRuntime, TempDir},
     identity::Directories,
+    node::NodeContext,
     pod::{ContainerRecord, Inbox, ObservedPod, PodView, Report, RunState},
-    shared::NodeIdentity,
-    volumes::NodeDisk,
 };
 
 /// The parameters of a client certificate with this organization.
@@ -46,23 +42,15 @@ async fn fixture() -> Fixture {
     let settings =
         AgentSettings::new(config, "n1", directory.path().into(), directory.path().join("cri.sock"));
     let shutdown = CancellationToken::new();
-    let node = NodeIdentity {
-        node_name: "n1".into(),
-        node_addresses: vec!["127.0.0.1".into()],
-        cluster_domain: "cluster.local".into(),
-        directories: Directories::new(directory.path()),
-        kubelet_dir: KubeletDir::new(directory.path().join("kubelet")),
-        allocatable: Allocatable::default(),
-        disk: NodeDisk::new(directory.path().into(), DiskThreshold::Percent(0.0)),
-        is_host_shared: false,
-    };
+
     let (runtime, cluster) = (Arc::new(FakeRuntime::default()), Arc::new(FakeCluster::default()));
-    let shared = Arc::new(Shared::new(node, runtime, cluster, &Supervisor::new(shutdown.clone())));
-    let workers = Workers::default();
+    let (directories, supervisor) = (Directories::new(directory.path()), Supervisor::new(shutdown.clone()));
+    let node = Arc::new(NodeContext::new("n1", directories, runtime, cluster, &supervisor));
+    let storage = Arc::new(NodeStorage::new(&settings, &node));
     let inbox = Arc::new(Inbox::default());
     inbox.set_report(report());
-    workers.insert(report().pod.identity, inbox);
-    let api = NodeApi::bind(&settings, shared, workers).await.unwrap();
+    node.workers.insert(report().pod.identity, inbox);
+    let api = NodeApi::bind(&settings, node, storage).await.unwrap();
     let address = ([127, 0, 0, 1], api.port()).into();
     tokio::spawn(api.run(shutdown.clone()));
     Fixture { address, ca, directory, shutdown }

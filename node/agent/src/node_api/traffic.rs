@@ -12,11 +12,11 @@ use naru_protocol::dataplane::{RequestCounts, TrafficResponse};
 use serde_json::json;
 
 use super::{Body, json_body, text};
-use crate::shared::Shared;
+use crate::node::NodeContext;
 
 /// The requests of each pod so far.
-pub(super) async fn requests(shared: &Shared) -> Response<Body> {
-    let pods = match shared.runtime.traffic().await {
+pub(super) async fn requests(context: &NodeContext) -> Response<Body> {
+    let pods = match context.runtime.traffic().await {
         Ok(traffic) => traffic.pods,
         Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, error.message),
     };
@@ -36,8 +36,8 @@ pub(super) async fn requests(shared: &Shared) -> Response<Body> {
 }
 
 /// A line for each change: a list of all Services that are wanted, as `NAMESPACE/NAME`.
-pub(super) async fn wanted(shared: &Shared) -> Response<Body> {
-    let changes = match shared.runtime.wanted().await {
+pub(super) async fn wanted(context: &NodeContext) -> Response<Body> {
+    let changes = match context.runtime.wanted().await {
         Ok(changes) => changes,
         Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, error.message),
     };

@@ -27,8 +27,8 @@ use super::{
     backoff::{Backoff, RETRY_DELAYS},
     pod_view::PodView,
     resize,
+    resources::Allocatable,
 };
-use crate::container_config::resources::Allocatable;
 
 /// The sysctls that act inside of a pod only. Others are refused.
 const SAFE_SYSCTLS: [&str; 12] = [

@@ -1,29 +1,23 @@
-//! Keeps the pods of this node running.
+//! The agent's model of a pod: its spec, its state in the runtime, and the decisions that follow from the two.
 //!
-//! The [`PodManager`] gives each pod a worker, a task of its own. The worker compares the pod's spec with the
-//! containers that the runtime has (`reconcile`, pure), carries the resulting plan out, and reconciles again.
-//! Restarting the agent harms no pod, as everything that a worker knows is read back from the API and the runtime.
-//!
-//! Not here: statuses (`status`), volumes (`volumes`), images (`images`).
+//! **Invariant:** no I/O. Not here: carrying out the decisions (`lifecycle`), reporting them (`status`).
 
 mod admission; // Decides whether this node has capacity for a pod.
 mod backoff; // Exponential delays.
-mod hooks; // `postStart` and `preStop`.
+pub mod container_statuses;
 mod inbox; // Updates for a worker.
-mod manager;
 pub mod observed_pod; // A pod as the runtime reports it.
 mod pod_view; // Facts about a pod's spec.
-mod probes;
 pub mod reconcile; // Decides what to do next.
 pub mod resize; // New requests and limits for running containers.
+pub mod resources; // Quantities, and requests and limits for CRI.
 pub mod restart_all; // Restarts all containers of a pod when a restart rule requires it.
-mod termination_message;
-mod worker;
+mod workers; // The inboxes of all pods.
 
-pub use admission::Admission;
+pub use admission::{Admission, Rejection};
 pub use backoff::{Backoff, CONTAINER_DELAYS, RETRY_DELAYS};
-pub use inbox::{Inbox, Report};
-pub use manager::{PodManager, Workers};
+pub use inbox::{Inbox, Packed, Report, Updates};
 pub use observed_pod::{ContainerRecord, ObservedPod, RunState};
-pub use pod_view::{PodView, RestartPolicy, Role, definition_hash, event_path, init_role};
+pub use pod_view::{PodView, ProbeKind, RestartPolicy, Role, definition_hash, event_path, init_role};
 pub use reconcile::{Memory, Waiting, first_unfit, is_started, unfit_size};
+pub use workers::Workers;

@@ -3,13 +3,14 @@
 //! Pure: the same inputs always give the same plan. Actions are carried out in order, and the worker reconciles again
 //! afterwards, so a plan never needs to cover more than one step.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
 
 use super::{
     backoff::{Backoff, CONTAINER_DELAYS},
+    container_statuses,
     observed_pod::{ContainerRecord, ObservedPod, RunState, Sandbox},
     pod_view::{PodView, ProbeKind, RestartPolicy, Role, definition_hash, init_role},
     resize::{Pending, Size},
@@ -23,6 +24,8 @@ pub struct Memory {
     pub backoff: BTreeMap<String, Backoff>,
     /// Why a container is not running, by name; shown as its waiting reason.
     pub start_errors: BTreeMap<String, Waiting>,
+    /// The containers whose start error is that this node cannot run Linux containers.
+    pub linux_unavailable: BTreeSet<String>,
     /// By container id.
     pub probes: HashMap<String, ProbeResults>,
     /// Why a requested resize is not applied yet.
@@ -452,8 +455,8 @@ impl Step<'_> {
 /// The number of runs in the pod's reported status, for a container that the runtime has forgotten.
 fn reported_runs(pod: &PodView, name: &str) -> u32 {
     let Some(status) = pod.status() else { return 0 };
-    match crate::status::pod_status::by_name(status).get(name) {
-        Some(status) if crate::status::pod_status::has_run(status) => {
+    match container_statuses::by_name(status).get(name) {
+        Some(status) if container_statuses::has_run(status) => {
             status.restart_count.max(0) as u32 + u32::from(!restart_all::is_counted(status))
         }
         _ => 0,

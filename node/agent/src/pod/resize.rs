@@ -14,10 +14,10 @@ use k8s_openapi::{
 use naru_model::{amounts::Amounts, pod::requests, quantity::Quantity};
 use serde::Serialize;
 
-use super::pod_view::PodView;
-use crate::{
-    container_config::resources::{Allocatable, PERIOD_MICROS, SHARES_PER_CPU, cri_resources},
-    status::pod_status,
+use super::{
+    container_statuses,
+    pod_view::PodView,
+    resources::{Allocatable, PERIOD_MICROS, SHARES_PER_CPU, cri_resources},
 };
 
 /// The conditions of a pending or running resize. They are removed when it is over.
@@ -232,7 +232,7 @@ pub fn has_same_sizes(one: &PodView, other: &PodView) -> bool {
 
 /// `pod` with the sizes that its status reports, for an agent that has restarted.
 pub fn as_reported(pod: &PodView) -> PodView {
-    let reported = pod.status().map(pod_status::by_name).unwrap_or_default();
+    let reported = pod.status().map(container_statuses::by_name).unwrap_or_default();
     if reported.values().all(|status| status.resources.is_none()) {
         return pod.clone();
     }

@@ -21,11 +21,13 @@ use tokio::sync::mpsc;
 pub struct RuntimeError {
     pub code: tonic::Code,
     pub message: String,
+    /// Whether a Linux container was refused because this node cannot run any.
+    pub is_linux_unavailable: bool,
 }
 
 impl RuntimeError {
     pub fn new(code: tonic::Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), is_linux_unavailable: false }
     }
 
     /// Whether the sandbox, container or image does not exist. For a removal, that is a success.
@@ -36,7 +38,8 @@ impl RuntimeError {
 
 impl From<tonic::Status> for RuntimeError {
     fn from(status: tonic::Status) -> Self {
-        Self { code: status.code(), message: status.message().to_owned() }
+        let is_linux_unavailable = status.metadata().contains_key(naru_protocol::LINUX_UNAVAILABLE);
+        Self { code: status.code(), message: status.message().to_owned(), is_linux_unavailable }
     }
 }
 

@@ -22,16 +22,17 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    NetworkState,
     draining::{DrainRequest, PendingDrains, PodKey},
     environment::key_of,
     node_feed::AgentAddresses,
     policies::{Policies, RuledPods, Scope},
 };
 use crate::{
-    AgentSettings,
     cluster::{KubeClient, Listed},
+    node::NodeContext,
     runtime::RuntimeResult,
-    shared::Shared,
+    settings::AgentSettings,
 };
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -43,7 +44,8 @@ const MAX_QUEUED_UPDATES: usize = 256;
 type Key = (String, String);
 
 pub struct DataPlaneFeed {
-    shared: Arc<Shared>,
+    context: Arc<NodeContext>,
+    network: Arc<NetworkState>,
     client: KubeClient,
     /// The first message of every stream: what the data plane has to know about node and cluster.
     reset: wire::Reset,
@@ -66,7 +68,8 @@ pub struct DataPlaneFeed {
 
 impl DataPlaneFeed {
     pub fn new(
-        shared: Arc<Shared>,
+        context: Arc<NodeContext>,
+        network: Arc<NetworkState>,
         reset: wire::Reset,
         client: KubeClient,
         agents: watch::Receiver<AgentAddresses>,
@@ -74,16 +77,17 @@ impl DataPlaneFeed {
     ) -> Self {
         let address = reset.node_addresses.first().and_then(|address| address.parse::<IpAddr>().ok());
         let scope = Scope {
-            node_name: shared.node_name.clone(),
+            node_name: context.node_name.clone(),
             has_all_pods: is_host_shared || address.is_some_and(|address| address.is_loopback()),
         };
         Self {
-            policies: Policies::new(client.clone(), scope, shared.events.clone()),
+            policies: Policies::new(client.clone(), scope, context.events.clone()),
             pending_pods: VecDeque::new(),
             client,
-            drain_requests: shared.draining.requests(),
+            drain_requests: network.draining.requests(),
             pending_drains: PendingDrains::default(),
-            shared,
+            context,
+            network,
             reset,
             services: Listed::default(),
             agents,
@@ -178,7 +182,7 @@ impl DataPlaneFeed {
     /// Opens a stream and sends all Services and EndpointSlices.
     async fn connect(&mut self) -> Option<BoxStream<'static, RuntimeResult<wire::UpdateResponse>>> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
-        let runtime = self.shared.runtime.clone();
+        let runtime = self.context.runtime.clone();
         // The runtime may respond only after the first updates, so opening and sending must run concurrently.
         let opening = tokio::spawn(async move { runtime.update_data_plane(receiver).await });
         self.stream = Some(sender);
@@ -231,18 +235,18 @@ impl DataPlaneFeed {
         let mut updates = Vec::new();
         for (key, old) in changes {
             let Some(service) = self.services.objects().get(&key) else {
-                self.shared.services.remove(&key);
+                self.network.services.remove(&key);
                 updates.push(Update::DeleteService(service_key(&key)));
                 continue;
             };
-            self.shared.services.upsert(service.clone());
+            self.network.services.upsert(service.clone());
             // Changes of labels or status do not matter to the data plane.
             if old.is_none_or(|old| service_to_wire(&old) != service_to_wire(service)) {
                 updates.push(Update::UpsertService(self.to_wire(service)));
             }
         }
         if is_list {
-            self.shared.services.set_synced();
+            self.network.services.set_synced();
         }
         if !updates.is_empty() {
             self.send_and_sync(updates).await;
@@ -282,14 +286,14 @@ impl DataPlaneFeed {
             && let Some((_, pods)) = self.pending_pods.pop_front()
         {
             let is_ignored = !follows_policies && matches!(pods, RuledPods::Some(_));
-            self.shared.policies.open_for(if is_ignored { RuledPods::Ignored } else { pods });
+            self.network.policies.open_for(if is_ignored { RuledPods::Ignored } else { pods });
         }
     }
 
     /// Lets no pod start until the data plane has responded again.
     fn hold_pods(&mut self) {
         self.pending_pods.clear();
-        self.shared.policies.open_for(RuledPods::None);
+        self.network.policies.open_for(RuledPods::None);
     }
 
     async fn send_and_sync(&mut self, updates: Vec<Update>) {

@@ -30,11 +30,14 @@ use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::single_objects::{SingleObjects, apply_event};
+use super::{
+    NetworkState,
+    single_objects::{SingleObjects, apply_event},
+};
 use crate::{
     cluster::{self, Kind, KubeClient, WatchEvent},
+    node::NodeContext,
     runtime::RuntimeResult,
-    shared::Shared,
 };
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
@@ -62,7 +65,8 @@ enum Change {
 }
 
 pub struct GatewayFeed {
-    shared: Arc<Shared>,
+    context: Arc<NodeContext>,
+    network: Arc<NetworkState>,
     client: KubeClient,
     /// For the watches of Secrets and ConfigMaps. Users decide how many there are, so they have a connection of their own: the
     /// node's other requests, such as those for its Lease, must not wait for them.
@@ -112,9 +116,15 @@ struct RouteObjects {
 }
 
 impl GatewayFeed {
-    pub fn new(shared: Arc<Shared>, client: KubeClient, single_object_client: KubeClient) -> Self {
+    pub fn new(
+        context: Arc<NodeContext>,
+        network: Arc<NetworkState>,
+        client: KubeClient,
+        single_object_client: KubeClient,
+    ) -> Self {
         Self {
-            shared,
+            context,
+            network,
             client,
             single_object_client,
             objects: RouteObjects::default(),
@@ -128,10 +138,10 @@ impl GatewayFeed {
     pub async fn run(mut self, shutdown: CancellationToken) {
         // The node port of a gateway is that of its Service. Without the Services, the first table would have no ports, and the
         // runtime would close those that it has from an earlier agent.
-        if shutdown.run_until_cancelled(self.shared.services.wait_synced()).await.is_none() {
+        if shutdown.run_until_cancelled(self.network.services.wait_synced()).await.is_none() {
             return;
         }
-        let mut service_changes = self.shared.services.changes();
+        let mut service_changes = self.network.services.changes();
         let mut events = self.watch_gateways().ready_chunks(MAX_EVENTS_PER_UPDATE);
         let mut watches_all = false;
         let mut connection: BoxFuture<'static, RuntimeResult<()>> = pending().boxed();
@@ -180,7 +190,7 @@ impl GatewayFeed {
                     if connect_at.is_some() && self.objects.are_complete() =>
                 {
                     let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
-                    let runtime = self.shared.runtime.clone();
+                    let runtime = self.context.runtime.clone();
                     connection = tokio::spawn(async move { runtime.update_routes(receiver).await })
                         .map(|result| result.unwrap_or(Ok(())))
                         .boxed();
@@ -322,7 +332,7 @@ impl GatewayFeed {
 
     fn table(&self, objects: &Objects) -> Table {
         let cluster =
-            WatchedCluster { objects: &self.objects, ca_certs: &self.ca_certs, shared: &self.shared };
+            WatchedCluster { objects: &self.objects, ca_certs: &self.ca_certs, network: &self.network };
         naru_routing::route(objects, &cluster).table
     }
 
@@ -422,12 +432,12 @@ fn to_vec<T>(list: &Listed<T>) -> Vec<Arc<T>> {
 struct WatchedCluster<'a> {
     objects: &'a RouteObjects,
     ca_certs: &'a SingleObjects<ConfigMap, String>,
-    shared: &'a Shared,
+    network: &'a NetworkState,
 }
 
 impl Cluster for WatchedCluster<'_> {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
-        self.shared.services.get(namespace, name)
+        self.network.services.get(namespace, name)
     }
 
     fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {

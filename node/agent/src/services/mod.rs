@@ -7,15 +7,15 @@ mod data_plane_feed; // Sends Services and EndpointSlices to the runtime.
 mod draining; // Waits until no Service routes to a pod any more.
 mod environment; // `NAME_SERVICE_HOST` and the other variables.
 mod gateway_feed; // Sends routes and certificates to the runtime.
+mod network_state;
 mod node_feed; // Sends the pod ranges of other hosts to the runtime.
 mod policies; // Compiles NetworkPolicies into rules.
 mod single_objects; // Secrets and ConfigMaps, watched one by one.
 
 pub use data_plane_feed::{DataPlaneFeed, reset_of};
-pub use draining::Draining;
-pub use environment::{Services, join_host_port};
+pub use environment::join_host_port;
 pub use gateway_feed::GatewayFeed;
+pub use network_state::NetworkState;
 pub use node_feed::NodeFeed;
-pub use policies::PolicyGate;
 #[cfg(test)]
 pub use policies::RuledPods;

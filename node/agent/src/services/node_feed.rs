@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{KubeClient, Listed},
-    shared::Shared,
+    node::NodeContext,
 };
 
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(10);
 pub type AgentAddresses = Option<BTreeSet<SocketAddr>>;
 
 pub struct NodeFeed {
-    shared: Arc<Shared>,
+    context: Arc<NodeContext>,
     /// The address at which other hosts reach this node.
     address: String,
     /// The nodes that already have a pod range, by name.
@@ -41,9 +41,13 @@ pub struct NodeFeed {
 }
 
 impl NodeFeed {
-    pub fn new(shared: Arc<Shared>, address: String, agent_addresses: watch::Sender<AgentAddresses>) -> Self {
+    pub fn new(
+        context: Arc<NodeContext>,
+        address: String,
+        agent_addresses: watch::Sender<AgentAddresses>,
+    ) -> Self {
         Self {
-            shared,
+            context,
             address,
             nodes: Listed::default(),
             agents: Listed::default(),
@@ -85,12 +89,12 @@ impl NodeFeed {
 
     /// Does nothing before all nodes are known: the runtime forgets those that are not named.
     async fn connect(&mut self) {
-        let own = self.nodes.objects().get(&self.shared.node_name);
+        let own = self.nodes.objects().get(&self.context.node_name);
         let Some(own) = own.filter(|_| self.nodes.is_complete()) else { return };
         let own = NodeRange { address: self.address.clone(), pod_cidr: own.pod_cidr.clone() };
         let nodes = self.nodes.objects().values().cloned().collect();
         let connected =
-            self.shared.runtime.connect_nodes(ConnectNodesRequest { own: Some(own), nodes }).await;
+            self.context.runtime.connect_nodes(ConnectNodesRequest { own: Some(own), nodes }).await;
         let error = connected.err().map(|error| error.message);
         if let Some(error) = error.as_ref().filter(|_| error != self.error) {
             tracing::warn!(error, "the network between hosts is incomplete");

@@ -2,8 +2,6 @@
 //!
 //! Pure. All strings are Kubernetes' own, as `kubectl`, controllers and people's scripts compare them.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -13,11 +11,11 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use naru_model::pod::may_restart_all;
-use naru_protocol::NO_LINUX_CONTAINERS;
 
 use crate::pod::{
-    ContainerRecord, Memory, ObservedPod, PodView, RestartPolicy, Role, RunState, Waiting, first_unfit,
-    init_role, is_started, resize, restart_all, unfit_size,
+    ContainerRecord, Memory, ObservedPod, PodView, RestartPolicy, Role, RunState, Waiting,
+    container_statuses::{has_last, has_run, lists},
+    first_unfit, init_role, is_started, resize, restart_all, unfit_size,
 };
 
 /// For a terminated pod: marks containers whose exit was not observed as failed. Containers that never started because
@@ -102,17 +100,6 @@ struct Draft<'a> {
     old: &'a PodStatus,
     facts: &'a NodeFacts,
     is_terminated: bool,
-}
-
-/// Whether a run was reported to the API. A run that was lost with its runtime is in the last state until the next one
-/// runs.
-pub fn has_run(status: &ContainerStatus) -> bool {
-    status.container_id.is_some() || has_last(status)
-}
-
-/// Whether there was a run before this one.
-fn has_last(status: &ContainerStatus) -> bool {
-    status.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
 }
 
 impl Draft<'_> {
@@ -464,8 +451,9 @@ impl Draft<'_> {
             .pod
             .all_containers()
             .filter(|(_, role)| *role != Role::Ephemeral)
+            .filter(|(container, _)| self.memory.linux_unavailable.contains(&container.name))
             .filter_map(|(container, _)| self.memory.start_errors.get(&container.name));
-        if let Some(error) = errors.find(|error| error.message.contains(NO_LINUX_CONTAINERS)) {
+        if let Some(error) = errors.next() {
             return ConditionValue::no("LinuxContainersUnavailable", error.message.clone());
         }
         let sandbox = self.observed.ready_sandbox();
@@ -707,16 +695,6 @@ pub fn may_be_over_soon(pod: &PodView, status: &PodStatus) -> bool {
     is_by_hand
         && pod.restart_policy() == RestartPolicy::Never
         && status.container_statuses.iter().flatten().all(is_running)
-}
-
-/// A pod's container statuses by name.
-pub fn by_name(status: &PodStatus) -> BTreeMap<&str, &ContainerStatus> {
-    lists(status).into_iter().flatten().flatten().map(|status| (status.name.as_str(), status)).collect()
-}
-
-/// The statuses of all containers, whatever their role.
-pub fn lists(status: &PodStatus) -> [&Option<Vec<ContainerStatus>>; 3] {
-    [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use naru_model::{DiskThreshold, pod, quantity::Quantity};
 use tokio_util::sync::CancellationToken;
 
 use super::storage_limits::{CRITICAL_PRIORITY, RESOURCE, Usage};
-use crate::{shared::Shared, status::pod_status::is_final};
+use crate::{node::NodeContext, status::pod_status::is_final};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the condition stays after the last shortage. Otherwise a pod that fills the disk would come back at once.
@@ -83,15 +83,15 @@ fn quantity(bytes: u64) -> Quantity {
 }
 
 /// Evicts pods while disk space is short, until `shutdown`.
-pub async fn run(shared: &Shared, shutdown: CancellationToken) {
+pub async fn run(context: &NodeContext, disk: &NodeDisk, shutdown: CancellationToken) {
     let mut was_short = false;
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        if shared.disk.shortage().is_some() {
-            shutdown.run_until_cancelled(remove_terminated(shared)).await;
+        if disk.shortage().is_some() {
+            shutdown.run_until_cancelled(remove_terminated(context)).await;
         }
-        let shortage = shared.disk.shortage();
+        let shortage = disk.shortage();
         if let (Some(shortage), true) = (shortage, was_short) {
-            shutdown.run_until_cancelled(evict_one(shared, shortage, &shutdown)).await;
+            shutdown.run_until_cancelled(evict_one(context, shortage, &shutdown)).await;
             // The pod will have terminated by the next check, which removes its files.
             was_short = false;
         } else {
@@ -102,22 +102,22 @@ pub async fn run(shared: &Shared, shutdown: CancellationToken) {
 
 /// Removes the containers of all terminated pods, with their files and logs, as the kubelet does before it evicts a
 /// pod. Only their status stays.
-pub async fn remove_terminated(shared: &Shared) {
-    for (identity, observed) in shared.workers.observed() {
+pub async fn remove_terminated(context: &NodeContext) {
+    for (identity, observed) in context.workers.observed() {
         if observed.sandboxes.is_empty() || observed.has_running() {
             continue;
         }
         // The containers of other pods may start again.
-        let report = shared.workers.by_uid(&identity.uid);
+        let report = context.workers.by_uid(&identity.uid);
         if report.is_none_or(|report| !is_final(&report.status)) {
             continue;
         }
         for sandbox in &observed.sandboxes {
-            if let Err(error) = shared.runtime.remove_sandbox(&sandbox.id).await {
+            if let Err(error) = context.runtime.remove_sandbox(&sandbox.id).await {
                 tracing::warn!(pod = identity.long_name(), %error, "a terminated pod still uses disk space");
             }
         }
-        let logs = shared.directories.pod_logs(&identity);
+        let logs = context.directories.pod_logs(&identity);
         let _ = tokio::task::spawn_blocking(move || guest_files::remove(&logs)).await; // The pod may have no logs.
     }
 }
@@ -133,10 +133,10 @@ struct Candidate {
     used: u64,
 }
 
-async fn evict_one(shared: &Shared, shortage: Shortage, stop: &CancellationToken) {
+async fn evict_one(context: &NodeContext, shortage: Shortage, stop: &CancellationToken) {
     let mut worst: Option<(Rank, Candidate)> = None;
-    for (identity, observed) in shared.workers.observed() {
-        let Some(report) = shared.workers.by_uid(&identity.uid).filter(|_| observed.has_running()) else {
+    for (identity, observed) in context.workers.observed() {
+        let Some(report) = context.workers.by_uid(&identity.uid).filter(|_| observed.has_running()) else {
             continue;
         };
         let spec = report.pod.spec();
@@ -144,7 +144,7 @@ async fn evict_one(shared: &Shared, shortage: Shortage, stop: &CancellationToken
         if priority >= CRITICAL_PRIORITY || report.pod.is_being_deleted() {
             continue;
         }
-        let usage = Usage::of(&report.pod, &observed, shared, stop).await;
+        let usage = Usage::of(&report.pod, &observed, context, stop).await;
         // Something else fills the disk, such as another node on this host.
         if !shortage.is_eased_by(usage.total()) {
             continue;
@@ -157,7 +157,7 @@ async fn evict_one(shared: &Shared, shortage: Shortage, stop: &CancellationToken
         }
     }
     let Some((_, Candidate { uid, requested, used })) = worst else { return };
-    shared.workers.evict(
+    context.workers.evict(
         &uid,
         format!(
             "The node was low on resource: {RESOURCE}. Threshold quantity: {}, available: {}. The pod was using {}, \

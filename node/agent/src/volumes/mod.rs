@@ -4,15 +4,16 @@
 //! `persistent`: claims, ephemeral volumes, CSI and NFS. Every other kind is refused with a message that names it.
 
 pub mod disk_pressure; // Evicts pods when the node's disk is almost full.
+mod node_storage;
 mod persistent; // Claims and their PersistentVolumes.
 mod pod_certificates; // Keys and certificates of `podCertificate` sources.
 pub mod provisioner; // Makes the volumes of the class `local`.
 pub mod storage_limits; // Evicts pods that use more disk space than they may.
 mod tokens; // Tokens of service accounts.
-pub mod trust_bundles; // Certificates of `clusterTrustBundle` sources.
 mod writer; // Replaces all files of a volume at once.
 
 pub use disk_pressure::NodeDisk;
+pub use node_storage::NodeStorage;
 pub use persistent::{PersistentVolumes, Space, VolumeUse};
 pub use pod_certificates::PodCertificates;
 
@@ -33,6 +34,8 @@ use k8s_openapi::api::core::v1::{
     ServiceAccountTokenProjection, Volume, VolumeDevice, VolumeMount, VolumeProjection,
 };
 use naru_files::guest_files;
+use persistent::NotReady;
+use writer::{File, Payload};
 
 use crate::{
     cluster::{ClusterError, Objects},
@@ -40,14 +43,14 @@ use crate::{
         Environment,
         expansion::{self, expand},
         field_path::{self, Addresses},
-        resources::{self, Allocatable},
     },
     identity::Directories,
-    pod::PodView,
+    pod::{
+        PodView,
+        resources::{self, Allocatable},
+    },
     status::Events,
 };
-use persistent::NotReady;
-use writer::{File, Payload};
 
 const DEFAULT_MODE: i32 = 0o644;
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
@@ -79,6 +82,7 @@ impl MountFailure {
 pub struct VolumeSources<'a> {
     pub pod: &'a PodView,
     pub objects: &'a Objects,
+    pub certificates: &'a PodCertificates,
     pub persistent: &'a PersistentVolumes,
     pub events: &'a Events,
     pub directories: &'a Directories,
@@ -235,7 +239,7 @@ impl VolumeSources<'_> {
         mode: i32,
         directory: &Path,
     ) -> Result<Payload, String> {
-        let certificates = &self.objects.certificates;
+        let certificates = self.certificates;
         let credential = certificates.credential(self.pod, place, source, self.events).await?;
         let credential = credential.map(|it| [format!("{}{}", it.key, it.chain), it.key, it.chain]);
         let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];

@@ -18,12 +18,11 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time},
 };
-use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use crate::{
-    cluster::{Cluster, ClusterError, ClusterResult},
+    cluster::{Cluster, ClusterError, ClusterResult, trust_bundles::pem},
     identity::PodIdentity,
     pod::PodView,
     status::{EventKind, Events},
@@ -300,11 +299,6 @@ fn drop_public_half(key: &mut Vec<u8>) {
 fn only_certificates(chain: &str) -> String {
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok);
     certificates.map(|certificate| pem("CERTIFICATE", &certificate)).collect()
-}
-
-/// Encodes DER as PEM with this label.
-pub fn pem(label: &str, der: &[u8]) -> String {
-    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 #[cfg(test)]

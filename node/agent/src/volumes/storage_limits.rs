@@ -24,8 +24,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     identity::{Directories, PodIdentity},
+    node::NodeContext,
     pod::{Inbox, ObservedPod, PodView},
-    shared::Shared,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ impl Usage {
     pub(super) async fn of(
         pod: &PodView,
         observed: &ObservedPod,
-        shared: &Shared,
+        context: &NodeContext,
         stop: &CancellationToken,
     ) -> Self {
         let volumes = || pod.spec().volumes.iter().flatten();
@@ -80,8 +80,8 @@ impl Usage {
         let empty_dirs: Vec<_> = on_disk.map(names).collect();
         let config_maps: Vec<_> = volumes().filter(|volume| volume.config_map.is_some()).map(names).collect();
         let mut usage = Self::default();
-        usage.add_empty_dirs(&pod.identity, &empty_dirs, &shared.directories, stop).await;
-        usage.add_rest(&pod.identity, observed, &config_maps, shared, stop).await;
+        usage.add_empty_dirs(&pod.identity, &empty_dirs, &context.directories, stop).await;
+        usage.add_rest(&pod.identity, observed, &config_maps, context, stop).await;
         usage
     }
 
@@ -108,14 +108,14 @@ impl Usage {
         pod: &PodIdentity,
         observed: &ObservedPod,
         config_maps: &[String],
-        shared: &Shared,
+        context: &NodeContext,
         stop: &CancellationToken,
     ) {
-        let directories = &shared.directories;
+        let directories = &context.directories;
         let logs = directories.pod_logs(pod);
         for record in observed.containers.iter().filter(|record| record.is_running()) {
             // Runtimes that do not report written bytes count as 0.
-            let written = shared.runtime.written_by(&record.id).await.unwrap_or_default();
+            let written = context.runtime.written_by(&record.id).await.unwrap_or_default();
             let logged = bytes_below(logs.join(&record.name), stop).await;
             self.containers.insert(record.name.clone(), written + logged);
         }
@@ -219,31 +219,31 @@ impl StorageLimits {
 }
 
 /// Measures the pods with limits again and again until `shutdown`.
-pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
+pub async fn run(context: &NodeContext, limits: &StorageLimits, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        shutdown.run_until_cancelled(check(&shared, &shutdown)).await;
+        shutdown.run_until_cancelled(check(context, limits, &shutdown)).await;
     }
 }
 
 /// Measures each pod with limits once, until `stop` is cancelled.
-pub async fn check(shared: &Shared, stop: &CancellationToken) {
-    for watched in shared.storage_limits.alive() {
-        watched.check(shared, stop).await;
+pub async fn check(context: &NodeContext, limits: &StorageLimits, stop: &CancellationToken) {
+    for watched in limits.alive() {
+        watched.check(context, stop).await;
     }
 }
 
 impl Watched {
     /// Evicts the pod if it runs and exceeds a limit.
-    async fn check(&self, shared: &Shared, stop: &CancellationToken) {
+    async fn check(&self, context: &NodeContext, stop: &CancellationToken) {
         let Some(inbox) = self.inbox.upgrade() else { return };
         let Some((_, observed)) = inbox.observed().filter(|(_, observed)| observed.has_running()) else {
             return;
         };
         let mut usage = Usage::default();
         let empty_dirs: Vec<_> = self.limits.empty_dirs.iter().map(|volume| volume.name.clone()).collect();
-        usage.add_empty_dirs(&self.pod, &empty_dirs, &shared.directories, stop).await;
+        usage.add_empty_dirs(&self.pod, &empty_dirs, &context.directories, stop).await;
         if self.limits.pod.is_some() {
-            usage.add_rest(&self.pod, &observed, &self.limits.config_maps, shared, stop).await;
+            usage.add_rest(&self.pod, &observed, &self.limits.config_maps, context, stop).await;
         }
         if let Some(why) = self.limits.exceeded_by(&usage) {
             inbox.push_eviction(why);

@@ -41,6 +41,7 @@ async fn set_up_from(
     let sources = VolumeSources {
         pod: &pod(volume),
         objects: &objects,
+        certificates: &PodCertificates::new(cluster.clone()),
         events: &Events::start(cluster.clone(), "amber", &Supervisor::default()),
         persistent: &PersistentVolumes::new(cluster.clone(), directories.clone(), drivers),
         directories: &directories,

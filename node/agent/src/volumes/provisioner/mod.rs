@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use decision::{Step, name_of, reference};
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
@@ -34,12 +35,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{Cluster, ClusterError, KubeClient, Listed, WatchEvent},
+    node::NodeContext,
     pod::{Backoff, RETRY_DELAYS},
-    shared::Shared,
     status::{EventKind, Events},
     volumes::PersistentVolumes,
 };
-use decision::{Step, name_of, reference};
+
 pub use dirs::{ProjectQuotas, VolumeDirs};
 
 const CONCURRENT_STEPS: usize = 16;
@@ -48,13 +49,18 @@ const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Provides volumes until `shutdown`.
-pub async fn run(shared: Arc<Shared>, client: KubeClient, shutdown: CancellationToken) {
+pub async fn run(
+    context: Arc<NodeContext>,
+    volumes: Arc<PersistentVolumes>,
+    client: KubeClient,
+    shutdown: CancellationToken,
+) {
     let provisioner = Provisioner {
-        cluster: shared.cluster.clone(),
-        events: shared.events.clone(),
-        node: shared.node_name.clone(),
-        dirs: Arc::new(VolumeDirs::new(shared.directories.provisioned_volumes(), Box::new(ProjectQuotas))),
-        uses: shared.volumes.clone(),
+        cluster: context.cluster.clone(),
+        events: context.events.clone(),
+        node: context.node_name.clone(),
+        dirs: Arc::new(VolumeDirs::new(context.directories.provisioned_volumes(), Box::new(ProjectQuotas))),
+        uses: volumes,
     };
     shutdown.run_until_cancelled(follow(Arc::new(provisioner), client)).await;
 }

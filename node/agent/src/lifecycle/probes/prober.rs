@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     identity::PodIdentity,
-    pod::pod_view::{ProbeKind, Role},
+    pod::{ProbeKind, Role},
     runtime::Runtime,
     services::join_host_port,
     status::{EventKind, Events},

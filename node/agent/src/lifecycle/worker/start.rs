@@ -10,12 +10,10 @@ use super::{Worker, actions::Failed};
 use crate::{
     cluster::FRESH,
     container_config::{ContainerInput, Environment, Sources, hosts_file},
+    lifecycle::{hooks, termination_message},
     pod::{
-        backoff::{Backoff, CONTAINER_DELAYS},
-        hooks,
-        pod_view::Role,
+        Backoff, CONTAINER_DELAYS, Role,
         reconcile::{Kill, Start, Waiting},
-        termination_message,
     },
     status::EventKind,
     volumes,
@@ -31,6 +29,7 @@ impl Worker {
     pub(super) async fn start_container(&mut self, start: &Start) -> Result<(), Failed> {
         let Some((container, role)) = self.pod.container(&start.name) else { return Ok(()) };
         let container = container.clone();
+        self.memory.linux_unavailable.remove(&start.name);
         let image_ref = match self.image_for(&container, role).await {
             Ok(image_ref) => image_ref,
             Err(missing) => {
@@ -60,11 +59,11 @@ impl Worker {
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook else { return Ok(()) };
         let ip = self.pod_ip();
-        let result = hooks::run(hook, &container, &id, &ip, &*self.shared.runtime).await;
+        let result = hooks::run(hook, &container, &id, &ip, &*self.context.node.runtime).await;
         let Err(reason) = result else { return Ok(()) };
         let message = format!("PostStartHook failed: {reason}");
         let target = (start.name.as_str(), role);
-        self.shared.events.container(
+        self.context.node.events.container(
             &self.pod.identity,
             target,
             EventKind::Warning,
@@ -87,7 +86,7 @@ impl Worker {
         let sandbox = self.observed.ready_sandbox();
         let address = sandbox.and_then(|sandbox| sandbox.ips.first()?.parse::<IpAddr>().ok());
         if let Some(address) = address.filter(|_| !self.pod.is_host_network()) {
-            let known = self.shared.policies.wait_for_address(&self.pod.identity.uid, address);
+            let known = self.context.network.policies.wait_for_address(&self.pod.identity.uid, address);
             let _ = tokio::time::timeout(ADDRESS_LIMIT, known).await;
         }
     }
@@ -98,8 +97,8 @@ impl Worker {
         role: Role,
         config: cri::ContainerConfig,
     ) -> Result<String, Failed> {
-        let shared = self.shared.clone();
-        let mut permit = shared.start_permits.acquire().await.expect("never closed");
+        let context = self.context.clone();
+        let mut permit = context.start_permits.acquire().await.expect("never closed");
         let image = config.image.clone().unwrap_or_default();
         let attempt = self.observed.ready_sandbox().map_or(0, |sandbox| sandbox.attempt);
         let request = cri::CreateContainerRequest {
@@ -108,7 +107,7 @@ impl Worker {
             sandbox_config: Some(self.sandbox_config(attempt)),
         };
         let told = |reason, message: String| {
-            shared.events.container(
+            context.node.events.container(
                 &self.pod.identity,
                 (&start.name, role),
                 EventKind::Normal,
@@ -117,25 +116,30 @@ impl Worker {
             );
         };
         self.has_containers = true;
-        let mut creating = shared.runtime.create_container(request);
+        let mut creating = context.node.runtime.create_container(request);
         let created = match tokio::time::timeout(SHORT_CREATION, &mut creating).await {
             Ok(created) => created,
-            Err(_) if shared.runtime.is_compiling(&image.image).await.unwrap_or(false) => {
+            Err(_) if context.node.runtime.is_compiling(&image.image).await.unwrap_or(false) => {
                 told("Compiling", format!("Compiling image {:?}", image.user_specified_image));
                 // Compiling may take a minute, and other containers can start meanwhile.
                 drop(permit);
                 let created = creating.await;
-                permit = shared.start_permits.acquire().await.expect("never closed");
+                permit = context.start_permits.acquire().await.expect("never closed");
                 created
             }
             Err(_) => creating.await,
         };
         let id = match created {
             Ok(id) => id,
-            Err(error) => return Err(self.start_failed(start, role, "CreateContainerError", &error.message)),
+            Err(error) => {
+                if error.is_linux_unavailable {
+                    self.memory.linux_unavailable.insert(start.name.clone());
+                }
+                return Err(self.start_failed(start, role, "CreateContainerError", &error.message));
+            }
         };
         told("Created", format!("Created container: {}", start.name));
-        if let Err(error) = shared.runtime.start_container(&id).await {
+        if let Err(error) = context.node.runtime.start_container(&id).await {
             return Err(self.start_failed(start, role, "RunContainerError", &error.message));
         }
         drop(permit);
@@ -149,7 +153,7 @@ impl Worker {
         self.memory.start_errors.insert(start.name.clone(), waiting);
         let target = (start.name.as_str(), role);
         let message = format!("Error: {message}");
-        self.shared.events.container(&self.pod.identity, target, EventKind::Warning, "Failed", message);
+        self.context.node.events.container(&self.pod.identity, target, EventKind::Warning, "Failed", message);
         Failed { retry_in: None }
     }
 
@@ -170,7 +174,8 @@ impl Worker {
             let refused = format!("container's runAsUser breaks non-root policy {place}");
             return if user == 0 { Err(refused) } else { Ok(()) };
         }
-        let image = self.shared.runtime.image_status(image_ref).await.map_err(|error| error.to_string())?;
+        let image =
+            self.context.node.runtime.image_status(image_ref).await.map_err(|error| error.to_string())?;
         let Some(image) = image else { return Ok(()) }; // Creating the container will report the missing image.
         if !image.username.is_empty() {
             let user = image.username;
@@ -193,16 +198,16 @@ impl Worker {
         container: &Container,
     ) -> Result<cri::ContainerConfig, String> {
         self.check_user(container, &image_ref).await?;
-        self.shared.services.wait_synced().await;
+        self.context.network.services.wait_synced().await;
         let with_links = self.pod.spec().enable_service_links.unwrap_or(true);
-        let services = self.shared.services.environment(&self.pod.identity.namespace, with_links);
+        let services = self.context.network.services.environment(&self.pod.identity.namespace, with_links);
         let addresses = self.addresses();
         let sources = Sources {
             pod: &self.pod,
-            objects: &self.shared.objects,
+            objects: &self.context.objects,
             services: &services,
             addresses: &addresses,
-            allocatable: self.shared.allocatable.within(self.pod.spec()),
+            allocatable: self.context.allocatable.within(self.pod.spec()),
         };
         let environment: Environment = sources.environment(container).await?;
         if !environment.skipped.is_empty() {
@@ -210,7 +215,7 @@ impl Worker {
                 "Keys [{}] from the EnvFrom sources were skipped since they are considered invalid environment variable names.",
                 environment.skipped.join(", ")
             );
-            self.shared.events.pod(
+            self.context.node.events.pod(
                 &self.pod.identity,
                 EventKind::Warning,
                 "InvalidEnvironmentVariableNames",
@@ -221,10 +226,10 @@ impl Worker {
         let restart_count = start.restart_count;
         let mut mounts = volumes::mounts(&self.pod, container, &paths, &environment)?;
         let uid = &self.pod.identity.uid;
-        let message = self.shared.directories.termination_message(uid, &container.name, restart_count);
+        let message = self.context.node.directories.termination_message(uid, &container.name, restart_count);
         mounts.push(termination_message::mount(container, &message));
-        let hosts = self.shared.directories.hosts_file(uid);
-        let domain = &self.shared.cluster_domain;
+        let hosts = self.context.node.directories.hosts_file(uid);
+        let domain = &self.context.cluster_domain;
         mounts.extend(hosts_file::mount(&self.pod, container, &addresses, domain, &hosts)?);
         let input = ContainerInput {
             pod: &self.pod,
@@ -234,8 +239,8 @@ impl Worker {
             environment: &environment,
             mounts,
             devices: volumes::devices(&self.pod, container, &paths)?,
-            node_memory_bytes: self.shared.allocatable.memory_bytes,
-            seccomp_profiles: &self.shared.drivers.dir.seccomp_profiles(),
+            node_memory_bytes: self.context.allocatable.memory_bytes,
+            seccomp_profiles: &self.context.storage.drivers.dir.seccomp_profiles(),
         };
         input.config()
     }

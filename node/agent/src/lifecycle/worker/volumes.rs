@@ -30,12 +30,13 @@ impl Worker {
         let addresses = self.addresses();
         let sources = VolumeSources {
             pod: &self.pod,
-            objects: &self.shared.objects,
-            persistent: &self.shared.volumes,
-            events: &self.shared.events,
-            directories: &self.shared.directories,
+            objects: &self.context.objects,
+            certificates: &self.context.storage.certificates,
+            persistent: &self.context.storage.volumes,
+            events: &self.context.node.events,
+            directories: &self.context.node.directories,
             addresses: &addresses,
-            allocatable: self.shared.allocatable.within(self.pod.spec()),
+            allocatable: self.context.allocatable.within(self.pod.spec()),
             max_age,
         };
         match sources.set_up().await {
@@ -46,7 +47,12 @@ impl Worker {
             }
             Err(failures) => {
                 for message in failures.iter().map(MountFailure::message) {
-                    self.shared.events.pod(&self.pod.identity, EventKind::Warning, "FailedMount", message);
+                    self.context.node.events.pod(
+                        &self.pod.identity,
+                        EventKind::Warning,
+                        "FailedMount",
+                        message,
+                    );
                 }
                 Err(Failed { retry_in: None })
             }
@@ -57,14 +63,14 @@ impl Worker {
     /// retry.
     pub(super) async fn remove_volumes(&mut self) -> bool {
         self.volumes = None;
-        if let Err(reason) = self.shared.volumes.tear_down(&self.pod.identity.uid).await {
-            self.shared.events.pod(&self.pod.identity, EventKind::Warning, "FailedUnMount", reason);
+        if let Err(reason) = self.context.storage.volumes.tear_down(&self.pod.identity.uid).await {
+            self.context.node.events.pod(&self.pod.identity, EventKind::Warning, "FailedUnMount", reason);
             tokio::time::sleep(TEAR_DOWN_AGAIN_AFTER).await;
             self.inbox.nudge();
             return false;
         }
-        self.shared.objects.certificates.forget(&self.pod.identity.uid);
-        for volumes in self.shared.directories.volumes(&self.pod.identity.uid) {
+        self.context.storage.certificates.forget(&self.pod.identity.uid);
+        for volumes in self.context.node.directories.volumes(&self.pod.identity.uid) {
             remove(&volumes).await;
         }
         true

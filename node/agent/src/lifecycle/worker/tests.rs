@@ -8,20 +8,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::{
-    container_config::resources::Allocatable,
-    csi::KubeletDir,
     fakes::{FakeCluster, FakeRuntime, TempDir},
     identity::{ANNOTATION_IMAGES, Directories},
+    node::NodeContext,
+    pod::resources::Allocatable,
     runtime::Runtime as _,
     services::RuledPods,
-    shared::NodeIdentity,
-    volumes::{NodeDisk, disk_pressure, storage_limits},
+    settings::AgentSettings,
+    volumes::{NodeStorage, disk_pressure, storage_limits},
 };
 
 struct Fixture {
     runtime: Arc<FakeRuntime>,
     cluster: Arc<FakeCluster>,
-    shared: Arc<Shared>,
+    context: Arc<WorkerContext>,
     inbox: Arc<Inbox>,
     task: Option<JoinHandle<()>>,
     pod: Value,
@@ -33,39 +33,37 @@ fn fixture(spec: Value) -> Fixture {
     let (runtime, cluster) = (Arc::new(FakeRuntime::with_image("x")), Arc::new(FakeCluster::default()));
     let directory = TempDir::new().unwrap();
     let shutdown = CancellationToken::new();
-    let node = NodeIdentity {
-        node_name: "n1".into(),
-        node_addresses: vec!["127.7.255.1".into()],
-        cluster_domain: "cluster.local".into(),
-        directories: Directories::new(directory.path()),
-        kubelet_dir: KubeletDir::new(directory.path().join("kubelet")),
-        allocatable: Allocatable { cpu_millis: 1000, ..Allocatable::default() },
-        disk: NodeDisk::new(directory.path().into(), DiskThreshold::Percent(0.0)),
-        is_host_shared: false,
-    };
-    let shared =
-        Arc::new(Shared::new(node, runtime.clone(), cluster.clone(), &Supervisor::new(shutdown.clone())));
-    shared.services.set_synced();
-    shared.policies.open_for(RuledPods::All);
-    tokio::spawn(shared.statuses.clone().run(shutdown.clone()));
+    let api = kube::Config::new("https://127.0.0.1:1".parse().unwrap());
+    let mut settings =
+        AgentSettings::new(api, "n1", directory.path().into(), directory.path().join("cri.sock"));
+    settings.node_addresses = vec!["127.7.255.1".into()];
+    settings.disk_threshold = DiskThreshold::Percent(0.0);
+    let (directories, supervisor) = (Directories::new(directory.path()), Supervisor::new(shutdown.clone()));
+    let node = Arc::new(NodeContext::new("n1", directories, runtime.clone(), cluster.clone(), &supervisor));
+    let storage = Arc::new(NodeStorage::new(&settings, &node));
+    let allocatable = Allocatable { cpu_millis: 1000, ..Allocatable::default() };
+    let context = Arc::new(WorkerContext::new(&settings, allocatable, node, Arc::default(), storage));
+    context.network.services.set_synced();
+    context.network.policies.open_for(RuledPods::All);
+    tokio::spawn(context.statuses.clone().run(shutdown.clone()));
     let mut spec = spec;
     let containers = json!([{ "name": "web", "image": "x" }]);
     spec.as_object_mut().unwrap().entry("containers").or_insert(containers);
     let pod = json!({ "metadata": { "name": "p", "namespace": "ns", "uid": "u" }, "spec": spec });
     let inbox = Arc::new(Inbox::default());
-    Fixture { runtime, cluster, shared, inbox, task: None, pod, shutdown, _directory: directory }
+    Fixture { runtime, cluster, context, inbox, task: None, pod, shutdown, _directory: directory }
 }
 
 impl Fixture {
     fn start(mut self) -> Self {
-        let worker = Worker::new(self.shared.clone(), self.inbox.clone(), self.view(), Vec::new());
+        let worker = Worker::new(self.context.clone(), self.inbox.clone(), self.view(), Vec::new());
         self.task = Some(tokio::spawn(worker.run()));
         self
     }
 
     /// Starts the worker as the manager does for a new pod.
     fn start_new(mut self) -> Self {
-        let mut worker = Worker::new(self.shared.clone(), self.inbox.clone(), self.view(), Vec::new());
+        let mut worker = Worker::new(self.context.clone(), self.inbox.clone(), self.view(), Vec::new());
         worker.request_room();
         self.task = Some(tokio::spawn(worker.run()));
         self
@@ -175,11 +173,11 @@ async fn a_pull_that_fails_before_the_sandbox_is_reported_for_its_container() {
 #[tokio::test]
 async fn a_long_compilation_writes_an_event_and_blocks_no_other_pod() {
     let fixture = fixture(json!({}));
-    let places = fixture.shared.start_permits.available_permits();
+    let places = fixture.context.start_permits.available_permits();
     fixture.runtime.compiling.send_replace(true);
     let fixture = fixture.start();
     fixture.until_told("Compiling: Compiling image \"x\"").await;
-    fixture.until("its place", |fixture| fixture.shared.start_permits.available_permits() == places).await;
+    fixture.until("its place", |fixture| fixture.context.start_permits.available_permits() == places).await;
     fixture.runtime.compiling.send_replace(false);
     fixture.until_status("/phase", "Running").await;
 }
@@ -203,7 +201,7 @@ async fn a_deleted_pod_is_stopped_reported_and_removed() {
 #[tokio::test]
 async fn a_deleted_pod_keeps_running_until_services_no_longer_route_to_it() {
     let mut fixture = fixture(json!({})).start();
-    let mut requests = fixture.shared.draining.requests();
+    let mut requests = fixture.context.network.draining.requests();
     fixture.until_status("/phase", "Running").await;
     fixture.delete(300);
     let request = requests.recv().await.unwrap();
@@ -353,7 +351,7 @@ async fn a_restarted_agent_adopts_running_containers() {
     let writes = fixture.cluster.statuses.lock().unwrap().len();
     fixture.inbox = Arc::new(Inbox::default());
     let worker =
-        Worker::new(fixture.shared.clone(), fixture.inbox.clone(), fixture.view(), vec!["s1".into()]);
+        Worker::new(fixture.context.clone(), fixture.inbox.clone(), fixture.view(), vec!["s1".into()]);
     fixture.task = Some(tokio::spawn(worker.run()));
     fixture.until("a report", |fixture| fixture.inbox.report().is_some()).await;
     assert_eq!(fixture.runtime.calls(), ["sandbox", "create web", "start web"]);
@@ -406,7 +404,7 @@ async fn two_pods_cannot_reserve_the_same_resources() {
     };
     let workers = ["a", "b"].map(|name| {
         let mut worker =
-            Worker::new(fixture.shared.clone(), Arc::new(Inbox::default()), sized(name, "100m"), Vec::new());
+            Worker::new(fixture.context.clone(), Arc::new(Inbox::default()), sized(name, "100m"), Vec::new());
         worker.request_room();
         worker
     });
@@ -425,7 +423,7 @@ fn crowded(metadata: Value) -> Fixture {
         fixture(json!({ "containers": [{ "name": "web", "image": "x", "resources": resources }] }));
     fixture.pod["metadata"].as_object_mut().unwrap().extend(metadata.as_object().unwrap().clone());
     fixture.set_cpu("1");
-    fixture.shared.admission.set_node(fixture.cluster.node.lock().unwrap().clone());
+    fixture.context.node.admission.set_node(fixture.cluster.node.lock().unwrap().clone());
     fixture
 }
 
@@ -460,7 +458,7 @@ async fn a_pod_that_waits_for_its_rejection_can_be_deleted() {
     // Earlier pods of its ReplicaSet were rejected.
     for minutes in (0..10).rev() {
         let at = Timestamp::now() - SignedDuration::from_mins(2 * minutes);
-        fixture.shared.admission.rejection_delay(&fixture.view(), at);
+        fixture.context.node.admission.rejection_delay(&fixture.view(), at);
     }
     let mut fixture = fixture.start_new();
     fixture.delete(30);
@@ -471,16 +469,16 @@ async fn a_pod_that_waits_for_its_rejection_can_be_deleted() {
 async fn a_finished_pod_frees_its_resources_before_its_status_is_written() {
     let fixture = fixture(json!({ "restartPolicy": "Never" }));
     let node = json!({ "status": { "allocatable": { "pods": "1" } } });
-    fixture.shared.admission.set_node(serde_json::from_value(node).unwrap());
+    fixture.context.node.admission.set_node(serde_json::from_value(node).unwrap());
     let fixture = fixture.start_new();
     fixture.until_status("/phase", "Running").await;
     let mut other = fixture.pod.clone();
     other["metadata"]["uid"] = json!("other");
     let other = PodView::new(Arc::new(serde_json::from_value(other).unwrap())).unwrap();
-    assert!(fixture.shared.admission.admit(&other).is_err());
+    assert!(fixture.context.node.admission.admit(&other).is_err());
     fixture.exit("web", 0);
     fixture.until_status("/phase", "Succeeded").await;
-    assert_eq!(fixture.shared.admission.admit(&other), Ok(()));
+    assert_eq!(fixture.context.node.admission.admit(&other), Ok(()));
 }
 
 #[tokio::test]
@@ -567,7 +565,7 @@ async fn the_exit_of_one_container_restarts_all_of_them() {
     fixture.until("the first", is_first_running).await;
     fixture.exit("i", 0);
     fixture.until_status("/phase", "Running").await;
-    let message = fixture.shared.directories.termination_message("u", "web", 0);
+    let message = fixture.context.node.directories.termination_message("u", "web", 0);
     std::fs::create_dir_all(message.parent().unwrap()).unwrap();
     std::fs::write(&message, "last words").unwrap();
     let before = fixture.runtime.calls().len();
@@ -597,16 +595,16 @@ async fn a_pod_over_its_storage_limit_is_evicted() {
         "containers": [{ "name": "web", "image": "x", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] }],
     }))
     .start();
-    fixture.shared.storage_limits.watch(&fixture.view(), &fixture.inbox);
+    fixture.context.storage.limits.watch(&fixture.view(), &fixture.inbox);
     fixture.until_status("/phase", "Running").await;
     let reports = |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.has_running());
     fixture.until("a report of what runs", reports).await;
-    storage_limits::check(&fixture.shared, &fixture.shutdown).await;
+    storage_limits::check(&fixture.context.node, &fixture.context.storage.limits, &fixture.shutdown).await;
 
-    let volume = fixture.shared.directories.volume("u", "empty-dir", "v");
+    let volume = fixture.context.node.directories.volume("u", "empty-dir", "v");
     std::fs::write(volume.join("large"), vec![1_u8; 2 << 20]).unwrap();
     assert!(!fixture.cluster.told().iter().any(|line| line.starts_with("Evicted")));
-    storage_limits::check(&fixture.shared, &fixture.shutdown).await;
+    storage_limits::check(&fixture.context.node, &fixture.context.storage.limits, &fixture.shutdown).await;
     let why = "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ";
     fixture.until_status("/reason", "Evicted").await;
     let status = fixture.cluster.last_status();
@@ -620,7 +618,7 @@ async fn files_written_by_a_container_and_its_hosts_file_count_against_the_stora
     let in_container = |fixture: &Fixture| fixture.runtime.set_written("web", 2 << 20);
     let to_hosts_file = |fixture: &Fixture| {
         // A Linux container can write to it.
-        let hosts = fixture.shared.directories.hosts_file("u");
+        let hosts = fixture.context.node.directories.hosts_file("u");
         std::fs::create_dir_all(hosts.parent().unwrap()).unwrap();
         std::fs::write(hosts, vec![1_u8; 2 << 20]).unwrap();
     };
@@ -628,13 +626,14 @@ async fn files_written_by_a_container_and_its_hosts_file_count_against_the_stora
         let resources = json!({ "limits": { "ephemeral-storage": "1Mi" } });
         let container = json!({ "name": "web", "image": "x", "resources": resources });
         let fixture = fixture(json!({ "containers": [container] })).start();
-        fixture.shared.storage_limits.watch(&fixture.view(), &fixture.inbox);
+        fixture.context.storage.limits.watch(&fixture.view(), &fixture.inbox);
         fixture.until_status("/phase", "Running").await;
         let reports =
             |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.has_running());
         fixture.until("a report of what runs", reports).await;
         write(&fixture);
-        storage_limits::check(&fixture.shared, &fixture.shutdown).await;
+        storage_limits::check(&fixture.context.node, &fixture.context.storage.limits, &fixture.shutdown)
+            .await;
         let why = "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. ";
         fixture.until_status("/message", why).await;
     }
@@ -643,17 +642,17 @@ async fn files_written_by_a_container_and_its_hosts_file_count_against_the_stora
 #[tokio::test]
 async fn on_a_full_disk_only_the_status_of_a_terminated_pod_stays() {
     let fixture = fixture(json!({ "restartPolicy": "Never" })).start();
-    let (pod, shared) = (fixture.view().identity, &fixture.shared);
-    shared.workers.insert(pod.clone(), fixture.inbox.clone());
-    let logs = shared.directories.pod_logs(&pod);
+    let (pod, context) = (fixture.view().identity, &fixture.context);
+    context.node.workers.insert(pod.clone(), fixture.inbox.clone());
+    let logs = context.node.directories.pod_logs(&pod);
     std::fs::create_dir_all(&logs).unwrap();
     fixture.until_status("/phase", "Running").await;
-    disk_pressure::remove_terminated(shared).await;
+    disk_pressure::remove_terminated(&context.node).await;
     assert!(logs.exists(), "it still runs");
 
     fixture.exit("web", 0);
     fixture.until_status("/phase", "Succeeded").await;
-    disk_pressure::remove_terminated(shared).await;
+    disk_pressure::remove_terminated(&context.node).await;
     assert_eq!((logs.exists(), fixture.runtime.count("remove sandbox")), (false, 1));
     fixture.inbox.push_dirty(0);
     let is_known =
@@ -702,15 +701,15 @@ async fn certificate_keys_of_a_deleted_pod_are_dropped() {
     tokio::time::timeout(Duration::from_secs(10), fixture.task.take().unwrap()).await.unwrap().unwrap();
 
     let source = serde_json::from_value(source).unwrap();
-    let certificates = &fixture.shared.objects.certificates;
-    certificates.credential(&fixture.view(), ("v", 0), &source, &fixture.shared.events).await.unwrap();
+    let certificates = &fixture.context.storage.certificates;
+    certificates.credential(&fixture.view(), ("v", 0), &source, &fixture.context.node.events).await.unwrap();
     assert_eq!(fixture.cluster.certificate_requests.lock().unwrap().len(), 2);
 }
 
 #[tokio::test]
 async fn a_retry_signal_ends_the_backoff_of_failed_steps() {
     let fixture = fixture(json!({}));
-    let mut worker = Worker::new(fixture.shared.clone(), fixture.inbox.clone(), fixture.view(), Vec::new());
+    let mut worker = Worker::new(fixture.context.clone(), fixture.inbox.clone(), fixture.view(), Vec::new());
     let now = Timestamp::now();
     let backoff = Backoff::next(None, crate::pod::backoff::CONTAINER_DELAYS, now, now);
     worker.holds.insert("web".into(), (backoff, now + SignedDuration::from_mins(5)));

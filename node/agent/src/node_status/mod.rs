@@ -1,5 +1,7 @@
 //! The Node object: registered, kept up to date, and kept alive by a Lease.
 
+mod pressure; // Conditions for lack of memory, threads and file descriptors.
+
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
 use futures::StreamExt;
@@ -24,12 +26,13 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{events::EventKind, pressure};
 use crate::{
     cluster::{ApiServers, ClusterError, ClusterResult, KubeClient},
-    container_config::resources::Allocatable,
+    node::NodeContext,
+    pod::resources::Allocatable,
     settings::AgentSettings,
-    shared::Shared,
+    status::EventKind,
+    volumes::NodeStorage,
 };
 
 const KUBELET_VERSION: &str = concat!("v1.37.0+naru", env!("CARGO_PKG_VERSION"));
@@ -47,7 +50,8 @@ const LEASE_PERIODS: u64 = 4;
 
 pub struct NodeStatus {
     client: KubeClient,
-    shared: Arc<Shared>,
+    context: Arc<NodeContext>,
+    storage: Arc<NodeStorage>,
     name: String,
     addresses: Vec<String>,
     labels: BTreeMap<String, String>,
@@ -65,10 +69,17 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    pub fn new(settings: &AgentSettings, client: KubeClient, shared: Arc<Shared>, api_port: u16) -> Self {
+    pub fn new(
+        settings: &AgentSettings,
+        client: KubeClient,
+        context: Arc<NodeContext>,
+        storage: Arc<NodeStorage>,
+        api_port: u16,
+    ) -> Self {
         Self {
             client,
-            shared,
+            context,
+            storage,
             name: settings.node_name.clone(),
             addresses: settings.node_addresses.clone(),
             labels: settings.labels.clone(),
@@ -88,7 +99,7 @@ impl NodeStatus {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let Some(node) = shutdown.run_until_cancelled(self.register_until_it_works()).await else { return };
         let (supervisor, client, of, heartbeat) =
-            (self.shared.supervisor.clone(), self.client.clone(), node.clone(), self.heartbeat);
+            (self.context.supervisor.clone(), self.client.clone(), node.clone(), self.heartbeat);
         let servers = self.servers.clone();
         // The Lease is renewed in its own task, so that no status report delays it.
         let _lease = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
@@ -100,7 +111,7 @@ impl NodeStatus {
         let config = watcher::Config::default().fields(&format!("metadata.name={}", self.name));
         let mut watch = self.client.watch::<Node>(config);
         let mut report_at = Instant::now() + REPORT_EVERY;
-        let shared = self.shared.clone();
+        let (context, storage) = (self.context.clone(), self.storage.clone());
         loop {
             let is_due = Instant::now() >= report_at;
             let is_ready = self.report(is_due).await;
@@ -111,8 +122,8 @@ impl NodeStatus {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(delay) => (),
-                () = shared.runtime_connected.notified() => self.configured_cidr = None,
-                () = shared.volumes.changed.notified() => (),
+                () = context.runtime_connected.notified() => self.configured_cidr = None,
+                () = storage.volumes.changed.notified() => (),
                 Some(event) = watch.next() => match event {
                     Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => self.on_node(&node).await,
                     Ok(watcher::Event::Delete(_)) => self.register_again().await,
@@ -184,7 +195,7 @@ impl NodeStatus {
     /// Passes the Node object to pod admission, and its pod range to the runtime if that is known or has
     /// changed.
     async fn on_node(&mut self, node: &Node) {
-        self.shared.admission.set_node(node.clone());
+        self.context.admission.set_node(node.clone());
         if let Some(told) = &mut self.told {
             adopt_conditions(told, node);
         }
@@ -193,7 +204,7 @@ impl NodeStatus {
             return;
         }
         self.capacity.insert("pods".into(), Quantity(pods_in(&cidr, self.max_pods).to_string()));
-        match self.shared.runtime.set_pod_cidr(&cidr).await {
+        match self.context.runtime.set_pod_cidr(&cidr).await {
             Ok(()) => self.configured_cidr = Some(cidr),
             // Retried with the next report; until then the node is not ready.
             Err(error) => tracing::debug!(%error, cidr, "the runtime did not take the pod range"),
@@ -212,7 +223,7 @@ impl NodeStatus {
         if self.was_ready != Some(is_ready) {
             let reason = if is_ready { "NodeReady" } else { "NodeNotReady" };
             let message = format!("Node {} status is now: {reason}", self.name);
-            self.shared.events.node(&self.name, EventKind::Normal, reason, message);
+            self.context.events.node(&self.name, EventKind::Normal, reason, message);
             self.was_ready = Some(is_ready);
         }
         let is_news = !self.told.as_ref().is_some_and(|told| says_the_same(told, &status));
@@ -229,12 +240,12 @@ impl NodeStatus {
     }
 
     async fn status(&self) -> ApiNodeStatus {
-        let version = self.shared.runtime.version().await;
+        let version = self.context.runtime.version().await;
         let runtime_version = version.as_ref().map_or_else(
             |_| "naru://unknown".to_owned(),
             |version| format!("{}://{}", version.runtime_name, version.runtime_version),
         );
-        let of_runtime = self.shared.runtime.conditions().await;
+        let of_runtime = self.context.runtime.conditions().await;
         let ready = match (&version, &of_runtime) {
             (Err(error), _) => Err(format!("container runtime is down: {error}")),
             (Ok(_), Err(error)) => Err(error.message.clone()),
@@ -255,7 +266,7 @@ impl NodeStatus {
             node_info: Some(system_info(runtime_version)),
             images: Some(self.images().await),
             declared_features: Some(vec![RESTART_ALL.into()]),
-            volumes_in_use: Some(self.shared.volumes.in_use()),
+            volumes_in_use: Some(self.storage.volumes.in_use()),
             ..Default::default()
         }
     }
@@ -284,7 +295,7 @@ impl NodeStatus {
         ready: Result<(), String>,
         of_runtime: &[cri::RuntimeCondition],
     ) -> Vec<NodeCondition> {
-        let mut conditions: Vec<_> = pressure::check(of_runtime, self.shared.disk.pressure())
+        let mut conditions: Vec<_> = pressure::check(of_runtime, self.storage.disk.pressure())
             .iter()
             .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
             .collect();
@@ -312,7 +323,7 @@ impl NodeStatus {
 
     /// The node's images, the largest first, as many as the kubelet reports.
     async fn images(&self) -> Vec<ContainerImage> {
-        let mut images = self.shared.runtime.list_images().await.unwrap_or_default();
+        let mut images = self.context.runtime.list_images().await.unwrap_or_default();
         images.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
         let to_api = |image: k8s_cri::v1::Image| ContainerImage {
             names: Some(image.repo_digests.into_iter().chain(image.repo_tags).take(5).collect()),

@@ -9,7 +9,7 @@ use naru_files::guest_files;
 use super::Worker;
 use crate::{
     cluster::ClusterError,
-    pod::{inbox::Report, reconcile::Cause, resize},
+    pod::{Report, reconcile::Cause, resize},
     status::{
         Urgency, patch,
         pod_status::{self, is_on_its_way, may_be_over_soon},
@@ -20,7 +20,7 @@ impl Worker {
     pub(super) fn status(&self, is_terminated: bool, now: Timestamp) -> PodStatus {
         let nothing = PodStatus::default();
         let old = self.reported.as_deref().unwrap_or(&nothing);
-        let facts = &self.shared.facts;
+        let facts = &self.context.facts;
         pod_status::generate(&self.pod, &self.observed, &self.memory, old, facts, is_terminated, now)
     }
 
@@ -39,7 +39,8 @@ impl Worker {
         if is_news && !self.is_gone {
             // NetworkPolicies identify the pod by its address, and the pod waits until they have it.
             let known_ips = self.reported.as_ref().and_then(|old| old.pod_ips.as_ref());
-            let is_awaited = self.shared.policies.is_closed() && known_ips != status.pod_ips.as_ref();
+            let is_awaited =
+                self.context.network.policies.is_closed() && known_ips != status.pod_ips.as_ref();
             let urgency = match &*status {
                 _ if is_awaited => Urgency::Now,
                 status if is_on_its_way(status) => Urgency::Soon,
@@ -49,7 +50,7 @@ impl Worker {
             // A reported resize must be retracted, even if the API has not confirmed the report yet.
             let told = self.reported.as_deref().filter(|told| resize::is_told(told));
             let old = told.or(self.pod.status());
-            self.shared.statuses.publish(&self.pod.identity, old, (*status).clone(), urgency);
+            self.context.statuses.publish(&self.pod.identity, old, (*status).clone(), urgency);
             self.reported = Some(status);
         } else if is_unchecked && !self.is_gone {
             self.restore_status(&status);
@@ -62,7 +63,7 @@ impl Worker {
         let stored = self.pod.status();
         if !self.pod.is_over() && stored.is_some_and(|stored| !patch::says_the_same(stored, status)) {
             // Not urgent: the difference may be our own write in flight, and two writers must not fight at full speed.
-            self.shared.statuses.publish(&self.pod.identity, stored, status.clone(), Urgency::Soon);
+            self.context.statuses.publish(&self.pod.identity, stored, status.clone(), Urgency::Soon);
         }
     }
 
@@ -87,7 +88,7 @@ impl Worker {
             status: status.clone(),
             observed: self.observed.clone(),
         });
-        let writer = self.shared.statuses.clone();
+        let writer = self.context.statuses.clone();
         let told = writer.publish_and_wait(&self.pod.identity, self.pod.status(), (*status).clone()).await;
         self.reported = Some(status);
         if !self.remove_volumes().await {
@@ -96,7 +97,7 @@ impl Worker {
         if !told {
             tracing::debug!(pod = self.pod.identity.long_name(), "the last status found nobody to take it");
         }
-        match self.shared.cluster.finish_pod_deletion(&self.pod.identity).await {
+        match self.context.node.cluster.finish_pod_deletion(&self.pod.identity).await {
             Ok(()) | Err(ClusterError::NotFound(_) | ClusterError::Conflict(_)) => self.is_finished = true,
             Err(error) => {
                 tracing::warn!(pod = self.pod.identity.long_name(), %error, "deletion could not be finished yet");
@@ -111,7 +112,7 @@ impl Worker {
     /// Removes what is left of the pod on this node. Returns false if a call to the runtime must be retried.
     async fn clean_up(&mut self) -> bool {
         for sandbox in &self.observed.sandboxes {
-            if let Err(error) = self.shared.runtime.remove_sandbox(&sandbox.id).await {
+            if let Err(error) = self.context.node.runtime.remove_sandbox(&sandbox.id).await {
                 tracing::warn!(pod = self.pod.identity.long_name(), %error, "sandbox could not be removed yet");
                 // No event signals when this can succeed, so retry after a delay.
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -123,10 +124,10 @@ impl Worker {
         if !self.remove_volumes().await {
             return false;
         }
-        for home in self.shared.directories.homes() {
+        for home in self.context.node.directories.homes() {
             remove(&home.join(&self.pod.identity.uid)).await;
         }
-        let logs = self.shared.directories.pod_logs(&self.pod.identity);
+        let logs = self.context.node.directories.pod_logs(&self.pod.identity);
         remove(&logs).await;
         true
     }

@@ -9,11 +9,12 @@ use k8s_cri::v1 as cri;
 use super::Worker;
 use crate::{
     cluster::FRESH,
-    container_config::{check_hostname, resources::pod_resources, sandbox_config},
+    container_config::{check_hostname, sandbox_config},
+    lifecycle::hooks,
     pod::{
-        backoff::{Backoff, RETRY_DELAYS},
-        hooks,
+        Backoff, RETRY_DELAYS,
         reconcile::{Action, Kill, Plan, Resize},
+        resources::pod_resources,
         restart_all::Reset,
     },
     runtime::RuntimeError,
@@ -49,7 +50,7 @@ impl Worker {
                 self.backoff_told.insert(name.clone(), now);
                 let pod = self.pod.identity.long_name();
                 let message = format!("Back-off restarting failed container {name} in pod {pod}");
-                self.shared.events.container(
+                self.context.node.events.container(
                     &self.pod.identity,
                     (name, role),
                     EventKind::Warning,
@@ -94,10 +95,10 @@ impl Worker {
             let result = match action {
                 Action::CreateSandbox { attempt } => self.create_sandbox(attempt).await,
                 Action::StopSandbox { id } => {
-                    self.shared.runtime.stop_sandbox(&id).await.map_err(Failed::from)
+                    self.context.node.runtime.stop_sandbox(&id).await.map_err(Failed::from)
                 }
                 Action::RemoveSandbox { id } => {
-                    self.shared.runtime.remove_sandbox(&id).await.map_err(Failed::from)
+                    self.context.node.runtime.remove_sandbox(&id).await.map_err(Failed::from)
                 }
                 Action::RemoveContainer { id } => self.remove_container(&id, false).await,
                 Action::StartContainer(start) => self.start_container(&start).await,
@@ -142,12 +143,12 @@ impl Worker {
         let started = Instant::now();
         if is_first && let Some((container, role)) = self.pod.container(&kill.name) {
             let target = (kill.name.as_str(), role);
-            let events = &self.shared.events;
+            let events = &self.context.node.events;
             events.container(&self.pod.identity, target, EventKind::Normal, "Killing", kill.message.clone());
             let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
             if let Some(hook) = hook.filter(|_| kill.grace_seconds > 0) {
                 let ip = self.pod_ip();
-                let run = hooks::run(hook, container, &kill.id, &ip, &*self.shared.runtime);
+                let run = hooks::run(hook, container, &kill.id, &ip, &*self.context.node.runtime);
                 let limit = Duration::from_secs(kill.grace_seconds as u64);
                 let result = tokio::time::timeout(limit, run).await;
                 if let Ok(Err(reason)) = result {
@@ -165,23 +166,23 @@ impl Worker {
         if is_first && self.pod.is_being_deleted() {
             // The containers have at least half of the grace period.
             let limit = DRAIN_LIMIT.min(Duration::from_secs(kill.grace_seconds as u64) / 2);
-            let _ = tokio::time::timeout(limit, self.shared.draining.wait(&self.pod.identity)).await;
+            let _ = tokio::time::timeout(limit, self.context.network.draining.wait(&self.pod.identity)).await;
         }
         let left = (kill.grace_seconds - started.elapsed().as_secs() as i64).max(kill.grace_seconds.min(2));
-        Ok(self.shared.runtime.stop_container(&kill.id, left).await?)
+        Ok(self.context.node.runtime.stop_container(&kill.id, left).await?)
     }
 
     async fn remove_container(&mut self, id: &str, keeps_log: bool) -> Result<(), Failed> {
-        self.shared.runtime.remove_container(id).await?;
+        self.context.node.runtime.remove_container(id).await?;
         if let Some(record) = self.observed.container(id)
             && !record.log_path.is_empty()
         {
             if !keeps_log {
-                let path = self.shared.directories.pod_logs(&self.pod.identity).join(&record.log_path);
+                let path = self.context.node.directories.pod_logs(&self.pod.identity).join(&record.log_path);
                 let _ = tokio::fs::remove_file(path).await; // The container may never have written anything.
             }
             let (uid, name, count) = (&self.pod.identity.uid, &record.name, record.restart_count);
-            let message = self.shared.directories.termination_message(uid, name, count);
+            let message = self.context.node.directories.termination_message(uid, name, count);
             let _ = tokio::fs::remove_file(message).await;
         }
         Ok(())
@@ -204,7 +205,8 @@ impl Worker {
 
     async fn resize_container(&mut self, resize: &Resize) -> Result<(), Failed> {
         let of_pod = pod_resources(self.pod.spec());
-        let result = self.shared.runtime.update_resources(&resize.id, resize.size.to_cri(), of_pod).await;
+        let result =
+            self.context.node.runtime.update_resources(&resize.id, resize.size.to_cri(), of_pod).await;
         let Err(error) = result else {
             self.memory.resize_errors.remove(&resize.name);
             self.memory.resized.insert(resize.id.clone(), resize.size);
@@ -215,41 +217,46 @@ impl Worker {
     }
 
     pub(super) fn sandbox_config(&self, attempt: u32) -> cri::PodSandboxConfig {
-        let shared = &self.shared;
-        let logs = shared.directories.pod_logs(&self.pod.identity);
-        sandbox_config(&self.pod, attempt, &logs, &shared.cluster_domain, |image| {
-            shared.puller.is_wasm(image)
+        let context = &self.context;
+        let logs = context.node.directories.pod_logs(&self.pod.identity);
+        sandbox_config(&self.pod, attempt, &logs, &context.cluster_domain, |image| {
+            context.puller.is_wasm(image)
         })
     }
 
     async fn create_sandbox(&mut self, attempt: u32) -> Result<(), Failed> {
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
-            self.shared.events.pod(&self.pod.identity, EventKind::Normal, "SandboxChanged", message);
+            self.context.node.events.pod(&self.pod.identity, EventKind::Normal, "SandboxChanged", message);
         }
         // Both wait for the API, so they do it at the same time.
-        let (shared, revision) = (self.shared.clone(), self.pod.revision());
-        let (mounted, ()) = tokio::join!(self.set_up_volumes(FRESH), shared.puller.learn_names(revision));
+        let (context, revision) = (self.context.clone(), self.pod.revision());
+        let (mounted, ()) = tokio::join!(self.set_up_volumes(FRESH), context.puller.learn_names(revision));
         mounted?;
         self.learn_image_kinds().await;
         let failed = |reason: String| {
             let message = format!("Failed to create pod sandbox: {reason}");
-            self.shared.events.pod(&self.pod.identity, EventKind::Warning, "FailedCreatePodSandBox", message);
+            self.context.node.events.pod(
+                &self.pod.identity,
+                EventKind::Warning,
+                "FailedCreatePodSandBox",
+                message,
+            );
             Failed { retry_in: None }
         };
         let config = self.sandbox_config(attempt);
         check_hostname(&config).map_err(failed)?;
         let class = self.pod.spec().runtime_class_name.as_deref().unwrap_or_default();
-        let handler = self.shared.objects.runtime_handler(class).await;
+        let handler = self.context.objects.runtime_handler(class).await;
         let handler = handler.map_err(|error| failed(error.to_string()))?;
         // Before the pod has an address, so that no packet passes that a policy forbids.
-        let ruled = self.shared.policies.wait(&self.pod.identity.uid);
+        let ruled = self.context.network.policies.wait(&self.pod.identity.uid);
         if tokio::time::timeout(POLICY_LIMIT, ruled).await.is_err() {
-            return Err(failed(self.shared.policies.obstacle().to_owned()));
+            return Err(failed(self.context.network.policies.obstacle().to_owned()));
         }
-        let _permit = self.shared.start_permits.acquire().await.expect("never closed");
+        let _permit = self.context.start_permits.acquire().await.expect("never closed");
         self.may_have_unknown_sandbox = true;
-        let created = self.shared.runtime.run_sandbox(config, &handler).await;
+        let created = self.context.node.runtime.run_sandbox(config, &handler).await;
         let id = created.map_err(|error| failed(error.message))?;
         self.may_have_unknown_sandbox = false;
         self.sandbox_ids.push(id);

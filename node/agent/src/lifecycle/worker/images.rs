@@ -7,7 +7,7 @@
 use k8s_openapi::api::core::v1::Container;
 
 use super::Worker;
-use crate::{images::Missing, pod::pod_view::Role};
+use crate::{images::Missing, pod::Role};
 
 /// The outcome of a pull before the sandbox. The container's first start takes it, so that it neither pulls nor reports twice.
 pub(super) struct EarlyPull {
@@ -19,22 +19,22 @@ pub(super) struct EarlyPull {
 impl Worker {
     /// Pulls missing images in the order in which their containers start, up to the first one that fails or is not WebAssembly.
     pub(super) async fn learn_image_kinds(&mut self) {
-        let (shared, pod) = (&self.shared, &self.pod);
+        let (context, pod) = (&self.context, &self.pod);
         for (container, role) in pod.all_containers() {
             let image = container.image.as_deref().unwrap_or_default();
-            if shared.puller.is_wasm(image) {
+            if context.puller.is_wasm(image) {
                 continue;
             }
-            let mut is_wasm = shared.runtime.is_wasm(image).await;
+            let mut is_wasm = context.node.runtime.is_wasm(image).await;
             if is_wasm == Ok(None) {
-                let outcome = shared.puller.ensure(pod, container, role).await;
+                let outcome = context.puller.ensure(pod, container, role).await;
                 self.early_pulls.retain(|pull| pull.container != container.name);
                 self.early_pulls.push(EarlyPull {
                     container: container.name.clone(),
                     image: image.into(),
                     outcome,
                 });
-                is_wasm = shared.runtime.is_wasm(image).await;
+                is_wasm = context.node.runtime.is_wasm(image).await;
             }
             if is_wasm != Ok(Some(true)) {
                 return;
@@ -47,7 +47,7 @@ impl Worker {
         let early = self.early_pulls.extract_if(.., |pull| pull.container == container.name).next();
         match early.filter(|pull| container.image.as_ref() == Some(&pull.image)) {
             Some(pull) => pull.outcome,
-            None => self.shared.puller.ensure(&self.pod, container, role).await,
+            None => self.context.puller.ensure(&self.pod, container, role).await,
         }
     }
 }

@@ -7,9 +7,8 @@ use std::{
 };
 
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
-
-use super::pod_certificates::pem;
 
 /// All certificates of the bundles, as PEM, in the order that `order` gives them.
 pub fn unite(bundles: &[ClusterTrustBundle], order: &RandomState) -> String {
@@ -21,6 +20,11 @@ pub fn unite(bundles: &[ClusterTrustBundle], order: &RandomState) -> String {
         .map(|certificate| (order.hash_one(&certificate), certificate))
         .collect();
     certificates.iter().map(|(_, certificate)| pem("CERTIFICATE", certificate)).collect()
+}
+
+/// Encodes DER as PEM with this label.
+pub fn pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 #[cfg(test)]

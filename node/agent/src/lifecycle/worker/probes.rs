@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
-use crate::pod::{
-    pod_view::{ProbeKind, Role},
-    probes::Prober,
+use crate::{
+    lifecycle::probes::Prober,
+    pod::{ProbeKind, Role},
 };
 
 impl Worker {
@@ -55,12 +55,12 @@ impl Worker {
                 started_at: record.started().unwrap_or_else(Timestamp::now),
                 kind,
                 known,
-                runtime: self.shared.runtime.clone(),
-                events: self.shared.events.clone(),
+                runtime: self.context.node.runtime.clone(),
+                events: self.context.node.events.clone(),
             };
             let inbox = self.inbox.clone();
             let report = move |id: &str, kind, success| inbox.push_probe(id, kind, success);
-            let supervisor = self.shared.supervisor.clone();
+            let supervisor = self.context.node.supervisor.clone();
             let probing = async move { supervisor.finish("probe", || prober.run(&report)).await };
             self.probers.insert(key, AbortOnDropHandle::new(tokio::spawn(probing)));
         }

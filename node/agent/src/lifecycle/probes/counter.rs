@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Probe;
 
-use crate::pod::pod_view::ProbeKind;
+use crate::pod::ProbeKind;
 
 /// A probe's parameters with their defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

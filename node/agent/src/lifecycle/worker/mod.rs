@@ -23,21 +23,17 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PodStatus;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    admission::Rejection,
-    backoff::Backoff,
-    inbox::{Inbox, Packed, Updates},
-    manager::orphan,
-    observed_pod::ObservedPod,
-    pod_view::{PodView, ProbeKind},
-    reconcile::{Cause, Memory, PodFailure, Termination, reconcile},
-    resize,
-};
+use super::{context::WorkerContext, orphan::orphan};
 use crate::{
     cluster::ClusterError,
     container_config::field_path::Addresses,
     identity::PodIdentity,
-    shared::Shared,
+    pod::{
+        Backoff, Inbox, Packed, PodView, ProbeKind, Rejection, Updates,
+        observed_pod::ObservedPod,
+        reconcile::{Cause, Memory, PodFailure, Termination, reconcile},
+        resize,
+    },
     status::{EventKind, pod_status::is_final},
     volumes::VolumePaths,
 };
@@ -53,7 +49,7 @@ const EVICTION_GRACE_SECONDS: i64 = 1;
 const REST_AFTER: SignedDuration = SignedDuration::from_secs(2);
 
 pub struct Worker {
-    shared: Arc<Shared>,
+    context: Arc<WorkerContext>,
     inbox: Arc<Inbox>,
     /// The pod with the sizes that this node has agreed to. If it requests others, those are in `desired`.
     pod: PodView,
@@ -99,13 +95,18 @@ enum Step {
 
 impl Worker {
     /// `sandbox_ids` are the pod's sandboxes that already exist in the runtime.
-    pub fn new(shared: Arc<Shared>, inbox: Arc<Inbox>, pod: PodView, sandbox_ids: Vec<String>) -> Box<Self> {
+    pub fn new(
+        context: Arc<WorkerContext>,
+        inbox: Arc<Inbox>,
+        pod: PodView,
+        sandbox_ids: Vec<String>,
+    ) -> Box<Self> {
         let reported = pod.status().cloned().map(Arc::new);
         let reported_resize = resize::Reported::from_status(pod.status());
         let memory =
             Memory { start_time: Some(pod.started_at().unwrap_or_else(Timestamp::now)), ..Memory::default() };
         let mut worker = Box::new(Self {
-            shared,
+            context,
             inbox,
             pod: resize::as_reported(&pod),
             desired: None,
@@ -136,14 +137,18 @@ impl Worker {
 
     /// Reserves resources of the node for a new pod, and records whether there were enough.
     pub fn request_room(&mut self) {
-        self.is_unfit = self.shared.admission.admit(&self.pod).is_err();
+        self.is_unfit = self.context.node.admission.admit(&self.pod).is_err();
     }
 
     /// Replaces a worker that panicked. Its state is lost, so it is read again from the API and the runtime.
-    pub async fn after_failure(shared: Arc<Shared>, inbox: Arc<Inbox>, pod: &PodIdentity) -> Box<Self> {
+    pub async fn after_failure(
+        context: Arc<WorkerContext>,
+        inbox: Arc<Inbox>,
+        pod: &PodIdentity,
+    ) -> Box<Self> {
         inbox.set_grace(None);
         let view = loop {
-            match shared.cluster.pod(pod).await {
+            match context.node.cluster.pod(pod).await {
                 Ok(mut found) if found.metadata.uid.as_deref() == Some(&pod.uid) => {
                     found.metadata.managed_fields = None;
                     naru_model::pod::compact(&mut found);
@@ -160,12 +165,12 @@ impl Worker {
             tokio::time::sleep(REQUEUE_DELAY.unsigned_abs()).await;
         };
         let sandboxes = loop {
-            match shared.runtime.list_sandboxes(Some(&pod.uid)).await {
+            match context.node.runtime.list_sandboxes(Some(&pod.uid)).await {
                 Ok(sandboxes) => break sandboxes,
                 Err(_) => tokio::time::sleep(REQUEUE_DELAY.unsigned_abs()).await,
             }
         };
-        Self::new(shared, inbox, view, sandboxes.into_iter().map(|sandbox| sandbox.id).collect())
+        Self::new(context, inbox, view, sandboxes.into_iter().map(|sandbox| sandbox.id).collect())
     }
 
     /// Runs until nothing of the pod is left, neither in the API nor here.
@@ -198,19 +203,19 @@ impl Worker {
     /// Checks once more whether the node can admit the pod, as a rejection is final. Labels may have been added since,
     /// and other pods may have left.
     async fn request_again(&mut self) {
-        let delay = self.shared.admission.rejection_delay(&self.pod, Timestamp::now());
+        let delay = self.context.node.admission.rejection_delay(&self.pod, Timestamp::now());
         let inbox = self.inbox.clone();
         tokio::select! {
             () = tokio::time::sleep(std::time::Duration::try_from(delay).unwrap_or_default()) => {}
             () = inbox.interrupted() => return, // The pod was deleted, so a rejection is moot.
         }
-        if let Ok(node) = self.shared.cluster.node(&self.shared.node_name).await {
-            self.shared.admission.set_node(node);
+        if let Ok(node) = self.context.node.cluster.node(&self.context.node.node_name).await {
+            self.context.node.admission.set_node(node);
         }
-        if let Err(Rejection { reason, message }) = self.shared.admission.admit(&self.pod) {
+        if let Err(Rejection { reason, message }) = self.context.node.admission.admit(&self.pod) {
             let failure =
                 PodFailure { reason: reason.clone(), message: format!("Pod was rejected: {message}") };
-            self.shared.events.pod(&self.pod.identity, EventKind::Warning, reason, message);
+            self.context.node.events.pod(&self.pod.identity, EventKind::Warning, reason, message);
             self.memory.failure = Some(failure);
             self.begin_termination(Cause::Finished, Timestamp::now());
         }
@@ -243,7 +248,7 @@ impl Worker {
         if plan.is_terminated || is_final(&status) {
             // Release before the final status is reported, after which another pod may be scheduled onto the freed
             // resources.
-            self.shared.admission.release(&self.pod.identity.uid);
+            self.context.node.admission.release(&self.pod.identity.uid);
         }
         if plan.is_terminated {
             if self.finish(status).await {
@@ -320,7 +325,7 @@ impl Worker {
     /// Terminates the pod at once, unless it is already terminating.
     fn evict(&mut self, why: String) {
         if self.memory.termination.is_none() {
-            self.shared.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why.clone());
+            self.context.node.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why.clone());
             self.memory.failure = Some(PodFailure { reason: "Evicted".into(), message: why });
             self.begin_termination(Cause::Evicted, Timestamp::now());
         }
@@ -331,7 +336,7 @@ impl Worker {
         let (pod, pending) = if resize::has_same_sizes(&desired, &self.pod) {
             (desired.clone(), None)
         } else {
-            self.shared.admission.resize(desired.clone(), &self.pod, self.shared.allocatable)
+            self.context.node.admission.resize(desired.clone(), &self.pod, self.context.allocatable)
         };
         let is_changed = pod.spec() != self.pod.spec();
         self.record_resize(&desired, &pod, pending.as_ref());
@@ -368,7 +373,7 @@ impl Worker {
         if cause == Cause::DeadlineExceeded {
             let (reason, message) =
                 ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
-            self.shared.events.pod(&self.pod.identity, EventKind::Normal, reason, message);
+            self.context.node.events.pod(&self.pod.identity, EventKind::Normal, reason, message);
             self.memory.failure = Some(PodFailure { reason: reason.into(), message: message.into() });
         }
         self.memory.termination = Some(Termination { cause, since: now, grace_seconds });
@@ -377,7 +382,7 @@ impl Worker {
     }
 
     fn addresses(&self) -> Addresses {
-        let host_ips = self.shared.facts.host_ips.clone();
+        let host_ips = self.context.facts.host_ips.clone();
         let sandbox_ips =
             self.observed.ready_sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
         let pod_ips = if self.pod.is_host_network() { host_ips.clone() } else { sandbox_ips };

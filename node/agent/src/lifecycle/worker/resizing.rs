@@ -3,7 +3,7 @@
 use super::{Worker, is_final};
 use crate::{
     pod::{
-        pod_view::PodView,
+        PodView,
         reconcile::first_unfit,
         resize::{self, Pending},
     },
@@ -58,6 +58,6 @@ impl Worker {
     }
 
     fn tell_of_resize(&self, kind: EventKind, reason: &'static str, message: String) {
-        self.shared.events.pod(&self.pod.identity, kind, reason, message);
+        self.context.node.events.pod(&self.pod.identity, kind, reason, message);
     }
 }

@@ -5,34 +5,28 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::StreamExt;
-use jiff::Timestamp;
 use k8s_cri::v1 as cri;
-use k8s_openapi::{
-    api::core::v1::{Pod, PodSpec},
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
-};
+use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::watcher;
 use naru_files::guest_files;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{
-    inbox::{Inbox, Report},
-    observed_pod::{ObservedPod, RunState},
-    pod_view::PodView,
-    resize,
-    worker::Worker,
-};
+use super::{context::WorkerContext, orphan::orphan, worker::Worker};
 use crate::{
     cluster::{KubeClient, WatchEvent},
     identity::{ANNOTATION_POD_GRACE, PodIdentity},
+    pod::{
+        Inbox, PodView, Workers,
+        observed_pod::{ObservedPod, RunState},
+        resize,
+    },
     runtime::{Runtime, RuntimeResult},
-    shared::Shared,
 };
 
 /// The time between full comparisons with the runtime, in case an event was missed.
@@ -43,83 +37,8 @@ const REFRESH_AT_LEAST: Duration = Duration::from_secs(15);
 /// Limits how many pods have their volumes refreshed per second.
 const REFRESHES_PER_SECOND: u64 = 100;
 
-type ByUid = HashMap<String, (PodIdentity, Arc<Inbox>)>;
-
-/// The workers by pod uid: shared with the node API, which only reads.
-#[derive(Clone, Default)]
-pub struct Workers {
-    by_uid: Arc<RwLock<ByUid>>,
-}
-
-impl Workers {
-    /// The newest pod of that name.
-    pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Report>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
-        let named = by_uid.values().filter(|(pod, _)| pod.namespace == namespace && pod.name == name);
-        named
-            .filter_map(|(_, inbox)| inbox.report())
-            .max_by_key(|report| report.pod.pod().metadata.creation_timestamp.as_ref().map(|time| time.0))
-    }
-
-    pub fn reports(&self) -> Vec<Arc<Report>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
-        by_uid.values().filter_map(|(_, inbox)| inbox.report()).collect()
-    }
-
-    /// The last state of each pod in the runtime.
-    pub fn observed(&self) -> Vec<(PodIdentity, Arc<ObservedPod>)> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
-        by_uid.values().filter_map(|(_, inbox)| inbox.observed()).collect()
-    }
-
-    pub fn by_uid(&self, uid: &str) -> Option<Arc<Report>> {
-        self.inbox(uid)?.report()
-    }
-
-    fn inbox(&self, uid: &str) -> Option<Arc<Inbox>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
-        by_uid.get(uid).map(|(_, inbox)| inbox.clone())
-    }
-
-    /// Makes a pod's worker retry failed actions at once.
-    pub fn retry(&self, uid: &str) {
-        if let Some(inbox) = self.inbox(uid) {
-            inbox.push_retry();
-        }
-    }
-
-    /// Evicts a pod from this node.
-    pub fn evict(&self, uid: &str, why: String) {
-        if let Some(inbox) = self.inbox(uid) {
-            inbox.push_eviction(why);
-        }
-    }
-
-    fn inboxes(&self) -> Vec<Arc<Inbox>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
-        by_uid.values().map(|(_, inbox)| inbox.clone()).collect()
-    }
-
-    fn uids(&self) -> HashSet<String> {
-        self.by_uid.read().expect("no one panics holding it").keys().cloned().collect()
-    }
-
-    pub fn insert(&self, pod: PodIdentity, inbox: Arc<Inbox>) {
-        self.by_uid.write().expect("no one panics holding it").insert(pod.uid.clone(), (pod, inbox));
-    }
-
-    /// Forgets the workers of an earlier manager, whose tasks stopped with it.
-    fn clear(&self) {
-        self.by_uid.write().expect("no one panics holding it").clear();
-    }
-
-    fn remove(&self, uid: &str) {
-        self.by_uid.write().expect("no one panics holding it").remove(uid);
-    }
-}
-
 pub struct PodManager {
-    shared: Arc<Shared>,
+    context: Arc<WorkerContext>,
     workers: Workers,
     tasks: JoinSet<String>,
     /// Pods that the runtime had when the agent started, by uid, with their grace periods and sandboxes.
@@ -136,20 +55,23 @@ struct Listed {
 }
 
 impl PodManager {
-    pub fn new(shared: Arc<Shared>, workers: Workers) -> Self {
-        Self { shared, workers, tasks: JoinSet::new(), adopted: HashMap::new(), listed: None }
+    pub fn new(context: Arc<WorkerContext>) -> Self {
+        let workers = context.node.workers.clone();
+        Self { context, workers, tasks: JoinSet::new(), adopted: HashMap::new(), listed: None }
     }
 
     /// Runs until `shutdown`; pods keep running afterwards.
     pub async fn run(mut self, client: KubeClient, shutdown: CancellationToken) {
         self.workers.clear();
-        self.shared.admission.clear();
+        self.context.node.admission.clear();
         let Some(()) = shutdown.run_until_cancelled(self.find_adopted()).await else { return };
-        let Some(()) = shutdown.run_until_cancelled(self.shared.admission.ready()).await else { return };
+        let Some(()) = shutdown.run_until_cancelled(self.context.node.admission.ready()).await else {
+            return;
+        };
         let (sender, mut runtime_events) = mpsc::channel(1024);
-        let events = follow_events(self.shared.runtime.clone(), sender, shutdown.clone());
+        let events = follow_events(self.context.node.runtime.clone(), sender, shutdown.clone());
         let mut events = AbortOnDropHandle::new(tokio::spawn(events));
-        let selector = format!("spec.nodeName={}", self.shared.node_name);
+        let selector = format!("spec.nodeName={}", self.context.node.node_name);
         let config = watcher::Config::default().fields(&selector).page_size(2000);
         let mut pods = client.watch::<Pod>(config);
         let mut relist_at = Instant::now() + RELIST_WITHOUT_EVENTS;
@@ -164,7 +86,7 @@ impl PodManager {
                 Some(update) = runtime_events.recv() => match update {
                     RuntimeUpdate::Event(event) => self.on_runtime_event(&event),
                     RuntimeUpdate::Connected => {
-                        self.shared.runtime_connected.notify_one();
+                        self.context.node.runtime_connected.notify_one();
                         (has_events, relist_at) = (true, Instant::now());
                     }
                     RuntimeUpdate::Disconnected => (has_events, relist_at) = (false, Instant::now()),
@@ -183,7 +105,7 @@ impl PodManager {
     /// Waits for the runtime and learns what it runs already.
     async fn find_adopted(&mut self) {
         let sandboxes = loop {
-            match self.shared.runtime.list_sandboxes(None).await {
+            match self.context.node.runtime.list_sandboxes(None).await {
                 Ok(sandboxes) => break sandboxes,
                 Err(error) => {
                     tracing::debug!(%error, "waiting for the runtime");
@@ -240,7 +162,7 @@ impl PodManager {
     }
 
     fn on_deleted(&self, uid: &str) {
-        self.shared.admission.release(uid);
+        self.context.node.admission.release(uid);
         if let Some(inbox) = self.workers.inbox(uid) {
             inbox.push_gone();
         }
@@ -250,7 +172,7 @@ impl PodManager {
     fn take_in(&mut self, mut pods: Vec<PodView>) {
         // Pods that were accepted before are counted before new ones are checked.
         for pod in pods.iter().filter(|pod| !pod.is_over() && self.is_taken(pod)) {
-            self.shared.admission.keep(&resize::as_reported(pod));
+            self.context.node.admission.keep(&resize::as_reported(pod));
         }
         pods.sort_by_cached_key(|pod| {
             let created = pod.pod().metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -272,15 +194,15 @@ impl PodManager {
         let sandbox_ids = self.adopted.remove(&identity.uid).map(|(_, _, ids)| ids).unwrap_or_default();
         let inbox = Arc::new(Inbox::default());
         self.workers.insert(identity.clone(), inbox.clone());
-        self.shared.storage_limits.watch(&pod, &inbox);
-        let mut worker = Worker::new(self.shared.clone(), inbox.clone(), pod, sandbox_ids);
+        self.context.storage.limits.watch(&pod, &inbox);
+        let mut worker = Worker::new(self.context.clone(), inbox.clone(), pod, sandbox_ids);
         if is_new {
             worker.request_room();
         }
-        let (shared, own, mut first) = (self.shared.clone(), inbox.clone(), Some(worker));
+        let (context, own, mut first) = (self.context.clone(), inbox.clone(), Some(worker));
         self.tasks.spawn(async move {
-            let work = || work(&shared, &own, &identity, first.take());
-            shared.supervisor.finish("pod worker", work).await;
+            let work = || work(&context, &own, &identity, first.take());
+            context.node.supervisor.finish("pod worker", work).await;
             identity.uid
         });
         inbox
@@ -297,7 +219,7 @@ impl PodManager {
             self.adopted.values().map(|(identity, grace, _)| (identity.clone(), *grace)).collect();
         // These pods' containers have exited, after a reboot for example, but their volumes may still be mounted.
         let known = self.workers.uids();
-        let mounting = self.shared.volumes.pods().into_iter();
+        let mounting = self.context.storage.volumes.pods().into_iter();
         let is_left = |pod: &PodIdentity| !known.contains(&pod.uid) && !self.adopted.contains_key(&pod.uid);
         orphans.extend(mounting.filter(is_left).map(|pod| (pod, 0)));
         for (identity, grace_seconds) in orphans {
@@ -310,7 +232,7 @@ impl PodManager {
 
     fn remove_left_over_directories(&self) {
         let known = self.workers.uids();
-        let directories = self.shared.directories.clone();
+        let directories = self.context.node.directories.clone();
         tokio::task::spawn_blocking(move || {
             let of_uid = |name: &str| name.rsplit('_').next().unwrap_or_default().to_owned();
             for parent in directories.homes().into_iter().chain([directories.logs()]) {
@@ -340,7 +262,7 @@ impl PodManager {
 
     /// Compares everything in the runtime with what the workers know.
     async fn relist(&self) {
-        let Ok(seen) = fingerprints(&*self.shared.runtime).await else { return };
+        let Ok(seen) = fingerprints(&*self.context.node.runtime).await else { return };
         for inbox in self.workers.inboxes() {
             if let Some((identity, observed)) = inbox.observed()
                 && seen.get(&identity.uid).cloned().unwrap_or_default() != fingerprint_of(&observed)
@@ -362,10 +284,15 @@ impl PodManager {
 }
 
 /// Runs `worker`, or after its failure a new one, which begins with the present state of the pod in API and runtime.
-async fn work(shared: &Arc<Shared>, inbox: &Arc<Inbox>, pod: &PodIdentity, worker: Option<Box<Worker>>) {
+async fn work(
+    context: &Arc<WorkerContext>,
+    inbox: &Arc<Inbox>,
+    pod: &PodIdentity,
+    worker: Option<Box<Worker>>,
+) {
     let worker = match worker {
         Some(worker) => worker,
-        None => Box::pin(Worker::after_failure(shared.clone(), inbox.clone(), pod)).await,
+        None => Box::pin(Worker::after_failure(context.clone(), inbox.clone(), pod)).await,
     };
     worker.run().await;
 }
@@ -393,23 +320,6 @@ fn fingerprint_of(observed: &ObservedPod) -> Fingerprint {
     let containers =
         observed.containers.iter().map(|record| (record.id.clone(), record.state == RunState::Running));
     sandboxes.chain(containers).collect()
-}
-
-/// A pod of which only the runtime's labels are left: enough to stop it within its grace period.
-pub fn orphan(identity: &PodIdentity, grace_seconds: i64) -> PodView {
-    let pod = Pod {
-        metadata: ObjectMeta {
-            name: Some(identity.name.clone()),
-            namespace: Some(identity.namespace.clone()),
-            uid: Some(identity.uid.clone()),
-            deletion_timestamp: Some(Time(Timestamp::now())),
-            deletion_grace_period_seconds: Some(grace_seconds),
-            ..Default::default()
-        },
-        spec: Some(PodSpec { termination_grace_period_seconds: Some(grace_seconds), ..Default::default() }),
-        status: None,
-    };
-    PodView::new(Arc::new(pod)).expect("it has a spec")
 }
 
 enum RuntimeUpdate {

@@ -6,19 +6,19 @@ use k8s_cri::v1 as cri;
 
 use super::Worker;
 use crate::{
+    lifecycle::termination_message,
     pod::{
+        container_statuses,
         observed_pod::{ContainerRecord, ObservedPod, RunState, Sandbox},
-        termination_message,
     },
     runtime::RuntimeError,
-    status::pod_status,
 };
 
 impl Worker {
     /// Takes over the results of probes for containers that ran before this agent did.
     pub(super) fn adopt(&mut self) {
         let Some(status) = self.pod.status() else { return };
-        for (name, reported) in pod_status::by_name(status) {
+        for (name, reported) in container_statuses::by_name(status) {
             let Some(record) = self.observed.latest(name).filter(|record| record.is_running()) else {
                 continue;
             };
@@ -33,7 +33,7 @@ impl Worker {
     /// Queries the runtime for the pod's sandboxes and containers.
     pub(super) async fn observe(&mut self) -> Result<(), RuntimeError> {
         if self.may_have_unknown_sandbox {
-            for sandbox in self.shared.runtime.list_sandboxes(Some(&self.pod.identity.uid)).await? {
+            for sandbox in self.context.node.runtime.list_sandboxes(Some(&self.pod.identity.uid)).await? {
                 if !self.sandbox_ids.contains(&sandbox.id) {
                     self.sandbox_ids.push(sandbox.id);
                 }
@@ -45,7 +45,7 @@ impl Worker {
         let mut timestamp = i64::MAX;
         let mut known = std::mem::take(&mut self.sandbox_ids);
         for id in &known {
-            let response = match self.shared.runtime.sandbox_status(id).await {
+            let response = match self.context.node.runtime.sandbox_status(id).await {
                 Ok(response) => response,
                 Err(error) if error.is_not_found() => continue,
                 Err(error) => {
@@ -95,8 +95,8 @@ impl Worker {
 
     async fn list_containers(&self) -> Result<Vec<ContainerRecord>, RuntimeError> {
         let mut records = Vec::new();
-        for container in self.shared.runtime.list_containers(Some(&self.pod.identity.uid)).await? {
-            match self.shared.runtime.container_status(&container.id).await {
+        for container in self.context.node.runtime.list_containers(Some(&self.pod.identity.uid)).await? {
+            match self.context.node.runtime.container_status(&container.id).await {
                 Ok(status) => records.push(self.record(&status, &container.pod_sandbox_id).await),
                 Err(error) if error.is_not_found() => (),
                 Err(error) => return Err(error),

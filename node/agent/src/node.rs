@@ -1,0 +1,52 @@
+//! The handles that nearly every task of an agent needs.
+
+use std::sync::Arc;
+
+use naru_tasks::Supervisor;
+use tokio::sync::Notify;
+
+use crate::{
+    cluster::Cluster,
+    identity::Directories,
+    pod::{Admission, Workers},
+    runtime::Runtime,
+    status::Events,
+};
+
+/// A node's name, its connections to the API and the runtime, and its pods.
+pub struct NodeContext {
+    pub node_name: String,
+    pub directories: Directories,
+    pub supervisor: Supervisor,
+    pub runtime: Arc<dyn Runtime>,
+    /// Notified on each new connection to the runtime, which may be a new process without any state.
+    pub runtime_connected: Notify,
+    pub cluster: Arc<dyn Cluster>,
+    pub events: Events,
+    pub admission: Admission,
+    /// The workers of all pods on this node.
+    pub workers: Workers,
+}
+
+impl NodeContext {
+    /// Also starts the task that writes events.
+    pub fn new(
+        node_name: &str,
+        directories: Directories,
+        runtime: Arc<dyn Runtime>,
+        cluster: Arc<dyn Cluster>,
+        supervisor: &Supervisor,
+    ) -> Self {
+        Self {
+            node_name: node_name.to_owned(),
+            directories,
+            supervisor: supervisor.clone(),
+            runtime,
+            runtime_connected: Notify::new(),
+            events: Events::start(cluster.clone(), node_name, supervisor),
+            cluster,
+            admission: Admission::default(),
+            workers: Workers::default(),
+        }
+    }
+}

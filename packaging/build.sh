@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a release binary that runs on every Linux with glibc 2.31 (2020) or newer, and prints its path.
-# A linker takes the C library of its own machine; Zig's knows those of all versions.
+# A linker takes the C library of its own host; Zig's knows those of all versions.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
@@ -9,7 +9,7 @@ target=$(rustc -vV | sed -n 's/^host: //p')
 tools/setup.sh dist >&2
 tools/rustc-test.sh >&2
 export PATH=$tools/zig/bin:$PATH PYTHONPATH=$tools/zig
-# The binary tells when it was built.
+# The binary embeds its build date.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 cargo zigbuild --locked --release -p naru --target "$target.$glibc" >&2
 naru=${CARGO_TARGET_DIR:-$PWD/target}/$target/release/naru

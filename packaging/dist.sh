@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packs a release: naru-VERSION-ARCH-linux.tar.gz, and its checksum beside it.
-# usage: dist.sh HELLO.WASM FOLDER [NARU]; without a binary, it builds one
+# usage: dist.sh HELLO.WASM DIR [NARU]; without a binary, it builds one
 set -euo pipefail
 hello=${1:?the sample hello.wasm} out=${2:?directory for the archive} naru=${3:-}
 here=$(cd "$(dirname "$0")" && pwd -P)

@@ -2,7 +2,7 @@
 # Installs the naru that lies beside this script, with its shell completions and systemd units.
 #
 #   ./install.sh                              into ~/.local, for you
-#   PREFIX=/usr/local ./install.sh            for all users of this machine
+#   PREFIX=/usr/local ./install.sh            for all users of this host
 #   PREFIX=/usr/local ./install.sh uninstall  removes the same files; what clusters have stored stays
 #
 # DESTDIR=DIR puts everything below DIR, to make a package of it.
@@ -11,13 +11,13 @@ here=$(cd "$(dirname "$0")" && pwd -P)
 prefix=${PREFIX:-$HOME/.local}
 case $prefix in /*) ;; *) echo "install: PREFIX must be an absolute path, not $prefix" >&2; exit 2 ;; esac
 
-# systemd reads the units of a user from the home directory, and those of the machine from elsewhere.
+# systemd reads the units of a user from the home directory, and system units from elsewhere.
 case $prefix/ in
   "$HOME"/*) is_own=1 systemctl="systemctl --user" units=share/systemd/user data=%h/.naru ;;
   *) is_own= systemctl=systemctl units=lib/systemd/system data=/var/lib/naru ;;
 esac
 
-# Each line: a file beside this script, and its place below the prefix.
+# Each line: a file beside this script, and its path below the prefix.
 files="naru bin/naru
 completions/naru.bash share/bash-completion/completions/naru
 completions/naru.fish share/fish/vendor_completions.d/naru.fish
@@ -25,7 +25,7 @@ completions/_naru share/zsh/site-functions/_naru
 naru-server.service $units/naru-server.service
 naru-node.service $units/naru-node.service"
 
-# Elsewhere, systemd has to be told where they are.
+# With other prefixes, systemd has to be told where the units are.
 case $prefix in
   "$HOME/.local" | /usr | /usr/local) services="naru-server naru-node" ;;
   *) services="$prefix/$units/naru-server.service $prefix/$units/naru-node.service" ;;
@@ -64,7 +64,7 @@ uninstall_files() {
     # Another installation may have units of the same name.
     path=$($systemctl show --property FragmentPath --value $unit 2>/dev/null) || continue
     if [ -n "$path" ] && [ "$(readlink -f "$path")" = "$(readlink -f "$root/$units/$unit")" ]; then
-      # All processes: a node's runtime would go on without its agent.
+      # Kill all processes: a node's runtime would keep running without its agent.
       $sudo $systemctl kill $unit 2>/dev/null || true
       $sudo $systemctl disable --now $unit
     fi

@@ -57,11 +57,11 @@ def compiled_in(metadata, root):
 def licence_texts(directory):
     """The licences of a package, and of what it has copied from others."""
     texts = []
-    for place, directories, files in os.walk(directory):
+    for parent, directories, files in os.walk(directory):
         directories.sort()
         for file in sorted(files):
             if LICENCE_FILE.match(file) and not file.endswith((".rs", ".html")):
-                with open(os.path.join(place, file), encoding="utf-8", errors="replace") as text:
+                with open(os.path.join(parent, file), encoding="utf-8", errors="replace") as text:
                     texts.append(text.read().strip())
     return texts
 

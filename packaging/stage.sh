@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lays out what is installed: the binary, its completions, the units and install.sh, in a new folder.
-# usage: stage.sh NARU FOLDER
+# Lays out what is installed: the binary, its completions, the units and install.sh, in a new directory.
+# usage: stage.sh NARU DIR
 set -euo pipefail
 naru=${1:?naru binary} out=${2:?directory}
 here=$(cd "$(dirname "$0")" && pwd -P)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packs a binary, unpacks and installs it as users do, looks whether all of it works, and removes it again.
+# Packs a binary, unpacks and installs it as users do, checks that all of it works, and removes it again.
 # usage: test.sh HELLO.WASM NARU
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd -P)

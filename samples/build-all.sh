@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds every sample into the folder given (default: build/samples at the top of the checkout).
+# Builds every sample into the directory given (default: build/samples at the top of the checkout).
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd -P)
 out=${1:-$here/../build/samples}
 mkdir -p "$out"
 
-build() { # name, crate folder, flag of build-wasm.sh (or nothing)
+build() { # name, crate directory, flag of build-wasm.sh (or nothing)
   local file=$out/$1.wasm
   # Nothing to do when no source is newer than the result.
   if [ -s "$file" ] && [ -z "$(find "$here/$2" "$here/Cargo.lock" "$here/build-wasm.sh" -newer "$file" -type f -not -path '*/target/*' -print -quit)" ]; then

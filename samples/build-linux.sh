@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Makes Linux images of programs that this machine has, in the format of `docker save`: busybox.tar, nginx.tar, redis.tar and
+# Makes Linux images of programs that this host has, in the format of `docker save`: busybox.tar, nginx.tar, redis.tar and
 # postgres.tar. Missing programs are left out.
 #
-# build-linux.sh FOLDER [NAME ...]: all of them, or those named.
+# build-linux.sh DIR [NAME ...]: all of them, or those named.
 set -euo pipefail
-out=${1:?folder}
+out=${1:?directory}
 shift
 wanted=" ${*:-busybox nginx redis postgres} "
 mkdir -p "$out"

@@ -118,7 +118,7 @@ def is_deduced(t):
 
 
 def code(t, wanted):
-    """The type's code in the table; notes which other types it needs."""
+    """The type's code in the table; records which other types it needs."""
     if "namedType" in t:
         name = t["namedType"]
         if name == "__untyped_atomic_":

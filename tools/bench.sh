@@ -10,9 +10,9 @@ if [ ! -x "$tools/wasmtime/bin/wasmtime" ]; then
 fi
 target=${CARGO_TARGET_DIR:-$PWD/target}
 export NARU_BIN=$target/release/naru NARU_TOOLS=$tools NARU_SAMPLES=$PWD/build/samples
-# Always the same packages: with others, cargo would choose other features and build most of the house again.
+# Always the same packages: with others, cargo would choose other features and rebuild most of the workspace.
 packages=(-p naru -p naru-store -p naru-scheduler -p naru-apiserver -p naru-tests)
-# The last four print their tables only. docs/decisions/raft-log.md explains what was chosen by those of the log.
+# The last four print their tables only. docs/decisions/raft-log.md explains the decision based on raft_log.
 benches=(startup deployment api http gateway wake linux members raft_log scheduler fairness admission)
 cargo build --locked --release "${packages[@]}" --bins "${benches[@]/#/--bench=}"
 for bench in "${benches[@]}"; do

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Brings the Python and the JavaScript client of Kubernetes, and a framework for operators, into a folder; each with what
+# Installs the Python and the JavaScript client of Kubernetes, and a framework for operators, into a directory; each with what
 # it needs, nothing system-wide.
 set -euo pipefail
-out=${1:?folder}
+out=${1:?directory}
 python=37.0.2
 operators=1.45.2
 javascript=1.4.0 # The last that runs on Node 20.

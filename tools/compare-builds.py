@@ -4,7 +4,7 @@
 usage: unshare --net tools/compare-builds.py EARLIER_BINARY BINARY HELLO_WASM
 
 Needs root and `wrk`. The three clusters run at the same time and take turns, so that each has the same share of the
-machine's good and bad moments. The earlier binary runs in mode `loopback`, and may be from before there were modes.
+host's background load. The earlier binary runs in mode `loopback`, and may be from before there were modes.
 """
 
 import base64
@@ -29,14 +29,14 @@ CONTAINER = {"name": "main", "image": "hello:v1", "ports": [{"containerPort": 80
 
 
 class Cluster:
-    """A running `naru up` with the image `hello:v1`, which ends with `stack`."""
+    """A running `naru up` with the image `hello:v1`, which stops when `stack` closes."""
 
     def __init__(self, stack, binary, mode, hello):
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="naru-compare-")))
-        env = {**os.environ, "HOME": str(folder), "KUBECONFIG": str(folder / "data/kubeconfig")}
-        command = [binary, "up", "--listen", "127.0.0.1:0", "--data-dir", folder / "data"]
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="naru-compare-")))
+        env = {**os.environ, "HOME": str(directory), "KUBECONFIG": str(directory / "data/kubeconfig")}
+        command = [binary, "up", "--listen", "127.0.0.1:0", "--data-dir", directory / "data"]
         flags = subprocess.check_output([binary, "up", "--help"], text=True)
-        optional = {"--network": mode, "--kubelet-dir": folder / "kubelet", "--eviction-hard": "nodefs.available<0%"}
+        optional = {"--network": mode, "--kubelet-dir": directory / "kubelet", "--eviction-hard": "nodefs.available<0%"}
         command += [f"{flag}={value}" for flag, value in optional.items() if f"{flag} " in flags]
         self.process = stack.enter_context(subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True))
         stack.callback(self.process.terminate)
@@ -49,8 +49,8 @@ class Cluster:
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.load_verify_locations(cadata=base64.b64decode(config["certificate-authority-data"]).decode())
         keys = [base64.b64decode(config[f"client-{part}-data"]) for part in ["certificate", "key"]]
-        (folder / "user.pem").write_bytes(b"\n".join(keys))
-        self.tls.load_cert_chain(folder / "user.pem")
+        (directory / "user.pem").write_bytes(b"\n".join(keys))
+        self.tls.load_cert_chain(directory / "user.pem")
 
     def connect(self):
         connection = http.client.HTTPSConnection(self.address, context=self.tls, timeout=120)
@@ -86,7 +86,7 @@ class Cluster:
         self.call("POST", f"{CORE}/services", {"metadata": {"name": "served"}, "spec": spec})
 
     def wait_until_idle(self):
-        """Waits until the cluster uses less than a tenth of a core: the next turn must have the machine alone."""
+        """Waits until the cluster uses less than a tenth of a core: the next turn must have the host alone."""
         before = cpu_nanoseconds(self.process.pid)
         while True:
             time.sleep(0.1)
@@ -109,7 +109,7 @@ def cpu_nanoseconds(pid):
     """The CPU time of the living threads of a process and its descendants."""
     total = 0
     for task in Path(f"/proc/{pid}/task").glob("*"):
-        with contextlib.suppress(OSError):  # The thread has ended meanwhile.
+        with contextlib.suppress(OSError):  # The thread has exited meanwhile.
             total += int((task / "schedstat").read_text().split()[0])
             total += sum(map(cpu_nanoseconds, (task / "children").read_text().split()))
     return total

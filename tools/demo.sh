@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Starts a cluster in a temporary folder, applies the samples with kubectl, and shows their answers.
+# Starts a cluster in a temporary directory, applies the samples with kubectl, and shows their responses.
 set -euo pipefail
 naru=${1:?naru binary}
-samples=${2:?folder of built samples}
-tools=${3:?folder with kubectl}
+samples=${2:?directory of built samples}
+tools=${3:?directory with kubectl}
 here=$(cd "$(dirname "$0")/.." && pwd -P)
 
 # As root, the cluster runs Linux containers, too. Its addresses stay in a network of the demo's own.
@@ -31,7 +31,7 @@ trap 'exit 130' INT TERM
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 
 say "naru up"
-# However full the disk of this machine is.
+# Eviction is off, so that the demo also runs on a nearly full disk.
 "$naru" up --data-dir "$work/data" --listen 127.0.0.1:0 --eviction-hard 'nodefs.available<0%' >"$work/out" 2>"$work/log" &
 up=$!
 for _ in $(seq 300); do

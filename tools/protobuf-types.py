@@ -6,7 +6,7 @@ Usage: tools/protobuf-types.py API APIMACHINERY AGGREGATOR METRICS APIEXTENSIONS
 API, APIMACHINERY, AGGREGATOR, METRICS and APIEXTENSIONS are git repositories of github.com/kubernetes/api,
 .../apimachinery, .../kube-aggregator, .../metrics and .../apiextensions-apiserver (bare ones will do).
 The Go types, not the .proto files, are the source, for only they tell which fields are pointers: protobuf sends
-the zero value of every other field too, which in JSON would not be there. They also tell which texts a field may have.
+the zero value of every other field too, which in JSON would not be there. They also tell which enum values a field may have.
 
 A line is `NUMBER NAME TYPE[=VALUE|VALUE…][?|!] [DEFAULT]`: `?` for fields that JSON leaves out when they are zero, `!` for
 others that are no pointers, `_` for a space in a VALUE, DEFAULT as JSON.
@@ -36,9 +36,9 @@ SCALARS = {"string": "s", "bool": "b", "int32": "i", "int64": "i", "float64": "d
 aliases, structs, constants, choices = {}, {}, {}, set()
 
 
-def files(repo, folder):
+def files(repo, directory):
     run = lambda *args: subprocess.run(["git", "-C", repo, *args], check=True, capture_output=True, text=True).stdout
-    for name in run("ls-tree", "--name-only", "HEAD", folder + "/").split():
+    for name in run("ls-tree", "--name-only", "HEAD", directory + "/").split():
         base = name.rsplit("/", 1)[-1]
         if base.endswith(".go") and "generated" not in base and not base.startswith("zz_") and "_test" not in base:
             yield run("show", f"HEAD:{name}")
@@ -113,7 +113,7 @@ def short(name):
 
 
 def code(kind, wanted):
-    """The type's code in the table; follows aliases, and notes which messages are needed."""
+    """The type's code in the table; follows aliases, and records which messages are needed."""
     if kind in SPECIAL:
         return SPECIAL[kind]
     if kind in ("[]byte", "[]uint8"):
@@ -144,9 +144,9 @@ def code(kind, wanted):
 parsed = set()
 
 
-def parse_package(repo, folder, package):
+def parse_package(repo, directory, package):
     parsed.add(package)
-    for text in files(repo, folder):
+    for text in files(repo, directory):
         parse(package, text)
 
 

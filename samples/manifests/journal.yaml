@@ -1,4 +1,4 @@
-# A StatefulSet of a WebAssembly program whose file outlives its Pods: delete `journal-0`, and the next one counts on.
+# A StatefulSet of a WebAssembly program whose file outlives its Pods: delete `journal-0`, and the next one continues the count.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,4 +1,4 @@
-# A service that has no pods while nobody needs it: the first request starts one, whether it comes by the Service's own address or by
+# A service that has no pods while it is idle: the first request starts one, whether it comes by the Service's own address or by
 # the Gateway, which listens on port 8080.
 apiVersion: apps/v1
 kind: Deployment

@@ -1,6 +1,6 @@
-// The JavaScript client against a cluster: what its users do with it. Ends with `ok`, or with what went wrong.
+// The JavaScript client against a cluster: what its users do with it. Prints `ok`, or the error.
 //
-// Needs KUBECONFIG, and in NODE_MODULES the folder that has the client.
+// Needs KUBECONFIG, and in NODE_MODULES the directory that has the client.
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
 import { pathToFileURL } from 'node:url';
@@ -41,7 +41,7 @@ async function objectsAreCreatedReadChangedListedAndDeleted() {
   await refused(422, core.createNamespacedConfigMap({ namespace, body: configMap('Not_A_Name', {}) }));
 }
 
-async function anInformerTellsOfEveryChange() {
+async function anInformerReportsEveryChange() {
   const list = () => core.listNamespacedConfigMap({ namespace, labelSelector: 'of=javascript' });
   const path = `/api/v1/namespaces/${namespace}/configmaps`;
   const informer = k8s.makeInformer(config, path, list, 'of=javascript');
@@ -96,11 +96,11 @@ async function objectsOfAnyKindAreReadAndApplied() {
 }
 
 const deadline = setTimeout(() => {
-  console.error('not within a minute');
+  console.error('timed out after a minute');
   process.exit(1);
 }, 60_000);
 await objectsAreCreatedReadChangedListedAndDeleted();
-await anInformerTellsOfEveryChange();
+await anInformerReportsEveryChange();
 await objectsOfAnyKindAreReadAndApplied();
 clearTimeout(deadline);
 console.log('ok');

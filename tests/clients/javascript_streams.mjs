@@ -1,6 +1,6 @@
-// The JavaScript client's streams into pods: exec, attach, port-forward and logs. Ends with `ok`, or with what went wrong.
+// The JavaScript client's streams into pods: exec, attach, port-forward and logs. Prints `ok`, or the error.
 //
-// Needs KUBECONFIG, in NODE_MODULES the folder that has the client, and the pods `worker` (which ticks), `copies` (which
+// Needs KUBECONFIG, in NODE_MODULES the directory that has the client, and the pods `worker` (which ticks), `copies` (which
 // copies its input) and `web` (which serves on 8080).
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -15,14 +15,14 @@ const config = new k8s.KubeConfig();
 config.loadFromDefault();
 const namespace = 'default';
 
-/** A stream that remembers what was written to it. */
-class Heard extends PassThrough {
+/** A stream that records what was written to it. */
+class Capture extends PassThrough {
   text = '';
 
   constructor() {
     super();
-    this.on('data', (piece) => {
-      this.text += piece;
+    this.on('data', (chunk) => {
+      this.text += chunk;
     });
   }
 
@@ -31,9 +31,9 @@ class Heard extends PassThrough {
   }
 }
 
-/** Runs a program in a pod, and answers what it said and how it ended. */
+/** Runs a program in a pod, and returns its output and exit status. */
 async function run(pod, container, command, stdin) {
-  const [stdout, stderr] = [new Heard(), new Heard()];
+  const [stdout, stderr] = [new Capture(), new Capture()];
   const status = await new Promise((resolve, reject) => {
     new k8s.Exec(config)
       .exec(namespace, pod, container, command, stdout, stderr, stdin ?? null, false, resolve)
@@ -42,7 +42,7 @@ async function run(pod, container, command, stdin) {
   return { stdout: stdout.text, stderr: stderr.text, status };
 }
 
-async function programsSayWhatTheySayAndHowTheyEnded() {
+async function execReturnsOutputAndExitCode() {
   const primes = await run('worker', 'main', ['worker', 'primes', '100']);
   assert.equal(primes.stdout, 'counting primes below 100\nthere are 25\n');
   assert.equal(primes.status.status, 'Success');
@@ -52,7 +52,7 @@ async function programsSayWhatTheySayAndHowTheyEnded() {
   assert.deepEqual(failed.status.details.causes, [{ reason: 'ExitCode', message: '7' }]);
 }
 
-async function aProgramIsSpokenTo() {
+async function execForwardsStdin() {
   const stdin = new PassThrough();
   const done = run('copies', 'main', ['copy', 'it'], stdin);
   stdin.end('hello\n'.repeat(1000));
@@ -61,18 +61,18 @@ async function aProgramIsSpokenTo() {
   assert.deepEqual(copied.status.details.causes, [{ reason: 'ExitCode', message: '2' }]);
 }
 
-async function whatCannotBeIsRefused() {
+async function unknownTargetsAreRejected() {
   await assert.rejects(run('worker', 'none', ['x']));
   await assert.rejects(run('nobody', 'main', ['x']));
 }
 
-async function whatRunsIsHeard() {
-  const [stdout, stderr] = [new Heard(), new Heard()];
+async function attachAndLogsStreamOutput() {
+  const [stdout, stderr] = [new Capture(), new Capture()];
   const socket = await new k8s.Attach(config).attach(namespace, 'worker', 'main', stdout, stderr, null, false);
   await stdout.until('tick ');
   socket.close();
 
-  const logged = new Heard();
+  const logged = new Capture();
   const following = await new k8s.Log(config).log(namespace, 'worker', 'main', logged, { follow: true, tailLines: 1 });
   await logged.until('\n');
   assert.match(logged.text, /^tick \d+\n/);
@@ -80,7 +80,7 @@ async function whatRunsIsHeard() {
 }
 
 async function aPortIsForwarded() {
-  const [input, output, errors] = [new PassThrough(), new Heard(), new Heard()];
+  const [input, output, errors] = [new PassThrough(), new Capture(), new Capture()];
   const socket = await new k8s.PortForward(config).portForward(namespace, 'web', [8080], output, errors, input);
   input.write('GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n');
   await output.until('served by web');
@@ -90,16 +90,16 @@ async function aPortIsForwarded() {
 }
 
 const deadline = setTimeout(() => {
-  console.error('not within a minute');
+  console.error('timed out after a minute');
   process.exit(1);
 }, 60_000);
-for (const story of [
-  programsSayWhatTheySayAndHowTheyEnded, aProgramIsSpokenTo, whatCannotBeIsRefused, whatRunsIsHeard, aPortIsForwarded,
+for (const test of [
+  execReturnsOutputAndExitCode, execForwardsStdin, unknownTargetsAreRejected, attachAndLogsStreamOutput, aPortIsForwarded,
 ]) {
-  console.log(story.name);
-  await story();
+  console.log(test.name);
+  await test();
 }
 clearTimeout(deadline);
 console.log('ok');
-// A connection that is followed goes on until it is told to end, which is not waited for.
+// Exit without waiting for the followed log's connection to close.
 process.exit(0);

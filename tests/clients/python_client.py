@@ -1,4 +1,4 @@
-"""The Python client against a cluster: what its users do with it. Ends with `ok`, or with the assertion that failed.
+"""The Python client against a cluster: what its users do with it. Prints `ok`, or the assertion that failed.
 
 Needs KUBECONFIG and the image `hello:v1`.
 """
@@ -57,7 +57,7 @@ def objects_are_created_read_changed_listed_and_deleted():
     assert not core.list_namespaced_config_map("default", label_selector="of=crud").items
 
 
-def what_is_deleted_is_of_the_type_that_the_client_decodes():
+def delete_returns_the_type_that_the_client_decodes():
     meta = client.V1ObjectMeta(name="gone")
     port = client.V1ServicePort(port=80)
     core.create_namespaced_service("default", client.V1Service(metadata=meta, spec=client.V1ServiceSpec(ports=[port])))
@@ -70,7 +70,7 @@ def what_is_deleted_is_of_the_type_that_the_client_decodes():
     assert core.delete_namespaced_resource_quota("gone", "default").spec.hard == {"secrets": "99"}
 
 
-def what_is_invalid_is_told():
+def invalid_requests_are_rejected():
     invalid = refused(422, lambda: core.create_namespaced_config_map("default", config_map("Not_A_Name")))
     assert "metadata.name" in invalid.body, invalid.body
     refused(400, lambda: core.list_namespaced_pod("default", field_selector="spec.nothing=1"))
@@ -101,7 +101,7 @@ def deployments_are_watched_until_they_are_available():
     apps.delete_namespaced_deployment("python", "default", propagation_policy="Foreground")
 
 
-def a_watch_without_a_version_starts_with_what_is_there():
+def a_watch_without_a_version_sends_existing_objects():
     core.create_namespaced_config_map("default", config_map("watched"))
     watcher = watch.Watch()
     events = list(watcher.stream(core.list_namespaced_config_map, "default", timeout_seconds=1,
@@ -144,17 +144,17 @@ def one_of_two_candidates_leads():
 
     for identity in ("a", "b"):
         threading.Thread(target=run, args=(identity,), daemon=True).start()
-    assert done.wait(30), "nobody leads"
+    assert done.wait(30), "no leader was elected"
     lease = client.CoordinationV1Api().read_namespaced_lease("election", "default")
     assert [lease.spec.holder_identity] == leading, (lease, leading)
 
 
-for story in (objects_are_created_read_changed_listed_and_deleted,
-              what_is_deleted_is_of_the_type_that_the_client_decodes, what_is_invalid_is_told,
-              deployments_are_watched_until_they_are_available, a_watch_without_a_version_starts_with_what_is_there,
+for test in (objects_are_created_read_changed_listed_and_deleted,
+              delete_returns_the_type_that_the_client_decodes, invalid_requests_are_rejected,
+              deployments_are_watched_until_they_are_available, a_watch_without_a_version_sends_existing_objects,
               the_dynamic_client_discovers_and_applies, one_of_two_candidates_leads):
-    print(story.__name__, flush=True)
-    story()
+    print(test.__name__, flush=True)
+    test()
 print("ok", flush=True)
-# The candidates go on for ever, and would be cut off in the midst of a request.
+# The candidates run forever, and would be cut off in the midst of a request.
 os._exit(0)

@@ -1,8 +1,8 @@
-"""What the Python client knows of stable versions, compared with the OpenAPI v2 document that the cluster serves. Ends
-with `ok`, or with every difference.
+"""What the Python client knows of stable versions, compared with the OpenAPI v2 document that the cluster serves. Prints
+`ok`, or every difference.
 
-The client is made of Kubernetes' own document: each of its operations and types must be in ours, with the same
-parameters, media types, responses and properties. What isn't is named here, with the reason.
+The client is generated from Kubernetes' own document: each of its operations and types must be in ours, with the same
+parameters, media types, responses and properties. Exceptions are listed here, with the reason.
 
 Needs KUBECONFIG.
 """
@@ -21,10 +21,10 @@ NO_PATHS = {"/apis/internal.apiserver.k8s.io/", "/apis/lifecycle.k8s.io/", "/log
             "/apis/storage.k8s.io/v1/csinodes/{name}/status"}
 # CBOR is off by default.
 NO_MEDIA_TYPES = {"application/cbor", "application/cbor-seq", "application/apply-patch+cbor"}
-# With us discovery is text, whatever else is asked for. No client of ours asks for more.
+# Naru serves discovery only as JSON or YAML, whatever is requested. The tested clients need no other format.
 DISCOVERY = {"get_api_group", "get_api_resources", "get_api_versions"}
 TEXT = {"application/json", "application/yaml"}
-# Types that no operation mentions: lines of watches, and discovery in its newer form, which is asked for by media type.
+# Types that no operation mentions: watch events, and discovery in its newer form, which is requested by media type.
 NOT_MENTIONED = {"V1WatchEvent", "V1GroupVersionKind", "V2APIGroupDiscovery", "V2APIGroupDiscoveryList",
                  "V2APIResourceDiscovery", "V2APISubresourceDiscovery", "V2APIVersionDiscovery"}
 
@@ -63,8 +63,8 @@ class Comparison:
             return self.differ(where, "is not there")
         parameters = [self.resolve(each)[0] for each in found.get("parameters", []) + item.get("parameters", [])]
 
-        def named(place):
-            return {each["name"] for each in parameters if each["in"] == place}
+        def named(location):
+            return {each["name"] for each in parameters if each["in"] == location}
         self.same(where, "parameters of the path", set(operation.path_parameters), named("path"))
         self.same(where, "parameters of the query", operation.query, named("query"))
         if operation.accepts != {"*/*"}:

@@ -1,6 +1,6 @@
-"""What the Python client knows of the API: every operation of its classes, told by the classes themselves.
+"""What the Python client knows of the API: every operation of its classes, found by introspection.
 
-Each method is called with a client that sends nothing and notes what would be sent; so a new version of the client
+Each method is called with a client that sends nothing and records what would be sent; so a new version of the client
 brings its new operations along, and nobody has to keep a list.
 """
 import inspect
@@ -38,7 +38,7 @@ class Operation:
         return re.findall(r"\{(\w+)\}", self.path)
 
 
-class _Notepad:
+class _Recorder:
     """Stands in for the `ApiClient` of a class, and sends nothing."""
 
     def __init__(self):
@@ -61,8 +61,8 @@ class _Notepad:
 
 
 # Parameters of every method, which are about the call and not about what is sent.
-_OF_THE_CALL = {"self", "async_req", "_return_http_data_only", "_preload_content", "_request_timeout", "_request_auth",
-                "_content_type", "_headers", "_host_index"}
+_CALL_OPTIONS = {"self", "async_req", "_return_http_data_only", "_preload_content", "_request_timeout", "_request_auth",
+                 "_content_type", "_headers", "_host_index"}
 
 
 def _type_name(annotation):
@@ -74,14 +74,14 @@ def _type_name(annotation):
 def _operation(api, name, method):
     method = method.__wrapped__  # Without the checks of the arguments' types.
     parameters = inspect.signature(method).parameters
-    notepad = _Notepad()
-    wanted = {name: name for name in parameters if name not in _OF_THE_CALL}
-    request, responses = method(api(notepad), **wanted, _headers={})
+    recorder = _Recorder()
+    wanted = {name: name for name in parameters if name not in _CALL_OPTIONS}
+    request, responses = method(api(recorder), **wanted, _headers={})
     return Operation(
         api=api.__name__, name=name, verb=request["method"], path=request["resource_path"],
         query=frozenset(key for key, _ in request["query_params"]),
         body="" if request["body"] is None else _type_name(parameters["body"].annotation),
-        sends=frozenset(notepad.content_types), accepts=frozenset(request["header_params"].get("Accept", [])),
+        sends=frozenset(recorder.content_types), accepts=frozenset(request["header_params"].get("Accept", [])),
         responses=responses)
 
 

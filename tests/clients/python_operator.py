@@ -1,6 +1,6 @@
 """An operator built with kopf against a cluster: it defines a kind, and acts on what users do with its objects.
 
-Needs KUBECONFIG. Ends with `ok`, or with the assertion that failed.
+Needs KUBECONFIG. Prints `ok`, or the assertion that failed.
 """
 import asyncio
 import threading
@@ -10,8 +10,8 @@ import kopf
 from kubernetes import client, config
 
 GROUP, VERSION, PLURAL = "demo.example.com", "v1", "widgets"
-PLACE = (GROUP, VERSION, "default", PLURAL)
-DEADLINE = 60
+COLLECTION = (GROUP, VERSION, "default", PLURAL)
+TIMEOUT = 60
 
 config.load_kube_config()
 custom, apps, core = client.CustomObjectsApi(), client.AppsV1Api(), client.CoreV1Api()
@@ -22,7 +22,7 @@ seen = []
 def configure(settings, **_):
     settings.peering.name = "demo"
     settings.peering.mandatory = True
-    settings.watching.server_timeout = 2  # Its watches end, and go on, many times in this test.
+    settings.watching.server_timeout = 2  # Its watches time out and resume many times in this test.
 
 
 @kopf.on.create(GROUP, VERSION, PLURAL)
@@ -57,9 +57,9 @@ def scaled(old, new, **_):
 
 
 def eventually(what, holds):
-    end = time.monotonic() + DEADLINE
+    deadline = time.monotonic() + TIMEOUT
     while not (value := holds()):
-        assert time.monotonic() < end, f"{what}: {value}, seen {seen}"
+        assert time.monotonic() < deadline, f"{what}: {value}, seen {seen}"
         time.sleep(0.05)
     return value
 
@@ -95,27 +95,27 @@ def define():
 
 
 def status():
-    return custom.get_namespaced_custom_object(*PLACE, "one").get("status", {})
+    return custom.get_namespaced_custom_object(*COLLECTION, "one").get("status", {})
 
 
 def users_change_what_the_operator_keeps():
     widget = {"apiVersion": f"{GROUP}/{VERSION}", "kind": "Widget", "metadata": {"name": "one"}, "spec": {"size": 1}}
-    custom.create_namespaced_custom_object(*PLACE, widget)
+    custom.create_namespaced_custom_object(*COLLECTION, widget)
     eventually("the handler's result", lambda: status().get("made") == {"size": 1} and status()["phase"] == "Made")
     events = eventually("its event", lambda: core.list_namespaced_event("default", field_selector="reason=Hello").items)
     assert (events[0].message, events[0].involved_object.kind) == ("size 1", "Widget"), events[0]
 
-    custom.patch_namespaced_custom_object(*PLACE, "one", {"spec": {"size": 3}})
+    custom.patch_namespaced_custom_object(*COLLECTION, "one", {"spec": {"size": 3}})
     eventually("the change", lambda: status().get("resized/spec.size") == {"from": 1, "to": 3})
 
-    custom.delete_namespaced_custom_object(*PLACE, "one")
-    eventually("the finalizer goes", lambda: not custom.list_namespaced_custom_object(*PLACE)["items"])
+    custom.delete_namespaced_custom_object(*COLLECTION, "one")
+    eventually("the finalizer is removed", lambda: not custom.list_namespaced_custom_object(*COLLECTION)["items"])
     assert {"deleted one", "left one"} <= set(seen), seen
-    eventually("what it owned goes", lambda: not [
+    eventually("the owned ConfigMap is deleted", lambda: not [
         item for item in core.list_namespaced_config_map("default").items if item.metadata.name == "one"])
 
 
-def it_follows_kinds_of_the_cluster():
+def the_operator_watches_builtin_kinds():
     labels = {"app": "web"}
     template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "none:v1"}]}}
     apps.create_namespaced_deployment("default", {
@@ -127,7 +127,7 @@ def it_follows_kinds_of_the_cluster():
     eventually("its scale", lambda: "replicas 0 -> 2" in seen)
 
 
-def its_peers_know_of_it():
+def the_operator_registers_for_peering():
     peering = custom.get_cluster_custom_object("kopf.dev", "v1", "clusterkopfpeerings", "demo")
     assert len(peering["status"]) == 1, peering
 
@@ -138,12 +138,12 @@ operator = threading.Thread(
     target=lambda: asyncio.run(kopf.operator(clusterwide=True, standalone=False, ready_flag=ready, stop_flag=stop)))
 operator.start()
 try:
-    assert ready.wait(DEADLINE), "the operator did not start"
+    assert ready.wait(TIMEOUT), "the operator did not start"
     users_change_what_the_operator_keeps()
-    it_follows_kinds_of_the_cluster()
-    its_peers_know_of_it()
+    the_operator_watches_builtin_kinds()
+    the_operator_registers_for_peering()
 finally:
     stop.set()
-    operator.join(DEADLINE)
-assert not operator.is_alive(), "the operator does not end"
+    operator.join(TIMEOUT)
+assert not operator.is_alive(), "the operator did not stop"
 print("ok")

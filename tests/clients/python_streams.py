@@ -1,4 +1,4 @@
-"""The Python client's streams into pods: exec, attach and port-forward. Ends with `ok`, or with the assertion that failed.
+"""The Python client's streams into pods: exec, attach and port-forward. Prints `ok`, or the assertion that failed.
 
 Needs KUBECONFIG, and the pods `worker` (which ticks), `copies` (which copies its input) and `web` (which serves on 8080).
 """
@@ -16,12 +16,12 @@ def execute(pod, command, **options):
     return stream(core.connect_get_namespaced_pod_exec, pod, "default", command=command, **settings)
 
 
-def a_program_says_what_it_says():
+def exec_returns_output():
     text = execute("worker", ["worker", "primes", "100"])
     assert text == "counting primes below 100\nthere are 25\n", text
 
 
-def a_program_tells_how_it_ended():
+def exec_returns_the_exit_code():
     session = execute("worker", ["worker", "exit", "7"], container="main", _preload_content=False)
     session.run_forever(timeout=DEADLINE)
     assert session.returncode == 7, session.returncode
@@ -31,19 +31,19 @@ def a_program_tells_how_it_ended():
     assert fine.returncode == 0, fine.returncode
 
 
-def a_program_is_spoken_to():
+def exec_forwards_stdin():
     session = execute("copies", ["copy", "it"], stdin=True, _preload_content=False)
     for line in ("hello", "käse"):
         session.write_stdin(line + "\n")
-        said = session.readline_stdout(timeout=DEADLINE)
-        assert said == line, said
-    # The end of what is said ends the program, which tells how many arguments it had.
+        echoed = session.readline_stdout(timeout=DEADLINE)
+        assert echoed == line, echoed
+    # When stdin is closed, the program exits with its argument count.
     session.close_channel(0)
     session.run_forever(timeout=DEADLINE)
     assert session.returncode == 2, session.returncode
 
 
-def what_cannot_be_is_said_to_be_so():
+def unknown_targets_are_rejected():
     for pod, options, expected in (
         ("worker", {"container": "none"}, "container none is not valid for pod worker"),
         ("nobody", {}, "not found"),
@@ -56,7 +56,7 @@ def what_cannot_be_is_said_to_be_so():
             raise AssertionError(f"{pod} was not refused")
 
 
-def what_runs_is_heard():
+def attach_streams_output():
     session = stream(core.connect_get_namespaced_pod_attach, "worker", "default", stdout=True, stderr=True,
                      stdin=False, tty=False, _preload_content=False)
     line = session.readline_stdout(timeout=DEADLINE)
@@ -71,15 +71,15 @@ def a_port_is_forwarded():
     socket.settimeout(DEADLINE)
     socket.sendall(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")
     response = b""
-    while piece := socket.recv(4096):
-        response += piece
+    while chunk := socket.recv(4096):
+        response += chunk
     socket.close()
     assert response.startswith(b"HTTP/1.1 200") and b"served by web" in response, response
     assert forward.error(8080) is None, forward.error(8080)
 
 
-for story in (a_program_says_what_it_says, a_program_tells_how_it_ended, a_program_is_spoken_to,
-              what_cannot_be_is_said_to_be_so, what_runs_is_heard, a_port_is_forwarded):
-    print(story.__name__, flush=True)
-    story()
+for test in (exec_returns_output, exec_returns_the_exit_code, exec_forwards_stdin,
+              unknown_targets_are_rejected, attach_streams_output, a_port_is_forwarded):
+    print(test.__name__, flush=True)
+    test()
 print("ok", flush=True)

@@ -1,4 +1,4 @@
-"""Every operation that the Python client has for stable versions, called. Ends with `ok`, or with what went wrong.
+"""Every operation that the Python client has for stable versions, called. Prints `ok`, or the error.
 
 Every response has a status that the client expects, decodes as the type that it expects, and loses nothing thereby. At
 the end each operation was called, so those that a new version of the client brings need to be thought of here, too.
@@ -25,7 +25,7 @@ READ_ONLY = (405, "405: Method Not Allowed")  # The node's own response.
 NO_STABLE_VERSION = (404, "404 page not found")  # Only an alpha version, off by default.
 NO_LOGS_HANDLER = (404, "404 page not found")  # Off by default, and deprecated.
 HEALTH_OF_VOLUMES = (404, "could not find the requested resource")  # A feature in alpha, off by default.
-# Operations that are refused: the status, and a part of the message.
+# Operations that are refused: the status, and a substring of the message.
 REFUSED = {
     "CoreV1Api.connect_get_namespaced_pod_attach": NOT_UPGRADED,
     "CoreV1Api.connect_get_namespaced_pod_exec": NOT_UPGRADED,
@@ -45,9 +45,9 @@ REFUSED = {
     f"CoreV1Api.connect_{verb}_node_proxy": READ_ONLY
     for verb in ("delete", "head", "options", "patch", "post", "put")
 }
-# Operations that are responseed with a `Status`, while the client expects the object that was sent.
+# Operations that return a `Status`, while the client expects the object that was sent.
 RETURNS_STATUS = {"CoreV1Api.create_namespaced_binding", "CoreV1Api.create_namespaced_pod_binding",
-                      "CoreV1Api.create_namespaced_pod_eviction"}
+                  "CoreV1Api.create_namespaced_pod_eviction"}
 # Lists whose item type the client's watch cannot derive from the list's name.
 ITEMS = {"V1ResourceClaimList": "ResourceV1ResourceClaim"}
 
@@ -65,41 +65,41 @@ POSTED = {
 }
 
 
-def differences(told, kept, path=""):
-    """Where `kept`, which a type made of JSON, is not `told`, the JSON."""
-    if isinstance(told, dict) and isinstance(kept, dict):
-        for key in sorted(told.keys() | kept.keys()):
-            yield from differences(told.get(key), kept.get(key), f"{path}.{key}")
-    elif isinstance(told, list) and isinstance(kept, list) and len(told) == len(kept):
-        for index, pair in enumerate(zip(told, kept)):
+def differences(raw, decoded, path=""):
+    """The paths at which `decoded`, the JSON after a round trip through a client type, differs from `raw`."""
+    if isinstance(raw, dict) and isinstance(decoded, dict):
+        for key in sorted(raw.keys() | decoded.keys()):
+            yield from differences(raw.get(key), decoded.get(key), f"{path}.{key}")
+    elif isinstance(raw, list) and isinstance(decoded, list) and len(raw) == len(decoded):
+        for index, pair in enumerate(zip(raw, decoded)):
             yield from differences(*pair, f"{path}[{index}]")
-    elif told != kept and not (isinstance(told, str) and re.match(r"\d{4}-\d\d-\d\dT", told)):
-        yield f"{path} from {told!r} to {kept!r}"
+    elif raw != decoded and not (isinstance(raw, str) and re.match(r"\d{4}-\d\d-\d\dT", raw)):
+        yield f"{path} from {raw!r} to {decoded!r}"
 
 
 class CheckedClient(client.ApiClient):
-    """A client that minds whether it understood all that it was told."""
+    """A client that checks that decoding a response loses nothing."""
 
     def response_deserialize(self, response_data, response_types_map=None):
         response = super().response_deserialize(response_data, response_types_map)
         assert str(response.status_code) in response_types_map, f"{response.status_code} is not expected"
         expected = response_types_map[str(response.status_code)]
         if expected not in (None, "str", "object"):
-            told, kept = json.loads(response.raw_data), self.sanitize_for_serialization(response.data)
-            # The deletion of a collection tells what was deleted, whatever Kubernetes' own description says.
-            if not (expected == "V1Status" and told["kind"].endswith("List")):
-                changed = list(differences(told, kept))
+            raw, decoded = json.loads(response.raw_data), self.sanitize_for_serialization(response.data)
+            # The deletion of a collection returns the deleted objects, whatever Kubernetes' own description says.
+            if not (expected == "V1Status" and raw["kind"].endswith("List")):
+                changed = list(differences(raw, decoded))
                 assert not changed, f"{expected} changes {changed}"
         return response
 
 
 def eventually(what, check):
-    """The first true response of `check`, within the deadline."""
+    """The first truthy result of `check`, within the deadline."""
     end = time.monotonic() + DEADLINE
-    while not (response := check()):
+    while not (result := check()):
         assert time.monotonic() < end, f"{what}: not within {DEADLINE} s"
         time.sleep(0.02)  # Another process: there is nothing to wait on.
-    return response
+    return result
 
 
 class Caller:
@@ -114,13 +114,13 @@ class Caller:
         return getattr(getattr(client, operation.api)(self.client), operation.name)
 
     def call(self, operation, where, **arguments):
-        """`where` has what paths are made of: `name`, `namespace` and so on."""
+        """`where` has the path parameters: `name`, `namespace` and so on."""
         self.called.add(operation)
-        place = {parameter: where[parameter] for parameter in operation.path_parameters}
+        path_arguments = {parameter: where[parameter] for parameter in operation.path_parameters}
         rejection = REFUSED.get(str(operation))
         by_status = str(operation) in RETURNS_STATUS
         try:
-            response = self.method(operation)(**place, **arguments, _preload_content=not by_status)
+            response = self.method(operation)(**path_arguments, **arguments, _preload_content=not by_status)
         except ApiException as error:
             if rejection and error.status == rejection[0] and (rejection[1] in error.body or operation.verb == "HEAD"):
                 return None
@@ -132,7 +132,7 @@ class Caller:
         return response
 
     def replace(self, read, replace, where):
-        """Reads and writes back what is there, again and again while controllers are faster."""
+        """Reads and writes back an object, retrying on conflicts with controllers."""
         def once():
             try:
                 self.call(replace, where, body=self.call(read, where))
@@ -162,7 +162,7 @@ class Caller:
 
 
 class Resource:
-    """What the client can do with a resource: operations by verb and part, where parts are `collection`, `everywhere`,
+    """What the client can do with a resource: operations by verb and target, where targets are `collection`, `everywhere`,
     `object`, and the names of subresources."""
 
     PATH = re.compile(r"/apis?/(.+?/)?(v\d+)(/namespaces/\{namespace\})?/([a-z]+)(?:/\{name\}(?:/([a-z]+))?)?")
@@ -180,13 +180,13 @@ class Resource:
                 continue
             group, version, _, plural, subresource = path.groups()
             key = f"{group or ''}{version}", plural
-            part = (subresource or ("object" if "{name}" in operation.path else
+            target = (subresource or ("object" if "{name}" in operation.path else
                     "everywhere" if operation.name.endswith("_for_all_namespaces") else "collection"))
-            resources.setdefault(key, cls(*key)).operations[operation.verb, part] = operation
+            resources.setdefault(key, cls(*key)).operations[operation.verb, target] = operation
         return list(resources.values())
 
-    def get(self, verb, part):
-        return self.operations.get((verb, part))
+    def get(self, verb, target):
+        return self.operations.get((verb, target))
 
     def verbs(self):
         """In the words of discovery, for the resource itself."""
@@ -196,7 +196,7 @@ class Resource:
         return {word for key in self.operations for word in words.get(key, [])}
 
     def subresources(self):
-        return sorted({part for _, part in self.operations} - {"collection", "everywhere", "object"})
+        return sorted({target for _, target in self.operations} - {"collection", "everywhere", "object"})
 
 
 def manifests():
@@ -226,10 +226,10 @@ class Sweep:
                 print(resource.group_version, resource.plural, flush=True)
                 self.sweep(resource)
 
-    def kind(self, resource, part=None):
-        """The type of a resource's objects, or of those of its part, as discovery tells."""
+    def kind(self, resource, target=None):
+        """The type of a resource's objects, or of those of a subresource, according to discovery."""
         known = self.discovered[resource.group_version]
-        found = known.get(f"{resource.plural}/{part}", known[resource.plural])
+        found = known.get(f"{resource.plural}/{target}", known[resource.plural])
         version = "/".join(filter(None, (found.group, found.version))) if found.version else resource.group_version
         return {"apiVersion": version, "kind": found.kind}
 
@@ -266,11 +266,11 @@ class Sweep:
         assert made.metadata.uid and made.metadata.name == where["name"], made
 
     def use(self, resource, read, where, kind):
-        """All that can be done with an object that is there."""
+        """Calls every operation on an existing object."""
         caller, name = self.caller, where["name"]
-        for part in ("collection", "everywhere"):
-            if lists := resource.get("GET", part):
-                # Events of old have no `eventTime`, without which the client decodes no new ones.
+        for target in ("collection", "everywhere"):
+            if lists := resource.get("GET", target):
+                # Legacy Events have no `eventTime`, without which the client decodes no new ones.
                 only = {"label_selector": "of=sweep"} if resource.plural == "events" else {}
                 assert name in [item.metadata.name for item in caller.call(lists, where, **only).items], lists
                 self.watch(lists, where)
@@ -278,23 +278,23 @@ class Sweep:
         caller.patch(resource.get("PATCH", "object"), where, kind, labelled=True)
         labels = caller.call(read, where).metadata.labels
         assert labels.keys() >= {"of", "json", "merge", "strategic", "apply"}, labels
-        for part in resource.subresources():
-            reads, replaces, patches, posts = (resource.get(verb, part) for verb in ("GET", "PUT", "PATCH", "POST"))
-            if reads and part != "log":  # Of a program that runs: `pods_are_talked_to`.
+        for target in resource.subresources():
+            reads, replaces, patches, posts = (resource.get(verb, target) for verb in ("GET", "PUT", "PATCH", "POST"))
+            if reads and target != "log":  # Logs need a running pod: `proxies_and_streams_are_called`.
                 caller.call(reads, where)
             if replaces:
                 caller.replace(read if str(reads) in REFUSED else reads or read, replaces, where)
             if patches:
-                caller.patch(patches, where, self.kind(resource, part), labelled=False)
+                caller.patch(patches, where, self.kind(resource, target), labelled=False)
             if posts:
-                caller.call(posts, where, body=POSTED[part] | {"metadata": {"name": name, "namespace": NAMESPACE}})
+                caller.call(posts, where, body=POSTED[target] | {"metadata": {"name": name, "namespace": NAMESPACE}})
 
     def watch(self, lists, where):
         listed = lists.responses["200"]
         expected = ITEMS.get(listed, listed.removesuffix("List"))
         watcher = watch.Watch(return_type=expected)
-        place = {parameter: where[parameter] for parameter in lists.path_parameters}
-        for event in watcher.stream(self.caller.method(lists), **place, timeout_seconds=DEADLINE,
+        path_arguments = {parameter: where[parameter] for parameter in lists.path_parameters}
+        for event in watcher.stream(self.caller.method(lists), **path_arguments, timeout_seconds=DEADLINE,
                                     field_selector=f"metadata.name={where['name']}"):
             assert event["type"] == "ADDED" and event["object"].metadata.name == where["name"], event
             assert type(event["object"]).__name__ == expected, event
@@ -311,7 +311,7 @@ class Sweep:
 
 
 def groups_are_discovered(caller):
-    """All that is neither of a resource nor of a version."""
+    """Calls the operations that belong to neither a resource nor a version."""
     where = {"logpath": "any"}
     for operation in caller.operations.values():
         if operation.name != "get_api_resources" and set(operation.path_parameters) <= where.keys() \
@@ -330,8 +330,8 @@ def pods_are_bound(caller):
     core.delete_namespaced_pod("bound", NAMESPACE, grace_period_seconds=0)
 
 
-def pods_are_talked_to(caller):
-    """Requests that are passed on to pods, services and nodes, and those for streams."""
+def proxies_and_streams_are_called(caller):
+    """Requests that are proxied to pods, services and nodes, and those for streams."""
     core = client.CoreV1Api(caller.client)
     labels = {"app": "web"}
     core.create_namespaced_pod(NAMESPACE, {
@@ -350,13 +350,13 @@ def pods_are_talked_to(caller):
         if not operation.name.startswith("connect_"):
             continue
         if "node_proxy" in operation.name:
-            where, path, said = {"name": node.metadata.name}, "healthz", "ok"
+            where, path, expected = {"name": node.metadata.name}, "healthz", "ok"
         else:
-            where, path, said = {"name": "web", "namespace": NAMESPACE}, "", "Hello from WebAssembly\n"
+            where, path, expected = {"name": "web", "namespace": NAMESPACE}, "", "Hello from WebAssembly\n"
         arguments = {"command": ["hello"]} if operation.name.endswith("_exec") else {}
         response = caller.call(operation, where | {"path": path}, **arguments)
         if response is not None:
-            assert response == ("" if operation.verb == "HEAD" else said), (operation, response)
+            assert response == ("" if operation.verb == "HEAD" else expected), (operation, response)
     log = caller.operations["CoreV1Api.read_namespaced_pod_log"]
     assert isinstance(caller.call(log, {"name": "web", "namespace": NAMESPACE}), str)
 
@@ -395,13 +395,13 @@ def custom_object_is_used(caller, operations, where, scope, kind):
     if scope == "namespaced":
         call("get_api_resources")
     call(f"create_{scope}_custom_object", body=body)
-    for part, change in (("", {"spec": {"replicas": 2}}), ("_status", {"status": {"replicas": 2}}),
-                         ("_scale", {"spec": {"replicas": 3}})):
-        found = call(f"get_{scope}_custom_object{part}")
-        patched = call(f"patch_{scope}_custom_object{part}", body=change, _content_type=MERGE)
+    for suffix, change in (("", {"spec": {"replicas": 2}}), ("_status", {"status": {"replicas": 2}}),
+                           ("_scale", {"spec": {"replicas": 3}})):
+        found = call(f"get_{scope}_custom_object{suffix}")
+        patched = call(f"patch_{scope}_custom_object{suffix}", body=change, _content_type=MERGE)
         [(field, value)] = change.items()
         assert patched[field] | value == patched[field], (patched, found)
-        call(f"replace_{scope}_custom_object{part}", body=patched)
+        call(f"replace_{scope}_custom_object{suffix}", body=patched)
     lists = [f"list_{scope}_custom_object"]
     if scope == "namespaced":
         lists.append("list_custom_object_for_all_namespaces")
@@ -427,9 +427,9 @@ def main():
     Sweep(caller).run()
     pods_are_bound(caller)
     custom_objects_are_used(caller)
-    pods_are_talked_to(caller)
+    proxies_and_streams_are_called(caller)
     missed = [str(operation) for operation in caller.operations.values() if operation not in caller.called]
-    assert not missed, f"nobody called {missed}"
+    assert not missed, f"never called: {missed}"
     unknown = REFUSED.keys() - caller.operations.keys()
     assert not unknown, f"the client has no {unknown}"
     print(len(caller.called), "operations")

@@ -1,4 +1,4 @@
-;; Deletes everything in the folder /scrub, but not the folder itself. Exits with 1 if something stays.
+;; Deletes everything in the directory /scrub, but not the directory itself. Exits with 1 if something stays.
 (module
     (import "wasi_snapshot_preview1" "fd_prestat_get" (func $prestat (param i32 i32) (result i32)))
     (import "wasi_snapshot_preview1" "fd_prestat_dir_name" (func $dir_name (param i32 i32 i32) (result i32)))
@@ -10,7 +10,7 @@
     (import "wasi_snapshot_preview1" "path_unlink_file" (func $remove_file (param i32 i32 i32) (result i32)))
     (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
     (memory (export "memory") 1)
-    ;; Each open folder has 4 KiB of memory: a number at 0, an opened folder at 4, entries from 16.
+    ;; Each open directory has 4 KiB of memory: a number at 0, an opened directory at 4, entries from 16.
     (global $free (mut i32) (i32.const 0))
 
     (func $check (param $error i32)
@@ -66,7 +66,7 @@
     (func (export "_start") (local $dir i32)
         (local.set $dir (i32.const 3))
         (loop $next
-            ;; After the last of the container's folders there is an error.
+            ;; After the last of the container's directories there is an error.
             (call $check (call $prestat (local.get $dir) (i32.const 0)))
             (if (i32.eq (i32.load (i32.const 4)) (i32.const 6)) (then
                 (call $check (call $dir_name (local.get $dir) (i32.const 8) (i32.const 6)))

@@ -4,7 +4,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use naru_access::auth::{
     pki::{self, Identity},
 };
 use naru_model::condition;
+use parking_lot::Mutex;
 use rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::CertificateDer, sign::CertifiedKey};
 
 use crate::{
@@ -96,13 +97,13 @@ impl NodeCertificate {
         let identity = request(&Client::try_from(config)?, &self.node).await?;
         store(&self.kubeconfig, &self.url, &ca, &self.node, &identity)?;
         let (_, renewed) = load(&self.kubeconfig).await?;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
+        *self.current.lock() = renewed;
         tracing::info!("the node's certificate was renewed");
         Ok(())
     }
 
     fn current(&self) -> Arc<dyn ResolvesClientCert> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 }
 

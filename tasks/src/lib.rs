@@ -9,19 +9,13 @@
 
 mod test_panics; // Panics on request, for tests.
 
-use std::{
-    any::Any,
-    collections::BTreeMap,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
+use test_panics::run_with_test_panics;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
-use test_panics::run_with_test_panics;
 
 /// The back-off before a failed task is restarted. It doubles with each further failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -133,7 +127,7 @@ impl Supervisor {
 
     /// The number of failures of each task that has failed.
     pub fn failures(&self) -> BTreeMap<String, u64> {
-        self.0.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.failures.lock().clone()
     }
 
     /// Waits until all tasks have stopped. Call it after the shutdown.
@@ -144,7 +138,7 @@ impl Supervisor {
 
     /// Counts a failure that `task` has already handled.
     pub fn count(&self, task: &str) {
-        let mut failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.0.failures.lock();
         *failures.entry(task.into()).or_default() += 1;
     }
 

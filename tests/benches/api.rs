@@ -474,14 +474,14 @@ async fn write_config_maps(writer: &mut LoadConnection, round: &str, count: usiz
 async fn watch_latency(server: &Server, watchers: usize, table: &mut Table) {
     const EVENTS: usize = 1000;
     let started = Instant::now();
-    let seen: Arc<std::sync::Mutex<Vec<Duration>>> = Arc::default();
+    let seen: Arc<parking_lot::Mutex<Vec<Duration>>> = Arc::default();
     let sink = seen.clone();
     let see = move |line: &[u8]| {
         let text = String::from_utf8_lossy(line);
         let sent = text.split_once("\"value\":\"").and_then(|(_, after)| after.split_once('"'));
         let sent: u64 = sent.and_then(|(nanos, _)| nanos.parse().ok()).expect("when it was sent");
         let late = started.elapsed().saturating_sub(Duration::from_nanos(sent));
-        sink.lock().expect("no watcher panicked").push(late);
+        sink.lock().push(late);
     };
     let round = format!("timed-{watchers}");
     let tasks = watch(server, &round, (watchers, EVENTS), see).await;
@@ -496,7 +496,7 @@ async fn watch_latency(server: &Server, watchers: usize, table: &mut Table) {
     for task in tasks {
         task.await.expect("a watcher");
     }
-    let latencies = Samples::of_millis(seen.lock().expect("no watcher panicked").iter().copied());
+    let latencies = Samples::of_millis(seen.lock().iter().copied());
     let cell = |value: f64| format!("{value:.2} ms");
     let (p50, p99) = (cell(latencies.median()), cell(latencies.quantile(0.99)));
     let target = if watchers == 100 { "p99 < 20 ms" } else { "" };

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -22,6 +22,7 @@ use naru_tests::{
     bench::{Samples, Table, children, private_mib, report},
     eventually, web,
 };
+use parking_lot::Mutex;
 
 const RUNS: usize = 40;
 const SLEEPING: usize = 1000;
@@ -58,7 +59,7 @@ fn watch<K>(
             if let WatchEvent::Added(object) | WatchEvent::Modified(object) = event {
                 let now = Instant::now();
                 for key in step(&object) {
-                    steps.lock().expect("nobody panics").entry(key).or_insert(now);
+                    steps.lock().entry(key).or_insert(now);
                 }
             }
         }
@@ -122,7 +123,7 @@ async fn main() {
         let took = began.elapsed();
         total.push(took.as_secs_f64() * 1000.0);
         tokio::time::sleep(Duration::from_millis(100)).await; // Wait for the last events.
-        for ((_, step), at) in steps.lock().expect("nobody panics").iter().filter(|((of, _), _)| of == name) {
+        for ((_, step), at) in steps.lock().iter().filter(|((of, _), _)| of == name) {
             by_step.entry(step).or_default().push(at.saturating_duration_since(began).as_secs_f64() * 1000.0);
         }
     }

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread::JoinHandle,
 };
 
@@ -20,6 +20,7 @@ use naru_csi::{
     },
 };
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 use tokio::{net::UnixListener, sync::oneshot};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status, transport::Server};
@@ -119,16 +120,16 @@ impl TestDriver {
     }
 
     pub fn fail(&self, method: &str, fault: Fault) {
-        self.state.faults.lock().unwrap().insert(method.into(), fault);
+        self.state.faults.lock().insert(method.into(), fault);
     }
 
     pub fn fix(&self) {
-        self.state.faults.lock().unwrap().clear();
+        self.state.faults.lock().clear();
     }
 
     /// The methods that were called since the last time, except read-only ones.
     pub fn calls(&self) -> Vec<String> {
-        std::mem::take(&mut self.state.calls.lock().unwrap())
+        std::mem::take(&mut self.state.calls.lock())
     }
 
     /// The ids of all volumes.
@@ -169,8 +170,8 @@ impl DriverState {
 
     /// Records the call, and injects its fault. True if the method should only pretend to succeed.
     async fn begin(&self, method: &str) -> Result<bool, Status> {
-        self.calls.lock().unwrap().push(method.into());
-        let fault = self.faults.lock().unwrap().get(method).copied();
+        self.calls.lock().push(method.into());
+        let fault = self.faults.lock().get(method).copied();
         match fault {
             None => Ok(false),
             Some(Fault::Lie) => Ok(true),

@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -75,7 +76,7 @@ impl Echo {
 
     /// The body of the last request that had one. For `/back`, its last chunk.
     pub fn last_body(&self) -> String {
-        String::from_utf8_lossy(&self.state.last_body.lock().unwrap()).into_owned()
+        String::from_utf8_lossy(&self.state.last_body.lock()).into_owned()
     }
 
     /// Makes the next request fail after its body is read, as its header `x-failure` says: `close`, `slow`, or `status` for 500.
@@ -103,7 +104,7 @@ impl Drop for Echo {
 impl EchoState {
     fn record(&self, body: &Bytes) {
         if !body.is_empty() {
-            self.last_body.lock().unwrap().clone_from(body);
+            self.last_body.lock().clone_from(body);
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Admission webhooks for tests: a server that responds to reviews, and its configurations.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::https::HttpsServer;
@@ -49,7 +50,7 @@ impl ReviewServer {
 
     /// The requests to `path` since the last call. Queries are ignored.
     pub fn take(&self, path: &str) -> Vec<Value> {
-        let mut received = self.received.lock().expect("no panic");
+        let mut received = self.received.lock();
         let (these, others) = received.drain(..).partition(|(of, _)| of == path);
         *received = others;
         let these: Vec<(String, Value)> = these;
@@ -58,7 +59,7 @@ impl ReviewServer {
 
     /// All reviews since the last call.
     pub fn reviews(&self) -> Vec<Value> {
-        self.received.lock().expect("no panic").drain(..).map(|(_, review)| review).collect()
+        self.received.lock().drain(..).map(|(_, review)| review).collect()
     }
 }
 
@@ -70,7 +71,7 @@ async fn review(
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.expect("a body").to_bytes();
     let review: Value = serde_json::from_slice(&body).expect("a review");
-    memory.lock().expect("no panic").push((path.clone(), review.clone()));
+    memory.lock().push((path.clone(), review.clone()));
     if path.ends_with("/never") {
         std::future::pending::<()>().await;
     }

@@ -4,10 +4,9 @@
 //! do not wait for large ones, which may take a minute. Their threads also have a higher priority. In each lane, the
 //! smallest file comes first.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The largest file for the fast lane, in bytes. It takes one or two seconds.
 const SMALL: usize = 1 << 20;
@@ -71,7 +70,7 @@ impl Lane {
         let place = (size, queue.last_number);
         queue.waiting.insert(place);
         while queue.is_busy || queue.waiting.first() != Some(&place) {
-            queue = self.moved.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            self.moved.wait(&mut queue);
         }
         queue.waiting.remove(&place);
         queue.is_busy = true;
@@ -79,7 +78,7 @@ impl Lane {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -12,7 +12,7 @@
 use std::{
     ops::Deref,
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{
             AtomicBool, AtomicU64, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
@@ -22,6 +22,7 @@ use std::{
 };
 
 use http::{Request, Response};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncWriteExt, DuplexStream},
     net::TcpStream,

@@ -19,13 +19,14 @@ use std::{
     future::poll_fn,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -110,7 +111,7 @@ impl CpuScheduler {
     }
 
     fn lock(&self) -> MutexGuard<'_, FairQueue<oneshot::Sender<Slot>>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Grants free slots to waiting guests.
@@ -206,7 +207,7 @@ impl CpuAccount {
     }
 
     pub fn throttled(&self) -> Throttled {
-        let throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+        let throttle = self.throttle.lock();
         Throttled { periods: throttle.periods, time: throttle.time }
     }
 
@@ -217,7 +218,7 @@ impl CpuAccount {
     fn charge(&self, nanos: u64) {
         self.used_nanos.fetch_add(nanos, Relaxed);
         if let Some(quota) = self.quota() {
-            let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut throttle = self.throttle.lock();
             throttle.start_period(quota, Instant::now());
             throttle.used += Duration::from_nanos(nanos);
         }
@@ -228,7 +229,7 @@ impl CpuAccount {
         // Read the quota again each time, because the limit may have changed.
         while let Some(quota) = self.quota() {
             let wait = {
-                let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut throttle = self.throttle.lock();
                 throttle.wait(quota, Instant::now())
             };
             match wait {
@@ -449,7 +450,7 @@ impl GuestRun {
     }
 
     fn lock_slot(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slot.lock()
     }
 }
 

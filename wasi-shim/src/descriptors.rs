@@ -7,12 +7,13 @@ use std::{
     any::Any,
     fs::{self, File},
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 /// The most files, directories and sockets of one container.
@@ -37,7 +38,7 @@ impl Descriptors {
     /// The current numbers, at most some milliseconds old.
     pub fn now() -> Self {
         static LAST: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
-        let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = LAST.lock();
         let used = match *last {
             Some((until, used)) if Instant::now() < until => used,
             _ => {
@@ -91,7 +92,7 @@ impl OpenFiles {
     pub fn reserve(&self) -> Option<FileReservation> {
         let sockets = self.sockets.load(Relaxed) as usize;
         let allowed = (Descriptors::now().per_container() as usize).saturating_sub(sockets);
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.files.lock();
         if files.len() >= allowed {
             files.retain(|file| file.strong_count() > 0);
         }
@@ -106,13 +107,13 @@ impl OpenFiles {
     /// Counts `file` until it is closed.
     pub fn add(&self, file: &Arc<File>) {
         let file: Weak<File> = Arc::downgrade(file);
-        self.files.lock().unwrap_or_else(PoisonError::into_inner).push(file);
+        self.files.lock().push(file);
     }
 
     /// Counts another socket. Returns false if the container holds as many as it may.
     pub fn open_socket(&self) -> bool {
         let allowed = Descriptors::now().per_container() as usize;
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.files.lock();
         if files.len() + self.sockets.load(Relaxed) as usize >= allowed {
             files.retain(|file| file.strong_count() > 0);
         }
@@ -162,7 +163,7 @@ mod tests {
     fn an_open_file_counts_until_its_last_handle_is_dropped() {
         let held = OpenFiles::default();
         let file = Arc::new(File::open("/dev/null").unwrap());
-        let open = || held.files.lock().unwrap().iter().filter(|file| file.strong_count() > 0).count();
+        let open = || held.files.lock().iter().filter(|file| file.strong_count() > 0).count();
         let slot = held.reserve().unwrap();
         held.add(&file);
         drop(slot);
@@ -176,7 +177,7 @@ mod tests {
         for _ in 0..5 * MAX_HELD {
             assert!(held.reserve().is_some());
         }
-        assert!(held.files.lock().unwrap().len() <= MAX_HELD as usize);
+        assert!(held.files.lock().len() <= MAX_HELD as usize);
     }
 
     #[test]

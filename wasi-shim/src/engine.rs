@@ -4,12 +4,13 @@ use std::{
     collections::VecDeque,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     thread,
 };
 
 use ahash::AHashMap;
 use naru_tasks::Supervisor;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -282,7 +283,7 @@ impl Engine {
     async fn keep(&self, module: &Arc<Module>) {
         let is_small = |file: fs::Metadata| file.len() <= MAX_KEPT_SIZE;
         if tokio::fs::metadata(module.path()).await.is_ok_and(is_small) {
-            let mut kept = self.0.kept.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.0.kept.lock();
             kept.push_front(Arc::clone(module));
             kept.truncate(MAX_KEPT);
         }
@@ -312,8 +313,8 @@ impl Engine {
         self.0.default_memory_limit
     }
 
-    fn lock_modules(&self) -> std::sync::MutexGuard<'_, AHashMap<ModuleKey, Arc<Loading>>> {
-        self.0.modules.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_modules(&self) -> parking_lot::MutexGuard<'_, AHashMap<ModuleKey, Arc<Loading>>> {
+        self.0.modules.lock()
     }
 
     /// Removes entries of modules that nobody uses.
@@ -363,7 +364,7 @@ impl EngineInner {
             EngineKind::Concurrent => &self.concurrent,
             EngineKind::Baseline => &self.baseline,
         };
-        let mut made = made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = made.lock();
         if let Some(engine) = &*made {
             return Ok(engine.clone());
         }

@@ -6,12 +6,14 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     thread::{self, Thread},
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use crate::event_loops;
 
@@ -52,7 +54,7 @@ impl EpochTicker {
     }
 
     pub fn interrupt(&self, engine: wasmtime::Engine) {
-        self.engines.lock().unwrap_or_else(PoisonError::into_inner).push(engine);
+        self.engines.lock().push(engine);
     }
 
     /// A guest starts to run on this thread.
@@ -91,7 +93,7 @@ impl EpochTicker {
         let mut idle = 0;
         while !self.ended.load(SeqCst) {
             thread::sleep(TICK);
-            for engine in &*self.engines.lock().unwrap_or_else(PoisonError::into_inner) {
+            for engine in &*self.engines.lock() {
                 engine.increment_epoch();
             }
             idle = if self.is_needed() { 0 } else { idle + 1 };

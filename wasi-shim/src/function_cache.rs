@@ -11,13 +11,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use ahash::AHashMap;
+use parking_lot::{Mutex, MutexGuard};
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError, TableDefinition};
 use sha2::{Digest, Sha256};
 use wasmtime::CacheStore;
@@ -120,7 +121,7 @@ impl FunctionCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, AHashMap<Vec<u8>, Vec<u8>>> {
-        self.new.lock().unwrap_or_else(PoisonError::into_inner)
+        self.new.lock()
     }
 }
 

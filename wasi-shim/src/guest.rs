@@ -8,11 +8,12 @@ use std::{
     collections::HashMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
 };
 
+use parking_lot::Mutex;
 use wasmtime::{Store, StoreContextMut, UpdateDeadline, component::ResourceTable};
 use wasmtime_wasi::{WasiCtx, WasiCtxBuilder, WasiCtxView, WasiView, p1::WasiP1Ctx, sockets::SocketAddrUse};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
@@ -65,7 +66,7 @@ impl Environment {
 
     /// The open mounts. Instances that exist at the same time share them.
     pub fn open_mounts(&self) -> Result<Arc<[OpenMount]>, String> {
-        let mut shared = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.opened.lock();
         if let Some(opened) = shared.as_ref().and_then(Weak::upgrade) {
             return Ok(opened);
         }

@@ -2,11 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Reuse, container::ContainerState, event_loops, serve::Instance};
 
@@ -66,7 +68,7 @@ impl IdleInstances {
 }
 
 fn lock(list: &Mutex<Vec<Instance>>) -> MutexGuard<'_, Vec<Instance>> {
-    list.lock().unwrap_or_else(PoisonError::into_inner)
+    list.lock()
 }
 
 /// Drops instances that were idle for too long. Returns when there are none.

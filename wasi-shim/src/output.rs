@@ -7,11 +7,12 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use wasmtime_wasi::{
     cli::{IsTerminal, StdoutStream},
@@ -48,7 +49,7 @@ impl Output {
             self.0.log.write(self.0.stream, bytes);
             return;
         }
-        let mut unfinished = self.0.unfinished.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unfinished = self.0.unfinished.lock();
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         if whole > 0 {
             if unfinished.is_empty() {
@@ -69,7 +70,7 @@ impl Output {
 
 impl Drop for Lines {
     fn drop(&mut self) {
-        let unfinished = std::mem::take(self.unfinished.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let unfinished = std::mem::take(self.unfinished.get_mut());
         if !unfinished.is_empty() {
             self.log.write(self.stream, &unfinished);
         }
@@ -137,7 +138,7 @@ mod tests {
 
     impl LogWriter for Written {
         fn write(&self, _: LogStream, bytes: &[u8]) {
-            self.0.lock().unwrap().push(String::from_utf8_lossy(bytes).into_owned());
+            self.0.lock().push(String::from_utf8_lossy(bytes).into_owned());
         }
     }
 
@@ -152,7 +153,7 @@ mod tests {
             output.take(piece.as_bytes());
         }
         drop(output);
-        assert_eq!(*written.0.lock().unwrap(), expected);
+        assert_eq!(*written.0.lock(), expected);
     }
 
     #[test]

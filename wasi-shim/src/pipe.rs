@@ -5,11 +5,12 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use wasmtime_wasi::{
     cli::{AsyncStdinStream, IsTerminal, StdinStream, StdoutStream},
@@ -54,7 +55,7 @@ impl PipeWriter {
     }
 
     fn shared(&self) -> MutexGuard<'_, PipeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn put(&self, bytes: &[u8]) {
@@ -106,7 +107,7 @@ impl PipeReader {
     }
 
     fn shared(&self) -> MutexGuard<'_, PipeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,8 @@
 //! A rate limit for log lines about events that may happen a thousand times a second.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Least time between two log lines.
 const EVERY: Duration = Duration::from_mins(1);
@@ -18,7 +17,7 @@ pub struct LogLimiter {
 impl LogLimiter {
     /// Counts an event. Returns the number of events since the last log line if it is time for another one.
     pub fn count_event(&self) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let (count, told) = &mut *state;
         *count += 1;
         if told.is_some_and(|when| when.elapsed() < EVERY) {
@@ -39,7 +38,7 @@ mod tests {
         assert_eq!(limiter.count_event(), Some(1));
         assert_eq!((0..5).find_map(|_| limiter.count_event()), None);
         let long_ago = Instant::now().checked_sub(EVERY);
-        limiter.state.lock().expect("whole").1 = long_ago;
+        limiter.state.lock().1 = long_ago;
         assert_eq!(limiter.count_event(), Some(6));
     }
 }

@@ -5,12 +5,10 @@
 //!
 //! [`Call`]: naru_apiserver::registry::Call
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use naru_model::validation::names;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 
 /// Maximum length of all warnings of one response, in characters; if they are longer, each is truncated to
@@ -69,7 +67,7 @@ impl Notes {
     }
 
     fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.noted.lock()
     }
 
     /// Adds a warning for the client, unless it is there already.

@@ -1,7 +1,7 @@
 //! HTTPS calls from the API server to webhooks. Requests and responses are JSON.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use k8s_openapi::{
     jiff::SignedDuration,
 };
 use naru_store::{Key, Store};
+use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use serde_json::Value;
 use tokio::net::{TcpStream, lookup_host};
@@ -191,7 +192,7 @@ impl Webhook {
     }
 
     fn take_idle(&self, host: &str) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         while let Some((since, connection)) = idle.pop() {
             if since.elapsed() < IDLE_TIMEOUT && !connection.sender.is_closed() && connection.host == host {
                 return Some(connection);
@@ -201,7 +202,7 @@ impl Webhook {
     }
 
     fn keep_idle(&self, connection: Connection) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE && !connection.sender.is_closed() {
             idle.push((Instant::now(), connection));
         }

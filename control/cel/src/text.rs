@@ -1,10 +1,8 @@
 //! Functions on strings. Positions count characters, not bytes.
 
-use std::{
-    num::NonZeroUsize,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{num::NonZeroUsize, sync::Arc};
 
+use parking_lot::Mutex;
 use regex::Regex;
 
 use super::{Budget, EvalError, NO_OVERLOAD, Value, eval::Evaluated, failed, format::format};
@@ -80,7 +78,7 @@ fn compile(text: &Arc<str>, of: &str, budget: &mut Budget) -> Result<Regex, Eval
     type PatternCache = Vec<(Arc<str>, Regex)>;
     static CACHE: Mutex<PatternCache> = Mutex::new(Vec::new());
     budget.charge((1 + of.len() as u64 / 10) * (1 + text.len() as u64 / 4))?;
-    let lock = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || CACHE.lock();
     if let Some((_, regex)) = lock().iter().find(|(kept, _)| kept == text) {
         return Ok(regex.clone());
     }

@@ -9,7 +9,7 @@
 use std::{
     collections::{HashMap, HashSet},
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use naru_apimachinery::{
 };
 use naru_model::{Object as _, duration, pod::is_node_ready};
 use naru_store::{Entry, Key};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
@@ -70,23 +71,23 @@ impl Traffic {
 
     /// Takes a node's report of the Services for which connections wait.
     fn set_wanted(&self, node: String, services: HashSet<String>, now: Timestamp) {
-        let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wanted = self.wanted.lock();
         let old = wanted.insert(node, services).unwrap_or_default();
         let is_wanted = |service: &String| wanted.values().any(|of_node| of_node.contains(service));
-        let mut until = self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut until = self.wanted_until.lock();
         until.retain(|_, time| now.duration_since(*time) < REMEMBER);
         until.extend(old.into_iter().filter(|service| !is_wanted(service)).map(|service| (service, now)));
     }
 
     /// The time since which no connections wait for any of these Services, if that is not long ago.
     fn wanted_until(&self, services: impl Iterator<Item = Arc<Service>>) -> Option<Timestamp> {
-        let until = self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = self.wanted_until.lock();
         services.filter_map(|service| until.get(&full_name(&service)).copied()).max()
     }
 
     /// Whether connections wait for one of these Services.
     fn is_any_wanted(&self, mut services: impl Iterator<Item = Arc<Service>>) -> bool {
-        let wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
+        let wanted = self.wanted.lock();
         wanted.values().any(|of_node| !of_node.is_empty())
             && services.any(|service| {
                 let name = full_name(&service);
@@ -95,7 +96,7 @@ impl Traffic {
     }
 
     fn counts(&self) -> Arc<TrafficCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 }
 
@@ -117,7 +118,7 @@ impl Effect for ReadCounts {
     fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let counts = self.0.reports.counts().await;
-            *self.0.counts.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+            *self.0.counts.lock() = counts;
         })
     }
 }
@@ -301,7 +302,7 @@ mod tests {
         }
 
         fn counts(&self) -> BoxFuture<'_, Arc<TrafficCounts>> {
-            let (now, idle) = *self.0.lock().unwrap();
+            let (now, idle) = *self.0.lock();
             let pod = PodTraffic {
                 namespace: "default".into(),
                 name: "web-1".into(),
@@ -343,7 +344,7 @@ mod tests {
         let controller = controller(node.clone());
         let key = key_of::<Deployment>("default", "web");
         let reconcile = |cluster: &mut SimulatedCluster| {
-            node.0.lock().unwrap().0 = cluster.now;
+            node.0.lock().0 = cluster.now;
             let again = (0..3).map(|_| cluster.reconcile(&controller, &key).again).last().flatten();
             (cluster.get::<Deployment>("default", "web").spec.replicas, again)
         };
@@ -351,7 +352,7 @@ mod tests {
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(60);
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(20))));
-        node.0.lock().unwrap().1 = 30;
+        node.0.lock().1 = 30;
         cluster.advance(20);
         assert_eq!(reconcile(&mut cluster), (Some(0), None));
         let wanted = HashSet::from(["default/front".to_owned()]);
@@ -359,7 +360,7 @@ mod tests {
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         // A pod that never becomes ready stays for the idle timeout after the last connection has given up.
         cluster.advance(60);
-        node.0.lock().unwrap().1 = 1000;
+        node.0.lock().1 = 1000;
         controller.traffic.set_wanted("amber".into(), HashSet::new(), cluster.now);
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(30);
@@ -408,7 +409,7 @@ mod tests {
         let mut cluster = cluster_with_web("2s");
         let controller = controller(Arc::new(Amber(Mutex::new((cluster.now, 0)))));
         let counts = TrafficCounts::new(cluster.now, [("amber".into(), Vec::new())]);
-        *controller.traffic.counts.lock().unwrap() = Arc::new(counts);
+        *controller.traffic.counts.lock() = Arc::new(counts);
         cluster.advance(2);
         cluster.reconcile(&controller, &key_of::<Deployment>("default", "web"));
         assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(1));

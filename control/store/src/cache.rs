@@ -4,12 +4,9 @@
 //! publishes the new view and its events together, so a reader who saw an event finds it in the next
 //! snapshot, and vice versa.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
-    time::Instant,
-};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::{
@@ -108,7 +105,7 @@ impl Cache {
     /// The position at which a watch from revision `from` starts to read, and the notifier that announces new
     /// events.
     pub fn subscribe(&self, resource: &str, from: Revision) -> Result<(u64, Arc<WatchNotifier>), StoreError> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let history = state.history(resource);
         if !history.reaches_back_to(from) {
             return Err(StoreError::Expired(from));
@@ -143,7 +140,7 @@ impl Cache {
 
     /// Drops old events (see [`History::age`]).
     pub fn age(&self, now: Instant) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let old: Vec<_> = state.histories.values_mut().map(|history| history.age(now)).collect();
         // Free the events only after the lock is released, since that may take a while.
         drop(state);
@@ -152,7 +149,7 @@ impl Cache {
 
     /// Applies transactions in order, each completely or not at all, and notifies watchers.
     pub fn apply<'a>(&self, transactions: impl IntoIterator<Item = &'a [Op]>) -> Vec<Outcome> {
-        let _one_at_a_time = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.writer.lock();
         let mut view = self.snapshot();
         let mut events = Vec::new();
         let outcomes = transactions.into_iter().map(|ops| transact(&mut view, ops, &mut events)).collect();
@@ -164,9 +161,9 @@ impl Cache {
 
     /// Replaces all objects, as after a snapshot from the leader. All watches end.
     pub fn replace(&self, view: Snapshot) {
-        let _one_at_a_time = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.writer.lock();
         let revision = view.revision;
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.start = revision;
         state.view = view;
         let histories = std::mem::take(&mut state.histories);
@@ -182,7 +179,7 @@ impl Cache {
     fn publish(&self, view: Snapshot, events: Vec<Event>) {
         let revision = view.revision;
         let mut notifiers: Vec<Arc<WatchNotifier>> = Vec::new();
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         // Free the old map only after the lock is released, since that may take a while.
         let old = std::mem::replace(&mut state.view, view);
         for event in events {
@@ -202,7 +199,7 @@ impl Cache {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, CacheState> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     fmt,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     thread::LocalKey,
 };
 
@@ -16,6 +16,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_model::{Object, json, pod_brief, rfc3339::whole_seconds};
+use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{Fingerprint, Key, Revision, metadata_json};
@@ -359,7 +360,7 @@ impl Entry {
     /// it is dropped and decoded again later if it was not used for a while, if many newer objects were
     /// written, or if the entry was replaced long ago.
     pub fn typed<T: Object>(&self) -> Result<Arc<T>, serde_json::Error> {
-        let mut typed = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut typed = self.typed.lock();
         if let DecodedObject::Kept { object, is_used } = &mut *typed
             && let Ok(object) = object.clone().downcast::<T>()
         {
@@ -385,7 +386,7 @@ impl Entry {
     pub fn keep<T: Object>(&self, mut object: T) {
         object.metadata_mut().resource_version = Some(self.revision.0.to_string());
         debug_assert!(naru_model::json::from_slice::<T>(&self.plain_json()).is_ok_and(|read| read == object));
-        let mut typed = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut typed = self.typed.lock();
         if let DecodedObject::NotDecoded = *typed {
             *typed = DecodedObject::Kept { object: Arc::new(object), is_used: true };
         }
@@ -408,7 +409,7 @@ impl Entry {
 
     /// Drops the decoded object if it was not used since the last call.
     pub(super) fn drop_decoded_if_idle(&self) {
-        let mut typed = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut typed = self.typed.lock();
         match &mut *typed {
             DecodedObject::Kept { is_used: false, .. } => *typed = DecodedObject::NotDecoded,
             DecodedObject::Kept { is_used, .. } => *is_used = false,
@@ -418,14 +419,14 @@ impl Entry {
 
     /// Drops the decoded object, and keeps none until it was requested twice. Does nothing if it is being decoded now.
     pub(super) fn drop_decoded(&self) {
-        if let Ok(mut typed) = self.typed.try_lock() {
+        if let Some(mut typed) = self.typed.try_lock() {
             *typed = DecodedObject::Dropped;
         }
     }
 
     /// Drops the decoded object and never keeps one again.
     pub(super) fn stop_keeping_decoded(&self) {
-        *self.typed.lock().unwrap_or_else(PoisonError::into_inner) = DecodedObject::NeverKept;
+        *self.typed.lock() = DecodedObject::NeverKept;
     }
 }
 

@@ -1,11 +1,9 @@
 //! Watches. They all read one shared, bounded history and have no buffers of their own.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{
     Entry, Revision, Scope, StoreError,
@@ -41,7 +39,7 @@ impl Event {
     /// watcher that needs it calls `make`, and others share the result, so `make` must always give the same
     /// bytes for a form.
     pub fn frame(&self, form: &'static str, make: impl FnOnce() -> Bytes) -> Bytes {
-        let mut frames = self.frames.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut frames = self.frames.lock();
         if let Some((_, frame)) = frames.iter().find(|(known, _)| *known == form) {
             return frame.clone();
         }
@@ -51,7 +49,7 @@ impl Event {
     }
 
     pub(super) fn forget_frames(&self) {
-        *self.frames.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
+        *self.frames.lock() = Vec::new();
     }
 }
 

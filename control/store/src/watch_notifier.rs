@@ -6,12 +6,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, futures::Notified},
     time::Instant,
@@ -74,7 +75,7 @@ impl WatchNotifier {
 
     fn notify_batched(self: &Arc<Self>) {
         let now = Instant::now();
-        let mut delay = self.delay.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delay = self.delay.lock();
         if delay.is_awaited {
             return;
         }
@@ -95,7 +96,7 @@ impl WatchNotifier {
     }
 
     fn end_delay(&self) {
-        let mut delay = self.delay.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delay = self.delay.lock();
         *delay = Delay { ends: Some(Instant::now() + self.delay_length()), is_awaited: false };
         drop(delay);
         self.batched.notify_waiters();
@@ -176,12 +177,12 @@ mod tests {
             second.iter_mut().all(|notified| notified.now_or_never().is_none()),
             "the others have their delay"
         );
-        assert!(notifier.delay.lock().unwrap().is_awaited);
+        assert!(notifier.delay.lock().is_awaited);
         notifier.end_delay();
         assert!(are_woken(&mut second), "the end of the delay");
 
         // The delay has passed without events, so the next notification arrives at once.
-        *notifier.delay.lock().unwrap() = Delay { ends: Some(Instant::now()), is_awaited: false };
+        *notifier.delay.lock() = Delay { ends: Some(Instant::now()), is_awaited: false };
         let mut third = register();
         notifier.notify();
         assert!(are_woken(&mut third));

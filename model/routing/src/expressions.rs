@@ -1,11 +1,8 @@
 //! Regular expressions of routes. Statuses and gateways read them the same way.
 
-use std::{
-    collections::HashMap,
-    hash::BuildHasher as _,
-    sync::{LazyLock, Mutex, PoisonError},
-};
+use std::{collections::HashMap, hash::BuildHasher as _, sync::LazyLock};
 
+use parking_lot::Mutex;
 use regex::{Regex, RegexBuilder};
 
 use super::{
@@ -45,7 +42,7 @@ pub(super) fn problem(of: &Match) -> Option<Problem> {
 }
 
 fn error(pattern: &str) -> Option<String> {
-    let checked = || CHECKED.lock().unwrap_or_else(PoisonError::into_inner);
+    let checked = || CHECKED.lock();
     let hash = checked().hasher().hash_one(pattern);
     if let Some(known) = checked().get(&hash) {
         return known.clone();

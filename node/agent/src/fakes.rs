@@ -2,10 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering},
 };
 
 use async_trait::async_trait;
@@ -29,6 +26,7 @@ use naru_model::{
     selector::Selector,
 };
 use naru_protocol::dataplane;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -71,13 +69,13 @@ impl FakeCluster {
     pub fn add_config_map(&self, namespace: &str, name: &str, data: &[(&str, &str)]) {
         let data = data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let config_map = ConfigMap { data: Some(data), ..Default::default() };
-        self.config_maps.lock().unwrap().insert((namespace.into(), name.into()), config_map);
+        self.config_maps.lock().insert((namespace.into(), name.into()), config_map);
     }
 
     pub fn add_secret(&self, namespace: &str, name: &str, data: &[(&str, &str)]) {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), ByteString(value.as_bytes().to_vec()));
         let secret = Secret { data: Some(data.iter().map(pair).collect()), ..Default::default() };
-        self.secrets.lock().unwrap().insert((namespace.into(), name.into()), secret);
+        self.secrets.lock().insert((namespace.into(), name.into()), secret);
     }
 
     /// Imports an image and returns the new revision.
@@ -107,12 +105,12 @@ impl FakeCluster {
 
     /// Sets the status that all certificate requests get from now on.
     pub fn judge_certificates(&self, status: Value) {
-        *self.certificate_decision.lock().unwrap() = serde_json::from_value(status).unwrap();
+        *self.certificate_decision.lock() = serde_json::from_value(status).unwrap();
     }
 
     /// `reason: message` of every event so far.
     pub fn told(&self) -> Vec<String> {
-        let events = self.events.lock().unwrap();
+        let events = self.events.lock();
         let line = |event: &Event| {
             format!("{}: {}", event.reason.as_deref().unwrap(), event.message.as_deref().unwrap())
         };
@@ -120,7 +118,7 @@ impl FakeCluster {
     }
 
     pub fn last_status(&self) -> Value {
-        self.statuses.lock().unwrap().last().cloned().unwrap_or_default()
+        self.statuses.lock().last().cloned().unwrap_or_default()
     }
 }
 
@@ -133,39 +131,39 @@ fn is_over(volume: &PersistentVolume) -> bool {
 #[async_trait]
 impl Cluster for FakeCluster {
     async fn patch_pod_status(&self, _: &PodIdentity, patch: &Value) -> ClusterResult<()> {
-        self.statuses.lock().unwrap().push(patch["status"].clone());
+        self.statuses.lock().push(patch["status"].clone());
         Ok(())
     }
 
     async fn pod(&self, pod: &PodIdentity) -> ClusterResult<Pod> {
-        let found = self.pods.lock().unwrap().get(&pod.name).cloned();
+        let found = self.pods.lock().get(&pod.name).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("pods {:?} not found", pod.name)))
     }
 
     async fn finish_pod_deletion(&self, pod: &PodIdentity) -> ClusterResult<()> {
-        self.deleted.lock().unwrap().push(pod.clone());
+        self.deleted.lock().push(pod.clone());
         Ok(())
     }
 
     async fn config_map(&self, namespace: &str, name: &str) -> ClusterResult<ConfigMap> {
         self.fetches.fetch_add(1, Ordering::Relaxed);
-        let found = self.config_maps.lock().unwrap().get(&(namespace.to_owned(), name.to_owned())).cloned();
+        let found = self.config_maps.lock().get(&(namespace.to_owned(), name.to_owned())).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("configmaps {name:?} not found")))
     }
 
     async fn secret(&self, namespace: &str, name: &str) -> ClusterResult<Secret> {
-        let found = self.secrets.lock().unwrap().get(&(namespace.to_owned(), name.to_owned())).cloned();
+        let found = self.secrets.lock().get(&(namespace.to_owned(), name.to_owned())).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("secrets {name:?} not found")))
     }
 
     async fn claim(&self, _: &str, name: &str) -> ClusterResult<PersistentVolumeClaim> {
-        let claims = self.claims.lock().unwrap();
+        let claims = self.claims.lock();
         let found = claims.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("persistentvolumeclaims {name:?} not found")))
     }
 
     async fn persistent_volume(&self, name: &str) -> ClusterResult<PersistentVolume> {
-        let volumes = self.persistent_volumes.lock().unwrap();
+        let volumes = self.persistent_volumes.lock();
         let found = volumes.iter().find(|volume| volume.metadata.name.as_deref() == Some(name)).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("persistentvolumes {name:?} not found")))
     }
@@ -181,7 +179,7 @@ impl Cluster for FakeCluster {
     async fn create_volume(&self, volume: &PersistentVolume) -> ClusterResult<PersistentVolume> {
         tokio::task::yield_now().await;
         let created = {
-            let mut volumes = self.persistent_volumes.lock().unwrap();
+            let mut volumes = self.persistent_volumes.lock();
             if volumes.iter().any(|other| other.metadata.name == volume.metadata.name) {
                 return Err(ClusterError::Conflict("it already exists".into()));
             }
@@ -199,7 +197,7 @@ impl Cluster for FakeCluster {
     async fn patch_volume(&self, name: &str, patch: &Value) -> ClusterResult<()> {
         tokio::task::yield_now().await;
         {
-            let mut volumes = self.persistent_volumes.lock().unwrap();
+            let mut volumes = self.persistent_volumes.lock();
             let found = volumes.iter_mut().find(|volume| volume.metadata.name.as_deref() == Some(name));
             let volume = found.ok_or_else(|| ClusterError::NotFound("it is gone".into()))?;
             let mut value = serde_json::to_value(&*volume).unwrap();
@@ -215,7 +213,7 @@ impl Cluster for FakeCluster {
     async fn delete_volume(&self, name: &str, uid: &str) -> ClusterResult<()> {
         tokio::task::yield_now().await;
         {
-            let mut volumes = self.persistent_volumes.lock().unwrap();
+            let mut volumes = self.persistent_volumes.lock();
             let is_it = |volume: &&mut PersistentVolume| volume.metadata.uid.as_deref() == Some(uid);
             let found = volumes.iter_mut().find(is_it);
             let volume = found.ok_or_else(|| ClusterError::NotFound(format!("{name} is gone")))?;
@@ -231,7 +229,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn patch_claim(&self, _: &str, name: &str, patch: &Value) -> ClusterResult<()> {
-        let mut claims = self.claims.lock().unwrap();
+        let mut claims = self.claims.lock();
         let found = claims.iter_mut().find(|claim| claim.metadata.name.as_deref() == Some(name));
         let claim = found.ok_or_else(|| ClusterError::NotFound("it is gone".into()))?;
         let mut value = serde_json::to_value(&*claim).unwrap();
@@ -241,7 +239,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn storage_class(&self, name: &str) -> ClusterResult<StorageClass> {
-        let classes = self.storage_classes.lock().unwrap();
+        let classes = self.storage_classes.lock();
         let found = classes.iter().find(|class| class.metadata.name.as_deref() == Some(name)).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("storageclass {name:?} not found")))
     }
@@ -251,7 +249,7 @@ impl Cluster for FakeCluster {
     }
 
     async fn trust_bundle(&self, name: &str) -> ClusterResult<ClusterTrustBundle> {
-        let bundles = self.trust_bundles.lock().unwrap();
+        let bundles = self.trust_bundles.lock();
         let found = bundles.iter().find(|bundle| bundle.metadata.name.as_deref() == Some(name)).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("clustertrustbundles {name:?} not found")))
     }
@@ -263,7 +261,7 @@ impl Cluster for FakeCluster {
             bundle.spec.signer_name.as_deref() == Some(signer)
                 && selector.matches(bundle.metadata.labels.as_ref())
         };
-        Ok(self.trust_bundles.lock().unwrap().iter().filter(is_meant).cloned().collect())
+        Ok(self.trust_bundles.lock().iter().filter(is_meant).cloned().collect())
     }
 
     /// A numbered token, issued at the current time.
@@ -289,23 +287,23 @@ impl Cluster for FakeCluster {
     }
 
     async fn node(&self, name: &str) -> ClusterResult<Node> {
-        let mut node = self.node.lock().unwrap().clone();
+        let mut node = self.node.lock().clone();
         node.metadata.uid = Some(format!("uid of {name}"));
         Ok(node)
     }
 
     async fn request_certificate(&self, _: &str, request: &PodCertificateRequest) -> ClusterResult<String> {
-        let mut requests = self.certificate_requests.lock().unwrap();
+        let mut requests = self.certificate_requests.lock();
         requests.push(request.clone());
         Ok(format!("req-{}", requests.len() - 1))
     }
 
     async fn requested_certificate(&self, _: &str, _: &str) -> ClusterResult<PodCertificateRequestStatus> {
-        Ok(self.certificate_decision.lock().unwrap().clone())
+        Ok(self.certificate_decision.lock().clone())
     }
 
     async fn create_event(&self, event: &Event) -> ClusterResult<()> {
-        self.events.lock().unwrap().push(event.clone());
+        self.events.lock().push(event.clone());
         Ok(())
     }
 
@@ -364,30 +362,30 @@ impl FakeRuntime {
 
     pub fn add_image(&self, name: &str, id: &str) {
         let image = cri::Image { id: id.into(), size: 4, ..Default::default() };
-        self.state.lock().unwrap().images.insert(name.into(), image);
+        self.state.lock().images.insert(name.into(), image);
     }
 
     /// Makes pulls of the image fail as if its registry were unreachable.
     pub fn fail_pull(&self, image: &str, reason: &str) {
-        self.state.lock().unwrap().failing_pulls.insert(image.into(), reason.into());
+        self.state.lock().failing_pulls.insert(image.into(), reason.into());
     }
 
     pub fn fail_start(&self, container: &str, reason: &str) {
-        self.state.lock().unwrap().failing_starts.insert(container.into(), reason.into());
+        self.state.lock().failing_starts.insert(container.into(), reason.into());
     }
 
     /// Makes all resizes fail with `reason`, or succeed again.
     pub fn fail_resizes(&self, reason: Option<&str>) {
-        self.state.lock().unwrap().failing_resizes = reason.map(str::to_owned);
+        self.state.lock().failing_resizes = reason.map(str::to_owned);
     }
 
     pub fn set_written(&self, container: &str, bytes: u64) {
-        self.state.lock().unwrap().written.insert(container.into(), bytes);
+        self.state.lock().written.insert(container.into(), bytes);
     }
 
     /// All calls that change something, such as `start web`, `stop web 30` or `pull x`.
     pub fn calls(&self) -> Vec<String> {
-        self.state.lock().unwrap().calls.clone()
+        self.state.lock().calls.clone()
     }
 
     pub fn count(&self, call: &str) -> usize {
@@ -396,7 +394,7 @@ impl FakeRuntime {
 
     /// The id of the running container with this name.
     pub fn running(&self, name: &str) -> Option<String> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let is_it = |status: &cri::ContainerStatus| {
             status.metadata.as_ref().unwrap().name == name
                 && status.state == cri::ContainerState::ContainerRunning as i32
@@ -412,7 +410,7 @@ impl FakeRuntime {
 
     fn terminate(&self, id: &str, exit_code: i32) {
         let now = self.tick();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let (_, status) = state.containers.get_mut(id).unwrap();
         if status.state == cri::ContainerState::ContainerRunning as i32 {
             status.state = cri::ContainerState::ContainerExited as i32;
@@ -431,11 +429,11 @@ impl FakeRuntime {
     }
 
     fn call(&self, call: String) {
-        self.state.lock().unwrap().calls.push(call);
+        self.state.lock().calls.push(call);
     }
 
     fn name_of(&self, id: &str) -> String {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         state.containers.get(id).map(|(_, status)| status.metadata.clone().unwrap().name).unwrap_or_default()
     }
 }
@@ -468,7 +466,7 @@ impl Runtime for FakeRuntime {
 
     async fn run_sandbox(&self, config: cri::PodSandboxConfig, _: &str) -> RuntimeResult<String> {
         let created_at = self.tick();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.next += 1;
         let id = format!("s{}", state.next);
         let network =
@@ -491,7 +489,7 @@ impl Runtime for FakeRuntime {
     async fn stop_sandbox(&self, id: &str) -> RuntimeResult<()> {
         self.call("stop sandbox".into());
         let ids: Vec<_> = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             if let Some(sandbox) = state.sandboxes.get_mut(id) {
                 sandbox.state = cri::PodSandboxState::SandboxNotready as i32;
             }
@@ -505,7 +503,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn remove_sandbox(&self, id: &str) -> RuntimeResult<()> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.calls.push("remove sandbox".into());
         state.sandboxes.remove(id);
         state.containers.retain(|_, (sandbox, _)| sandbox != id);
@@ -514,7 +512,7 @@ impl Runtime for FakeRuntime {
 
     async fn sandbox_status(&self, id: &str) -> RuntimeResult<cri::PodSandboxStatusResponse> {
         let timestamp = self.tick();
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let status = state.sandboxes.get(id).cloned().ok_or_else(|| not_found(id))?;
         let inside = state.containers.values().filter(|(sandbox, _)| sandbox == id);
         let containers_statuses = inside.map(|(_, status)| status.clone()).collect();
@@ -527,7 +525,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn list_sandboxes(&self, pod_uid: Option<&str>) -> RuntimeResult<Vec<cri::PodSandbox>> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let is_requested = |status: &&cri::PodSandboxStatus| {
             pod_uid.is_none_or(|uid| status.metadata.as_ref().is_some_and(|pod| pod.uid == uid))
         };
@@ -544,7 +542,7 @@ impl Runtime for FakeRuntime {
         self.compiling.subscribe().wait_for(|compiling| !compiling).await.unwrap();
         let created_at = self.tick();
         let config = request.config.unwrap();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.next += 1;
         let id = format!("c{}", state.next);
         let status = cri::ContainerStatus {
@@ -570,7 +568,7 @@ impl Runtime for FakeRuntime {
     async fn start_container(&self, id: &str) -> RuntimeResult<()> {
         let name = self.name_of(id);
         let now = self.tick();
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.calls.push(format!("start {name}"));
         let failure = state.failing_starts.get(&name).cloned();
         let (_, status) = state.containers.get_mut(id).ok_or_else(|| not_found(id))?;
@@ -592,17 +590,17 @@ impl Runtime for FakeRuntime {
 
     async fn remove_container(&self, id: &str) -> RuntimeResult<()> {
         self.call(format!("remove {}", self.name_of(id)));
-        self.state.lock().unwrap().containers.remove(id);
+        self.state.lock().containers.remove(id);
         Ok(())
     }
 
     async fn container_status(&self, id: &str) -> RuntimeResult<cri::ContainerStatus> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         state.containers.get(id).map(|(_, status)| status.clone()).ok_or_else(|| not_found(id))
     }
 
     async fn list_containers(&self, _: Option<&str>) -> RuntimeResult<Vec<cri::Container>> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let listed = state.containers.values().map(|(sandbox, status)| cri::Container {
             id: status.id.clone(),
             pod_sandbox_id: sandbox.clone(),
@@ -619,7 +617,7 @@ impl Runtime for FakeRuntime {
 
     async fn written_by(&self, id: &str) -> RuntimeResult<u64> {
         let name = self.name_of(id);
-        Ok(self.state.lock().unwrap().written.get(&name).copied().unwrap_or_default())
+        Ok(self.state.lock().written.get(&name).copied().unwrap_or_default())
     }
 
     async fn update_resources(
@@ -628,7 +626,7 @@ impl Runtime for FakeRuntime {
         to: cri::LinuxContainerResources,
         _: cri::LinuxContainerResources,
     ) -> RuntimeResult<()> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         if let Some(reason) = &state.failing_resizes {
             return Err(RuntimeError::new(tonic::Code::FailedPrecondition, reason.clone()));
         }
@@ -661,7 +659,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn image_status(&self, image: &str) -> RuntimeResult<Option<cri::Image>> {
-        Ok(self.state.lock().unwrap().images.get(image).cloned())
+        Ok(self.state.lock().images.get(image).cloned())
     }
 
     async fn is_compiling(&self, _: &str) -> RuntimeResult<bool> {
@@ -674,13 +672,13 @@ impl Runtime for FakeRuntime {
     }
 
     async fn list_images(&self) -> RuntimeResult<Vec<cri::Image>> {
-        Ok(self.state.lock().unwrap().images.values().cloned().collect())
+        Ok(self.state.lock().images.values().cloned().collect())
     }
 
     async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String> {
         let user = auth.map(|auth| format!(" as {}", auth.username)).unwrap_or_default();
         self.call(format!("pull {image}{user}"));
-        if let Some(reason) = self.state.lock().unwrap().failing_pulls.get(image) {
+        if let Some(reason) = self.state.lock().failing_pulls.get(image) {
             return Err(RuntimeError::new(tonic::Code::Unavailable, reason.clone()));
         }
         self.add_image(image, "sha256:0002");

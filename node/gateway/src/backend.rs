@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
@@ -22,6 +22,7 @@ use hyper_util::{
 use naru_connections::BodyWith;
 use naru_network::{ActiveRequest, Network, Traffic};
 use naru_routing::{BackendService, BackendTls};
+use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tower::Service;
@@ -190,7 +191,7 @@ impl Backends {
 
     /// The client for this kind of request. A new client evicts the least recently used one.
     fn client(&self, kind: Kind) -> Result<Client<HttpsConnector<To>, Body>, String> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let now = Instant::now();
         if let Some((client, used)) = clients.get_mut(&kind) {
             *used = now;

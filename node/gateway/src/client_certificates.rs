@@ -3,9 +3,10 @@
 //! **Invariant:** a request passes only if the listener's current CAs have signed the certificate of its connection,
 //! however old that connection is.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use naru_routing::{ClientValidation, read_ca_certs};
+use parking_lot::Mutex;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -77,7 +78,7 @@ impl ClientChain {
 
     /// Whether the client may send requests. It is checked anew when its listener has changed.
     pub fn is_accepted_by(&self, validator: &Arc<Validator>) -> bool {
-        let mut accepted_by = self.accepted_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accepted_by = self.accepted_by.lock();
         if std::ptr::eq(accepted_by.as_ptr(), Arc::as_ptr(validator)) {
             return true;
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use futures::{Stream, StreamExt as _};
@@ -110,7 +110,7 @@ impl Gateways {
         Ok(())
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, ReceivedTable> {
-        self.shared.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> parking_lot::MutexGuard<'_, ReceivedTable> {
+        self.shared.known.lock()
     }
 }

@@ -30,27 +30,23 @@ mod router; // The table, ready for look-ups.
 mod time_limits; // Backend timeouts.
 mod tls;
 
-use std::{
-    net::SocketAddr,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
+use access_log::AccessLog;
 use arc_swap::ArcSwap;
+use backend::Backends;
 use bytes::Bytes;
+use feed::ReceivedTable;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 use naru_connections::Connections;
 use naru_network::{Network, Traffic};
 use naru_protocol::dataplane::RouteTraffic;
-use tokio::sync::Semaphore;
-
-use access_log::AccessLog;
-use backend::Backends;
-use feed::ReceivedTable;
+use parking_lot::Mutex;
 use route_counters::RouteCounters;
 use router::Router;
+use tokio::sync::Semaphore;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;

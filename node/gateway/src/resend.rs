@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::{Request, request::Parts};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Empty};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Sleep;
 
 use super::{Body, BoxError};
@@ -72,7 +73,7 @@ impl From<Request<Body>> for Resendable {
 }
 
 fn lock(untouched: &Mutex<Option<Body>>) -> MutexGuard<'_, Option<Body>> {
-    untouched.lock().unwrap_or_else(PoisonError::into_inner)
+    untouched.lock()
 }
 
 impl http_body::Body for Attempt {

@@ -1,10 +1,11 @@
 //! Counts the requests of each route, whatever happens to the table of routes.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ahash::AHashMap;
 use naru_network::Traffic;
 use naru_protocol::dataplane::RouteTraffic;
+use parking_lot::RwLock;
 
 /// The maximum number of counted routes. Beyond that, a new route evicts the least recently used one.
 const MAX_ROUTES: usize = 10_000;
@@ -15,10 +16,10 @@ pub struct RouteCounters(RwLock<AHashMap<String, Arc<Traffic>>>);
 
 impl RouteCounters {
     pub fn of(&self, route: &str) -> Arc<Traffic> {
-        if let Some(known) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(route) {
+        if let Some(known) = self.0.read().get(route) {
             return Arc::clone(known);
         }
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.write();
         if all.len() >= MAX_ROUTES
             && let Some(oldest) =
                 all.iter().min_by_key(|(_, traffic)| traffic.last_seen()).map(|(name, _)| name.clone())
@@ -29,7 +30,7 @@ impl RouteCounters {
     }
 
     pub fn report(&self) -> Vec<RouteTraffic> {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.read();
         let report = |(name, traffic): (&String, &Arc<Traffic>)| RouteTraffic {
             route: name.clone(),
             counts: Some(traffic.counts()),

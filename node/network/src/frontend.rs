@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -12,6 +12,7 @@ use std::{
 
 use ipnet::IpNet;
 use naru_protocol::dataplane::ServiceKey;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use super::{health::LocalEndpoints, traffic::Traffic};
@@ -133,9 +134,9 @@ impl Frontend {
 
     pub(super) fn set(&self, targets: Targets) {
         if targets.has_endpoints() && self.asleep().is_some() {
-            *self.woke_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.woke_at.lock() = Some(Instant::now());
         }
-        *self.targets.write().unwrap_or_else(PoisonError::into_inner) = targets;
+        *self.targets.write() = targets;
         self.changed.notify_waiters();
     }
 
@@ -158,7 +159,7 @@ impl Frontend {
 
     /// Whether the Service slept until less than `time` ago.
     pub(super) fn has_woken_within(&self, time: Duration) -> bool {
-        self.woke_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < time)
+        self.woke_at.lock().is_some_and(|at| at.elapsed() < time)
     }
 
     /// Waits until there are endpoints, or the Service no longer wakes up on demand.
@@ -176,7 +177,7 @@ impl Frontend {
 
     /// The response to health checks, if this is a health check port.
     pub(super) fn health(&self) -> Option<Arc<LocalEndpoints>> {
-        self.targets.read().unwrap_or_else(PoisonError::into_inner).health.clone()
+        self.targets.read().health.clone()
     }
 
     pub fn has_endpoint(&self, endpoint: SocketAddr) -> bool {
@@ -195,7 +196,7 @@ impl Frontend {
         }
         let endpoints = targets.endpoints_for(client);
         let Some(timeout) = targets.affinity else { return self.round_robin(endpoints, failed) };
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let remembered = clients
             .get(&client)
             .filter(|(endpoint, used)| {
@@ -223,7 +224,7 @@ impl Frontend {
     }
 
     pub(super) fn targets(&self) -> Targets {
-        self.targets.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.targets.read().clone()
     }
 }
 

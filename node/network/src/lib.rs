@@ -32,14 +32,22 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, LazyLock, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
+use addresses::AddressPool;
 use ahash::AHashMap;
+use listeners::Listeners;
 use naru_host_network::Namespace;
 use naru_tasks::Supervisor;
+use nftables::Nftables;
+use parking_lot::{Mutex, RwLock};
+use policies::Policies;
+use resolver::Resolution;
+use sleepers::Sleepers;
+use table::{Change, Settings, Table};
 use tokio::net::TcpStream;
 
 pub use addresses::AddressError;
@@ -48,14 +56,6 @@ pub use resolver::DnsView;
 pub use rules::Family;
 pub use table::{HostPort, Listen, Protocol};
 pub use traffic::{ActiveRequest, Traffic};
-
-use addresses::AddressPool;
-use listeners::Listeners;
-use nftables::Nftables;
-use policies::Policies;
-use resolver::Resolution;
-use sleepers::Sleepers;
-use table::{Change, Settings, Table};
 
 /// A container of this process that takes connections without a TCP hop.
 pub trait ServesConnections: Send + Sync + 'static {
@@ -167,7 +167,7 @@ impl Network {
 
     /// Writes changed Services to nftables; returns the error, if any.
     async fn update_nftables(&self) -> Option<String> {
-        let take = || self.shared.table.write().unwrap_or_else(PoisonError::into_inner).take_changes();
+        let take = || self.shared.table.write().take_changes();
         let Some(nftables) = self.shared.nftables.get() else {
             take();
             return None;
@@ -216,7 +216,7 @@ impl Network {
     }
 
     pub fn release(&self, address: Ipv4Addr) {
-        self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner).remove(&address.into());
+        self.shared.traffic.write().remove(&address.into());
         self.end_policies(address);
         self.pods().release(address);
     }
@@ -241,17 +241,17 @@ impl Network {
 
     /// From now on connections to `address` are a function call.
     pub fn serve_locally(&self, address: SocketAddr, container: Arc<dyn ServesConnections>) {
-        self.shared.local.write().unwrap_or_else(PoisonError::into_inner).insert(address, container);
+        self.shared.local.write().insert(address, container);
     }
 
     /// New connections to `address` go over TCP again, or are refused there.
     pub fn stop_serving_locally(&self, address: SocketAddr) {
-        self.shared.local.write().unwrap_or_else(PoisonError::into_inner).remove(&address);
+        self.shared.local.write().remove(&address);
     }
 
     /// Hands connections whose endpoint is this port of the node to `server` by a function call. `None` unregisters it.
     pub fn serve_node_port(&self, port: u16, server: Option<Arc<dyn ServesConnections>>) {
-        let mut servers = self.shared.on_node.write().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = self.shared.on_node.write();
         match server {
             Some(server) => _ = servers.insert(port, server),
             None => _ = servers.remove(&port),
@@ -259,9 +259,9 @@ impl Network {
     }
 
     pub fn local(&self, address: SocketAddr) -> Option<Arc<dyn ServesConnections>> {
-        let local = self.shared.local.read().unwrap_or_else(PoisonError::into_inner).get(&address).cloned();
+        let local = self.shared.local.read().get(&address).cloned();
         local.or_else(|| {
-            let on_node = self.shared.on_node.read().unwrap_or_else(PoisonError::into_inner);
+            let on_node = self.shared.on_node.read();
             let server = on_node.get(&address.port())?;
             self.table().settings.node_addresses.contains(&address.ip()).then(|| Arc::clone(server))
         })
@@ -330,7 +330,7 @@ impl Network {
             ));
         }
         let listens = {
-            let mut table = self.shared.table.write().unwrap_or_else(PoisonError::into_inner);
+            let mut table = self.shared.table.write();
             if table.has_host_port(host) {
                 return Err(format!("host port {} is taken by another pod", host.port));
             }
@@ -343,7 +343,7 @@ impl Network {
     }
 
     pub fn close_host_port(&self, host: HostPort, target: SocketAddr) {
-        self.shared.table.write().unwrap_or_else(PoisonError::into_inner).remove_host_port(host, target);
+        self.shared.table.write().remove_host_port(host, target);
         self.listen();
     }
 
@@ -377,7 +377,7 @@ impl Network {
     /// Applies a batch and opens and closes listeners; returns which ports could not be taken.
     fn commit(&self, settings: Option<Settings>, changes: Vec<Change>) -> Vec<String> {
         {
-            let mut table = self.shared.table.write().unwrap_or_else(PoisonError::into_inner);
+            let mut table = self.shared.table.write();
             match settings {
                 Some(settings) => table.replace(settings, changes),
                 None => table.apply(changes),
@@ -389,7 +389,7 @@ impl Network {
     fn listen(&self) -> Vec<(Listen, String)> {
         // Under the listeners' lock, so that of two reconciliations the later one sees the later table.
         let mut listeners = self.listeners();
-        let changed = self.shared.table.write().unwrap_or_else(PoisonError::into_inner).take_listens();
+        let changed = self.shared.table.write().take_listens();
         listeners.reconcile(self, changed, self.shared.nftables.get().is_some())
     }
 
@@ -397,16 +397,16 @@ impl Network {
         self.shared.is_short.is_some_and(|is_short| is_short())
     }
 
-    fn table(&self) -> std::sync::RwLockReadGuard<'_, Table> {
-        self.shared.table.read().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> parking_lot::RwLockReadGuard<'_, Table> {
+        self.shared.table.read()
     }
 
-    fn pods(&self) -> std::sync::MutexGuard<'_, AddressPool> {
-        self.shared.pods.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pods(&self) -> parking_lot::MutexGuard<'_, AddressPool> {
+        self.shared.pods.lock()
     }
 
-    fn listeners(&self) -> std::sync::MutexGuard<'_, Listeners> {
-        self.shared.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+    fn listeners(&self) -> parking_lot::MutexGuard<'_, Listeners> {
+        self.shared.listeners.lock()
     }
 }
 

@@ -10,7 +10,6 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::PoisonError,
 };
 
 use naru_host_network::Namespace;
@@ -166,8 +165,8 @@ impl Network {
         }
     }
 
-    fn namespaces(&self) -> std::sync::MutexGuard<'_, HashMap<Ipv4Addr, Namespace>> {
-        self.shared.namespaces.lock().unwrap_or_else(PoisonError::into_inner)
+    fn namespaces(&self) -> parking_lot::MutexGuard<'_, HashMap<Ipv4Addr, Namespace>> {
+        self.shared.namespaces.lock()
     }
 
     /// Applies policy changes; returns the error, if any.
@@ -194,7 +193,7 @@ impl Network {
                 return Some(format!("NetworkPolicies need nftables, which cannot be used: {error}"));
             }
             // Until now, listeners did the kernel's work.
-            self.shared.table.write().unwrap_or_else(PoisonError::into_inner).tell_all();
+            self.shared.table.write().tell_all();
         }
         let nftables = self.shared.nftables.get()?;
         let take = |families: &[Family], is_written: bool| {
@@ -230,11 +229,11 @@ impl Network {
         policies.is_changed = true;
     }
 
-    fn policies(&self) -> std::sync::RwLockReadGuard<'_, Policies> {
-        self.shared.policies.read().unwrap_or_else(PoisonError::into_inner)
+    fn policies(&self) -> parking_lot::RwLockReadGuard<'_, Policies> {
+        self.shared.policies.read()
     }
 
-    fn policies_mut(&self) -> std::sync::RwLockWriteGuard<'_, Policies> {
-        self.shared.policies.write().unwrap_or_else(PoisonError::into_inner)
+    fn policies_mut(&self) -> parking_lot::RwLockWriteGuard<'_, Policies> {
+        self.shared.policies.write()
     }
 }

@@ -5,7 +5,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::{Duration, Instant},
@@ -17,6 +17,7 @@ use naru_protocol::dataplane::{
     UpdateResponse, update_request::Update,
 };
 use naru_tasks::Supervisor;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -465,7 +466,7 @@ struct Counts(Mutex<u32>);
 
 impl ServesConnections for Counts {
     fn serve(&self, mut stream: TcpStream) -> Result<(), TcpStream> {
-        *self.0.lock().unwrap() += 1;
+        *self.0.lock() += 1;
         tokio::spawn(async move { stream.write_all(b"own").await.unwrap() });
         Ok(())
     }
@@ -479,7 +480,7 @@ async fn connections_to_a_local_container_are_a_function_call() {
     let counts = Arc::new(Counts(Mutex::new(0)));
     plane.network.serve_locally(one, counts.clone());
     assert_eq!(greeted(service).await.unwrap(), "own");
-    assert_eq!(*counts.0.lock().unwrap(), 1);
+    assert_eq!(*counts.0.lock(), 1);
     plane.network.stop_serving_locally(one);
     assert_eq!(greeted(service).await.unwrap(), "one");
 }

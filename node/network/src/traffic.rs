@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, LazyLock, Mutex, PoisonError,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -16,6 +16,7 @@ use std::{
 
 use naru_model::loopback;
 use naru_protocol::dataplane::{PodTraffic, RequestCounts, ServiceTraffic};
+use parking_lot::Mutex;
 
 use super::Network;
 
@@ -159,17 +160,17 @@ impl RequestDetector {
     }
 
     pub(super) fn client_says(&self, bytes: &[u8]) {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         if pending.is_none() && !bytes.is_empty() {
             *pending = Some(ActiveRequest::begin(Arc::clone(&self.counters)));
         }
     }
 
     pub(super) fn server_says(&self, bytes: &[u8]) {
-        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let pending = self.pending.lock().take();
         match pending {
             Some(request) => {
-                request.record_response(bytes.starts_with(b"HTTP/1.") && bytes.get(9) == Some(&b'5'))
+                request.record_response(bytes.starts_with(b"HTTP/1.") && bytes.get(9) == Some(&b'5'));
             }
             None => self.counters.iter().for_each(|traffic| traffic.touch()), // The response continues.
         }
@@ -185,9 +186,9 @@ impl Network {
     /// The counters of the pod with this address.
     pub fn traffic(&self, pod: IpAddr) -> Arc<Traffic> {
         let pod = counted_address(pod);
-        let known = self.shared.traffic.read().unwrap_or_else(PoisonError::into_inner).get(&pod).cloned();
+        let known = self.shared.traffic.read().get(&pod).cloned();
         known.unwrap_or_else(|| {
-            let mut all = self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.shared.traffic.write();
             all.entry(pod).or_default().clone()
         })
     }
@@ -200,7 +201,7 @@ impl Network {
     /// The requests of all pods of which something is known. `here` has namespace and name of this node's pods by address.
     pub fn traffic_of_pods(&self, here: &HashMap<IpAddr, (String, String)>) -> Vec<PodTraffic> {
         let behind_services = self.table().pods_by_address();
-        let mut all = self.shared.traffic.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.shared.traffic.write();
         for (address, _) in behind_services.iter().filter(|(_, of)| of.are_counted) {
             all.entry(*address).or_default(); // Local pods without requests are reported, too.
         }

@@ -2,13 +2,14 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use k8s_cri::v1::{
     self as cri, ContainerMetadata, ContainerState, ImageSpec, LinuxContainerResources, Mount,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -236,18 +237,18 @@ impl Container {
 
     /// The time of the last [`Self::measure_written`], and the bytes that it found.
     pub(super) fn written(&self) -> Option<(i64, u64)> {
-        *self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.written.lock()
     }
 
     /// Measures what the container has on disk apart from mounts and its log. Takes long if it has many files, until `stop` is
     /// cancelled.
     pub(super) async fn measure_written(&self, stop: CancellationToken) {
         let bytes = self.backend.disk_usage(&self.id, stop).await;
-        *self.written.lock().unwrap_or_else(PoisonError::into_inner) = Some((now(), bytes));
+        *self.written.lock() = Some((now(), bytes));
     }
 
     pub(super) fn resources(&self) -> Option<LinuxContainerResources> {
-        self.resources.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.resources.lock().clone()
     }
 
     /// Changes the limits that `update` has; the others stay as they are.
@@ -260,7 +261,7 @@ impl Container {
         if let Some(running) = self.running() {
             running.set_resources(&updated).await?;
         }
-        *self.resources.lock().unwrap_or_else(PoisonError::into_inner) = Some(updated);
+        *self.resources.lock() = Some(updated);
         self.save_record();
         Ok(())
     }
@@ -272,7 +273,7 @@ impl Container {
     }
 
     fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        self.phase.lock()
     }
 }
 

@@ -1,8 +1,7 @@
 //! Container events for subscribers, such as the agent.
 
-use std::sync::{Mutex, PoisonError};
-
 use k8s_cri::v1::ContainerEventResponse;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -43,8 +42,8 @@ impl Events {
         });
     }
 
-    fn listeners(&self) -> std::sync::MutexGuard<'_, Vec<Listener>> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+    fn listeners(&self) -> parking_lot::MutexGuard<'_, Vec<Listener>> {
+        self.listeners.lock()
     }
 }
 

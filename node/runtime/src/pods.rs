@@ -8,7 +8,7 @@ use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use naru_cni::Attachment;
 use naru_model::pod::{OCI_RUNTIMES, RUNTIME_HANDLERS};
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
 
 use super::{
@@ -639,7 +640,7 @@ impl Pods {
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 }
 

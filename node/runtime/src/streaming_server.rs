@@ -8,7 +8,7 @@ use std::{
     convert::Infallible,
     io,
     net::Ipv4Addr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_cri::v1 as cri;
 use naru_protocol::dataplane::{AttachStart, ExecStart, stream_request};
 use naru_streaming::{NewSocket, Options, Program, Target, Upgrade, UpgradeError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     sync::OnceCell,
@@ -159,7 +160,7 @@ impl StreamingServer {
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<String, (Instant, Destination)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

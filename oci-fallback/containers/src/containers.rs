@@ -6,12 +6,13 @@ use std::{
     io::{self, BufRead, BufReader, Read},
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use oci_spec::runtime::Capability;
+use parking_lot::Mutex;
 
 use crate::{
     Cgroups, Container, ContainerSpec, Error, ExitStatus, Namespaces, NamespacesSpec, RootFs,
@@ -393,7 +394,7 @@ impl ContainersInner {
 
     /// Claims exclusive access to a container until the result is dropped.
     pub fn claim(&self, id: &str) -> Option<Claim<'_>> {
-        let is_free = self.busy.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned());
+        let is_free = self.busy.lock().insert(id.to_owned());
         is_free.then(|| Claim { shared: self, id: id.to_owned() })
     }
 
@@ -417,7 +418,7 @@ pub(crate) struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.shared.busy.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        self.shared.busy.lock().remove(&self.id);
     }
 }
 

@@ -11,10 +11,12 @@ use std::{
     fs::{self, File},
     io::Read,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
+use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 use sha2::{Digest, Sha256};
 
 use crate::{
@@ -26,7 +28,6 @@ use crate::{
     reference::{candidates, digest_of, is_same_repository, parse},
     unpack,
 };
-use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 
 /// A directory of images. Clones share it, also between threads.
 #[derive(Clone)]
@@ -322,7 +323,7 @@ impl ImageStore {
         let dirs = &self.shared.dirs;
         let dir = dirs.layer(&layer.diff_id);
         let turn = self.shared.unpacking.of(&layer.diff_id);
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = turn.lock();
         if dir.exists() {
             return Ok(());
         }
@@ -400,13 +401,13 @@ impl ImageStore {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.shared.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.index.lock()
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let mut index = self.shared.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.shared.index.lock();
         for digest in &self.digests {
             match index.leased.get_mut(digest) {
                 Some(count) if *count > 1 => *count -= 1,
@@ -524,7 +525,7 @@ struct Turns<Lock> {
 
 impl<Lock: Default> Turns<Lock> {
     fn of(&self, key: &str) -> Arc<Lock> {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.locks.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(key.to_owned()).or_default())
     }

@@ -4,14 +4,12 @@
 //! names images. That is why this isn't a client library: those read manifests, tokens and errors of any length into
 //! memory.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use oci_spec::distribution::Reference;
+use parking_lot::Mutex;
 use reqwest::{
     Client, RequestBuilder, Response, StatusCode, Url,
     header::{
@@ -265,7 +263,7 @@ impl Registry {
             challenges.filter_map(|value| Some(value.to_str().ok()?.to_owned())).collect();
         match self.sign_in(&challenges).await? {
             Some(credentials) => {
-                *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = Some(credentials);
+                *self.credentials.lock() = Some(credentials);
                 Ok(self.authorize(request()).send().await?)
             }
             None => Ok(response),
@@ -273,7 +271,7 @@ impl Registry {
     }
 
     fn authorize(&self, request: RequestBuilder) -> RequestBuilder {
-        let credentials = self.credentials.lock().unwrap_or_else(PoisonError::into_inner);
+        let credentials = self.credentials.lock();
         let mut headers = self.headers.clone();
         if credentials.is_some() {
             headers.remove(AUTHORIZATION);

@@ -10,7 +10,7 @@ use std::{
     os::fd::AsFd,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -18,6 +18,7 @@ use std::{
 };
 
 use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use rustix::{
     net::sockopt,
     process::{Resource, Rlimit, getrlimit, setrlimit},
@@ -81,7 +82,7 @@ impl Connections {
     /// Registers a new connection. The flag is true if the limit was reached. Then an idle connection is
     /// closed, or, if all are busy, `None` means that the new one must be refused.
     pub fn open(&self) -> (Option<Arc<Connection>>, bool) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let is_full = self.count.load(Ordering::Relaxed) as usize >= self.limit;
         if is_full && !evict(&mut open) {
             return (None, true);
@@ -254,7 +255,7 @@ mod tests {
         for _ in 0..10_000 {
             drop(connections.open());
         }
-        assert!(connections.open.lock().expect("whole").len() <= 201);
+        assert!(connections.open.lock().len() <= 201);
         assert_eq!(connections.count.load(Ordering::Relaxed), 0);
     }
 

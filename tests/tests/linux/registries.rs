@@ -6,7 +6,7 @@ use std::{
     net::{TcpListener, TcpStream},
     path::Path,
     process::{Command, Stdio},
-    sync::{Arc, Condvar, Mutex},
+    sync::Arc,
     thread,
 };
 
@@ -22,6 +22,7 @@ use naru_tests::{
     naru_binary,
 };
 use nix::mount::MsFlags;
+use parking_lot::{Condvar, Mutex};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, CertifiedKey, DnType, IsCa, KeyPair};
 use serde_json::json;
 
@@ -287,20 +288,20 @@ impl UnreliableProxy {
         let from =
             head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-')?.parse().ok());
         if is_cut || from.is_some() {
-            let mut state = self.state.lock().expect("no thread panics");
+            let mut state = self.state.lock();
             state.requests.push((head[0].clone(), from.unwrap_or(0)));
-            drop(self.changed.wait_while(state, |state| state.hang));
+            self.changed.wait_while(&mut state, |state| state.hang);
         }
         Ok(())
     }
 
     fn hang(&self, hang: bool) {
-        self.state.lock().expect("no thread panics").hang = hang;
+        self.state.lock().hang = hang;
         self.changed.notify_all();
     }
 
     fn requests(&self) -> Vec<(String, u64)> {
-        self.state.lock().expect("no thread panics").requests.clone()
+        self.state.lock().requests.clone()
     }
 }
 

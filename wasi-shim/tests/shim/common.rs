@@ -5,7 +5,7 @@ use std::{
     fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use naru_wasi_shim::{
     Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter, Module, Mount,
     NetworkError, PodNetwork, Protocol, Reuse,
 };
+use parking_lot::Mutex;
 use rand::Rng;
 
 use crate::guest::guest;
@@ -121,18 +122,18 @@ pub struct Log(Mutex<Vec<(LogStream, String)>>);
 
 impl Log {
     pub fn text(&self) -> String {
-        self.0.lock().unwrap().iter().map(|(_, text)| text.as_str()).collect()
+        self.0.lock().iter().map(|(_, text)| text.as_str()).collect()
     }
 
     pub fn stream(&self, wanted: LogStream) -> String {
-        let log = self.0.lock().unwrap();
+        let log = self.0.lock();
         log.iter().filter(|(stream, _)| *stream == wanted).map(|(_, text)| text.as_str()).collect()
     }
 }
 
 impl LogWriter for Log {
     fn write(&self, stream: LogStream, bytes: &[u8]) {
-        let mut log = self.0.lock().unwrap();
+        let mut log = self.0.lock();
         // Limited, so that endless output does not use up the memory.
         if log.len() < 10_000 {
             log.push((stream, String::from_utf8_lossy(bytes).into_owned()));

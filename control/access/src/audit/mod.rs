@@ -8,29 +8,25 @@ mod log;
 mod policy;
 mod target;
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::ObjectMeta, jiff::Timestamp};
-use serde_json::{Value, json};
-
-pub use crate::notes::Level;
 use log::Log;
-pub use log::LogSettings;
-pub use policy::Stage;
+use parking_lot::{Mutex, MutexGuard};
 use policy::{AuditDecision, Policy};
-pub use target::Target;
+use serde_json::{Value, json};
 
 use crate::{
     auth::{self, Attributes, Authorizer, User},
     notes::Annotations,
 };
+
+pub use crate::notes::Level;
+pub use log::LogSettings;
+pub use policy::Stage;
+pub use target::Target;
 
 /// The header that carries a request's audit id, in requests and in responses.
 pub const ID: HeaderName = HeaderName::from_static("audit-id");
@@ -151,7 +147,7 @@ pub struct AuditedResponse<'a> {
 
 impl Record {
     fn state(&self) -> MutexGuard<'_, RecordState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The request's id, for the `Audit-Id` header of the response.
@@ -337,7 +333,7 @@ impl Drop for EndRecorder {
         let code = self.code;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                record.record_response(AuditedResponse { code, body: None }, false).await
+                record.record_response(AuditedResponse { code, body: None }, false).await;
             });
         }
     }

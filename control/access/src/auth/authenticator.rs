@@ -3,15 +3,12 @@
 //! The slowest ways to check a token come last: the keys of identity providers may have to be fetched, and a token
 //! review webhook has to be called each time.
 
-use std::{
-    borrow::Cow,
-    collections::HashSet,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{borrow::Cow, collections::HashSet, path::PathBuf, sync::Arc};
 
 use http::{HeaderMap, header};
 use k8s_openapi::jiff::Timestamp;
+use naru_store::{Snapshot, Store};
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -21,8 +18,6 @@ use super::{
         TokenReviews, bootstrap_user, jwt::Token,
     },
 };
-use naru_store::{Snapshot, Store};
-
 use crate::notes::Notes;
 
 /// Number of tokens whose signature is cached as valid.
@@ -251,7 +246,7 @@ impl Authenticator {
 
     fn has_signed(&self, token: &Token<'_>, text: &str) -> bool {
         let digest = Sha256::digest(text).into();
-        let signed = || self.signed.lock().unwrap_or_else(PoisonError::into_inner);
+        let signed = || self.signed.lock();
         if signed().contains(&digest) {
             return true;
         }

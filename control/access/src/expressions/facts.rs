@@ -3,17 +3,17 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock},
 };
 
-use serde_json::Value as Json;
-
-use super::{Expression, ExpressionError, POLICY_STEPS};
 use naru_cel::{
     Access, AccessCheck, Authorize, Budget, Decision, EvalError, Evaluated, KubernetesValue, LazyObject,
     ObjectType, Type, Value,
 };
+use parking_lot::Mutex;
+use serde_json::Value as Json;
 
+use super::{Expression, ExpressionError, POLICY_STEPS};
 use crate::auth::{Attributes, Authorizer, User};
 
 fn object(name: &str, fields: &[(&str, Type)]) -> Type {
@@ -203,7 +203,7 @@ impl fmt::Debug for Variables {
 impl LazyObject for Variables {
     fn get(&self, field: &str, budget: &mut Budget) -> Option<Evaluated> {
         let lazy = &self.0;
-        let found = || lazy.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = || lazy.found.lock();
         if let Some(found) = found().get(field) {
             return Some(found.clone());
         }

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
 use naru_apimachinery::{Kinds, Served};
 use naru_model::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -108,7 +109,7 @@ impl Documents {
 
     /// The cache for `kinds`. A cache for other kinds is replaced.
     fn cached(&self, kinds: &Arc<Kinds>) -> MutexGuard<'_, CachedDocuments> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.of.as_ptr() != Arc::as_ptr(kinds) {
             let tags = std::mem::take(&mut cached.tags);
             *cached = CachedDocuments::of(kinds, tags);

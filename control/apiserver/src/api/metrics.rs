@@ -3,12 +3,13 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{PoisonError, RwLock, atomic::AtomicU64},
+    sync::atomic::AtomicU64,
     time::{Duration, Instant},
 };
 
 use http::Method;
 use naru_store::{Scope, Store};
+use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
@@ -225,14 +226,14 @@ impl Metrics {
             kind.verb = verb_of(method);
         }
         let labels = ResponseLabels { code, kind };
-        if let Some(counters) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&labels) {
+        if let Some(counters) = self.known.read().get(&labels) {
             return counters.count(began);
         }
         let is_timed = !matches!(labels.kind.verb, "WATCH" | "CONNECT");
         let durations = is_timed.then(|| self.durations.get_or_create(&labels.kind).clone());
         let counters = Counters { requests: self.requests.get_or_create(&labels).clone(), durations };
         counters.count(began);
-        self.known.write().unwrap_or_else(PoisonError::into_inner).insert(labels, counters);
+        self.known.write().insert(labels, counters);
     }
 
     /// The text of the page. `failures` tells how often each task of the server has failed.

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -14,6 +14,7 @@ use std::{
 
 use http::HeaderValue;
 use k8s_openapi::jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::{
@@ -166,13 +167,13 @@ impl Level {
 
     /// The counters of a schema, created on first use and never replaced.
     pub fn counts_of(&self, schema: &str) -> Arc<Counts> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.entry(schema.to_owned()).or_default().clone()
     }
 
     /// The counters of all schemas that have used this level, by name.
     pub fn counts(&self) -> BTreeMap<String, Arc<Counts>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 
     /// Number of requests that gave up before they got a seat, without those that timed out.
@@ -296,7 +297,7 @@ impl Level {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -15,14 +15,9 @@ mod kinds;
 
 pub use kinds::{ContainerMetrics, NodeMetrics, PodMetrics, Usage, Window};
 
-use naru_apimachinery::{
-    Kinds,
-    resource_usage::{Reading, Usages},
-};
-
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -32,8 +27,13 @@ use k8s_openapi::{
     api::core::v1::Node,
     jiff::{SignedDuration, Timestamp},
 };
+use naru_apimachinery::{
+    Kinds,
+    resource_usage::{Reading, Usages},
+};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_store::{Scope, Store};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -100,7 +100,7 @@ impl ResourceMetrics {
     /// The newest figures. They are available at once if there was a request in the last minutes, else after about a
     /// second; empty if no node responds in time.
     pub async fn usages(&self) -> Arc<Usages> {
-        *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.requested_at.lock() = Some(Instant::now());
         let mut usages = self.usages.subscribe();
         if usages.borrow().is_none() {
             self.wanted.notify_one();
@@ -137,7 +137,7 @@ impl ResourceMetrics {
     }
 
     fn is_wanted(&self) -> bool {
-        let requested_at = *self.requested_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let requested_at = *self.requested_at.lock();
         requested_at.is_some_and(|requested_at| requested_at.elapsed() < self.schedule.interest)
     }
 

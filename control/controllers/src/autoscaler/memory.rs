@@ -3,13 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use naru_model::selector::Selector;
+use parking_lot::Mutex;
 
 use super::metric_values::MetricValues;
 use crate::{common::until, framework::Effect};
@@ -103,7 +104,7 @@ impl Memories {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut HashMap<String, (Memory, Option<MetricValues>)>) -> T) -> T {
-        act(&mut self.of.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.of.lock())
     }
 }
 

@@ -1,4 +1,4 @@
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::{
@@ -10,12 +10,14 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
     jiff::SignedDuration,
 };
-use naru_apimachinery::resource_usage::{Amounts, ContainerUsage, Measured, Usages};
+use naru_apimachinery::{
+    other_servers::{MetricQuery, MetricsApis},
+    resource_usage::{Amounts, ContainerUsage, Measured, Usages},
+};
 use naru_model::{Object, condition};
 use naru_store::Key;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-
-use naru_apimachinery::other_servers::{MetricQuery, MetricsApis};
 
 use super::Autoscalers;
 use crate::{
@@ -33,13 +35,13 @@ struct Meters {
 
 impl MetricsApis for Meters {
     fn usages(&self) -> BoxFuture<'_, Arc<Usages>> {
-        self.received.lock().unwrap().push("usages".into());
-        Box::pin(async { self.usages.lock().unwrap().clone() })
+        self.received.lock().push("usages".into());
+        Box::pin(async { self.usages.lock().clone() })
     }
 
     fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
-        self.received.lock().unwrap().push(format!("{}/{}", query.group, query.path));
-        Box::pin(async { Ok(self.result.lock().unwrap().clone()) })
+        self.received.lock().push(format!("{}/{}", query.group, query.path));
+        Box::pin(async { Ok(self.result.lock().clone()) })
     }
 }
 
@@ -118,13 +120,13 @@ impl AutoscalerTest {
             let value = vec![ContainerUsage { name: "main".into(), amounts }];
             (format!("default/{}", pod.name()), Measured { end, length, value })
         });
-        *self.meters.usages.lock().unwrap() = Arc::new(Usages::of_pods(pods.collect()));
+        *self.meters.usages.lock() = Arc::new(Usages::of_pods(pods.collect()));
     }
 
     /// Sets the number of jobs in the queue; with `None`, the metrics server does not respond.
     fn have_jobs(&self, jobs: Option<i32>) {
         let list = jobs.map(|jobs| json!({ "items": [{ "metricName": "jobs", "value": jobs.to_string() }] }));
-        *self.meters.result.lock().unwrap() = list;
+        *self.meters.result.lock() = list;
     }
 
     fn reconcile(&mut self) {
@@ -182,7 +184,7 @@ fn a_busy_deployment_grows_and_the_status_says_why() {
     assert_eq!(test.condition("ScalingLimited").1, "DesiredWithinRange");
 
     // No metrics are fetched and nothing is scaled before the next interval.
-    assert_eq!(*test.meters.received.lock().unwrap(), ["usages"]);
+    assert_eq!(*test.meters.received.lock(), ["usages"]);
     test.cluster.advance(14);
     let plan = test.cluster.reconcile(&test.controller, &key());
     assert!(plan.is_nothing() && plan.again.is_some_and(|again| again.as_secs() == 1), "{plan:?}");
@@ -190,7 +192,7 @@ fn a_busy_deployment_grows_and_the_status_says_why() {
     test.reconcile();
     assert_eq!(test.replicas(), 4);
     assert_eq!(test.events()[0].1, "New size: 4; reason: Current number of replicas above Spec.MaxReplicas");
-    assert_eq!(test.meters.received.lock().unwrap().len(), 1, "no figure is needed for that");
+    assert_eq!(test.meters.received.lock().len(), 1, "no figure is needed for that");
 }
 
 #[test]
@@ -294,7 +296,7 @@ fn a_target_scaled_to_zero_disables_the_autoscaler() {
     let message = "scaling is disabled since the replica count of the target is zero";
     assert_eq!(test.condition("ScalingActive"), ("False".into(), "ScalingDisabled".into(), message.into()));
     assert_eq!((test.replicas(), test.events()), (0, Vec::new()));
-    assert!(test.meters.received.lock().unwrap().is_empty());
+    assert!(test.meters.received.lock().is_empty());
 }
 
 #[test]
@@ -412,7 +414,7 @@ fn custom_and_external_metrics_are_read_from_their_api_servers() {
     ]);
     let mut test = AutoscalerTest::new(1, &metrics);
     test.reconcile();
-    let mut received = test.meters.received.lock().unwrap().clone();
+    let mut received = test.meters.received.lock().clone();
     received.sort();
     assert_eq!(
         received,
@@ -427,7 +429,7 @@ fn custom_and_external_metrics_are_read_from_their_api_servers() {
     assert_eq!(test.events()[0], ("FailedGetPodsMetric", why));
     let result =
         json!({ "items": [{ "describedObject": { "kind": "Pod", "name": "web-0" }, "value": "25" }] });
-    *test.meters.result.lock().unwrap() = Some(result);
+    *test.meters.result.lock() = Some(result);
     test.cluster.advance(15);
     test.reconcile();
     assert_eq!(

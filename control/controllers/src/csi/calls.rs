@@ -1,17 +1,13 @@
 //! Calls to drivers. An effect in a plan makes the call, and the response is kept here for the object's next reconcile.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use naru_apimachinery::other_servers::{DriverCall, StorageDrivers};
 use naru_csi::{Call, CallError, Code, v1::GetCapacityRequest};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
 use super::{nonsense, service::Service};
@@ -75,14 +71,14 @@ impl Calls {
         if path == GetCapacityRequest::PATH {
             return Some(Arc::default()); // A single worker queries all topologies at once.
         }
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.retain(|_, slot| Arc::strong_count(slot) > 1);
         let slot = slots.entry(format!("{path} {driver}")).or_default();
         (Arc::strong_count(slot) <= CALLS_PER_DRIVER).then(|| slot.clone())
     }
 
     fn responses(&self) -> MutexGuard<'_, HashMap<String, LastResponse>> {
-        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.responses.lock()
     }
 
     /// Returns the response to this request, or adds the call to the plan if there is none. A response is returned only

@@ -1,7 +1,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -19,6 +19,7 @@ use naru_apimachinery::other_servers::{DriverCall, DriverFailure, StorageDrivers
 use naru_csi::v1;
 use naru_model::{Delete, Object};
 use naru_store::Key;
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -42,11 +43,11 @@ struct FakeDriver {
 
 impl FakeDriver {
     fn calls(&self) -> Vec<String> {
-        std::mem::take(&mut self.calls.lock().unwrap())
+        std::mem::take(&mut self.calls.lock())
     }
 
     fn fail(&self, code: Option<naru_csi::Code>) {
-        *self.fails.lock().unwrap() = code;
+        *self.fails.lock() = code;
     }
 
     fn handle(&self, method: &str, request: &[u8]) -> Vec<u8> {
@@ -63,7 +64,7 @@ impl FakeDriver {
                         .preferred,
                     ..v1::Volume::default()
                 };
-                *self.created.lock().unwrap() = Some(request);
+                *self.created.lock() = Some(request);
                 v1::CreateVolumeResponse { volume: Some(volume) }.encode_to_vec()
             }
             "ControllerPublishVolume" => {
@@ -86,9 +87,8 @@ impl StorageDrivers for FakeDriver {
     fn call<'a>(&'a self, call: DriverCall<'a>) -> BoxFuture<'a, Result<Bytes, DriverFailure>> {
         let DriverCall { node, driver, method, request, .. } = call;
         assert_eq!((node, driver), ("amber", DRIVER));
-        self.calls.lock().unwrap().push(method.into());
-        let failure =
-            self.fails.lock().unwrap().map(|code| DriverFailure { code: code as i32, message: "no".into() });
+        self.calls.lock().push(method.into());
+        let failure = self.fails.lock().map(|code| DriverFailure { code: code as i32, message: "no".into() });
         let response =
             if self.is_garbling.load(Relaxed) { vec![0xff] } else { self.handle(method, &request) };
         let response = failure.map_or_else(|| Ok(response.into()), Err);
@@ -190,7 +190,7 @@ fn a_claim_gets_the_volume_that_its_class_describes() {
     assert_eq!(fixture.driver.calls(), ["CreateVolume"]);
     assert_eq!(fixture.reasons(), ["Provisioning", "ProvisioningSucceeded"]);
 
-    let request = fixture.driver.created.lock().unwrap().clone().expect("it was called");
+    let request = fixture.driver.created.lock().clone().expect("it was called");
     assert_eq!(request.parameters, BTreeMap::from([("kind".to_owned(), "fast".to_owned())]));
     assert_eq!(request.secrets, BTreeMap::from([("password".to_owned(), "secret".to_owned())]));
     assert_eq!(request.capacity_range.expect("a size").required_bytes, 1 << 30);

@@ -1,15 +1,11 @@
 //! Counts failed pods per node, so that a pod that cannot run there is not created again in a quick loop.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use k8s_openapi::{api::apps::v1::DaemonSet, jiff::Timestamp};
 use naru_model::Object;
+use parking_lot::Mutex;
 
 use crate::framework::{Effect, Write};
 
@@ -49,7 +45,7 @@ impl Failures {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut HashMap<FailureKey, FailureRecord>) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.0.lock())
     }
 }
 

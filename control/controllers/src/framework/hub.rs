@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, HashSet},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use k8s_openapi::jiff::Timestamp;
 use naru_apimachinery::{ApiClient, Catalog, Kinds};
 use naru_store::{Entry, Event, EventKind, Key, Lagged, Revision, Scope, Store, StoreError, Watch};
 use naru_tasks::Supervisor;
+use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::{Notify, watch},
@@ -42,7 +43,7 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub fn with<T>(&self, act: impl FnOnce(&mut Queue) -> T) -> T {
-        act(&mut self.queue.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.queue.lock())
     }
 }
 
@@ -100,7 +101,7 @@ impl Hub {
     }
 
     pub fn read<T>(&self, decide: impl FnOnce(&Cache) -> T) -> T {
-        decide(&self.wait_for(|| self.cache.read()).unwrap_or_else(PoisonError::into_inner))
+        decide(&self.wait_for(|| self.cache.read()))
     }
 
     /// Like [`Self::read`], for a decision that takes many milliseconds, such as one about 10,000 routes. It gets an extra
@@ -242,7 +243,7 @@ impl Hub {
         let now = Timestamp::now();
         self.is_half_done.store(true, Relaxed);
         let previous = {
-            let mut cache = self.wait_for(|| self.cache.write()).unwrap_or_else(PoisonError::into_inner);
+            let mut cache = self.wait_for(|| self.cache.write());
             prepare(&mut cache);
             let apply = |update: &CacheUpdate| {
                 if update.is_deleted {

@@ -1,11 +1,6 @@
 //! Runs one controller: takes keys from its queue, gets plans, and carries them out.
 
-use std::{
-    collections::HashMap,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use k8s_openapi::jiff::Timestamp;
@@ -13,6 +8,7 @@ use naru_apimachinery::ApiClient;
 use naru_model::ApiError;
 use naru_store::{Entry, Key, Revision};
 use naru_tasks::Supervisor;
+use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -131,7 +127,7 @@ impl Runner {
             hub.caught_up(outcome.written_at).await;
         }
         {
-            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failures = self.failures.lock();
             match outcome.failure {
                 Some(failure) => drop(failures.insert(key.clone(), failure)),
                 None => drop(failures.remove(key)),
@@ -149,7 +145,7 @@ impl Runner {
 
     /// Gets the plan while holding the cache's lock.
     fn plan(&self, key: &Key, hub: &Hub) -> Plan {
-        let last_failure = self.failures.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
+        let last_failure = self.failures.lock().get(key).cloned();
         let decide = |cache: &Cache| {
             let view = ClusterView { cache, now: Timestamp::now(), last_failure: last_failure.as_deref() };
             self.controller.reconcile(key, &view)

@@ -1,10 +1,6 @@
 //! Tests of the framework with small controllers, on a store in memory.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use k8s_openapi::{
@@ -19,6 +15,7 @@ use naru_apimachinery::ApiClient;
 use naru_model::Delete;
 use naru_store::{Draft, Entry, Key, Revision, Scope};
 use naru_tasks::Supervisor;
+use parking_lot::Mutex;
 use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -125,7 +122,7 @@ impl Controller for Fives {
         child.metadata.name = None;
         child.metadata.generate_name = Some("child-".into());
         plan.then_slowly(std::iter::repeat_n(Write::create(child), missing));
-        *self.created.lock().unwrap().entry(key.name().into()).or_default() += missing;
+        *self.created.lock().entry(key.name().into()).or_default() += missing;
         plan
     }
 }
@@ -141,8 +138,8 @@ async fn a_key_is_reconciled_again_only_after_the_cache_has_its_last_write() {
     let count = || client.store().snapshot().count(&Scope::all("configmaps"));
     until("five maps for each", || count() == 120).await;
     // Each new ConfigMap triggers another reconcile, and no reconcile may see fewer than were created.
-    until("rest", || controller.created.lock().unwrap().values().sum::<usize>() >= 100).await;
-    assert_eq!(controller.created.lock().unwrap().values().sum::<usize>(), 100);
+    until("rest", || controller.created.lock().values().sum::<usize>() >= 100).await;
+    assert_eq!(controller.created.lock().values().sum::<usize>(), 100);
     assert_eq!(count(), 120);
     shutdown.cancel();
     for task in tasks {
@@ -217,7 +214,7 @@ impl Controller for Census {
     }
 
     fn reconcile(&self, _key: &Key, view: &ClusterView<'_>) -> Plan {
-        self.0.lock().unwrap().push(view.cache.entries("configmaps", None).count());
+        self.0.lock().push(view.cache.entries("configmaps", None).count());
         Plan::nothing()
     }
 }
@@ -241,8 +238,8 @@ async fn controllers_start_only_after_the_cache_has_all_objects() {
     }
     let token = shutdown.clone();
     tokio::spawn(async move { hub.run(token).await });
-    until("a reconcile of each map", || census.0.lock().unwrap().len() == RUNNERS * MAPS).await;
-    assert_eq!(census.0.lock().unwrap().iter().min(), Some(&MAPS));
+    until("a reconcile of each map", || census.0.lock().len() == RUNNERS * MAPS).await;
+    assert_eq!(census.0.lock().iter().min(), Some(&MAPS));
     shutdown.cancel();
 }
 
@@ -257,7 +254,7 @@ impl Controller for Diary {
 
     fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
-            self.0.lock().unwrap().push((change.entry.key.name().into(), change.is_deleted));
+            self.0.lock().push((change.entry.key.name().into(), change.is_deleted));
         }
     }
 
@@ -301,18 +298,18 @@ async fn a_hub_that_fell_behind_lists_again_and_delivers_missed_changes() {
     hub.caught_up(client.store().snapshot().revision()).await;
     shutdown.cancel();
     task.await.unwrap();
-    assert_eq!(diary.0.lock().unwrap().len(), 3);
+    assert_eq!(diary.0.lock().len(), 3);
 
     // While the hub is not running, one ConfigMap is changed, one deleted and one created.
     client.update(&map("changes", "2")).await.unwrap();
     client.delete::<ConfigMap>("default", "goes", Delete::default()).await.unwrap();
     client.create(&map("comes", "1")).await.unwrap();
-    diary.0.lock().unwrap().clear();
+    diary.0.lock().clear();
     let (shutdown, task) = follow(&hub);
     hub.caught_up(client.store().snapshot().revision()).await;
     shutdown.cancel();
     task.await.unwrap();
-    let mut seen = diary.0.lock().unwrap().clone();
+    let mut seen = diary.0.lock().clone();
     seen.sort();
     assert_eq!(seen, [("changes".into(), false), ("comes".into(), false), ("goes".into(), true)]);
     let names = hub.read(|cache| cache.keys().map(|key| key.as_str().to_owned()).collect::<Vec<_>>());
@@ -350,7 +347,7 @@ async fn the_cache_follows_the_store_in_its_order_under_load() {
     hub.caught_up(client.store().snapshot().revision()).await;
     shutdown.cancel();
     task.await.unwrap();
-    let order = order.0.lock().unwrap();
+    let order = order.0.lock();
     assert_eq!(order.len(), 401);
     assert!(order.is_sorted(), "events of different resources keep the store's order");
 }
@@ -365,7 +362,7 @@ impl Controller for Order {
     }
 
     fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
-        self.0.lock().unwrap().push(change.entry.revision.0);
+        self.0.lock().push(change.entry.revision.0);
     }
 
     fn reconcile(&self, _key: &Key, _view: &ClusterView<'_>) -> Plan {
@@ -387,14 +384,14 @@ impl Controller for Squeamish {
 
     fn concerns(&self, change: &Change<'_>, _cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<ConfigMap>() {
-            self.shown.lock().unwrap().push(change.entry.key.name().into());
+            self.shown.lock().push(change.entry.key.name().into());
             assert_ne!(change.entry.key.name(), "poison");
             enqueue(change.entry.key.clone());
         }
     }
 
     fn reconcile(&self, key: &Key, _view: &ClusterView<'_>) -> Plan {
-        self.reconciled.lock().unwrap().push(key.name().into());
+        self.reconciled.lock().push(key.name().into());
         Plan::nothing()
     }
 }
@@ -416,11 +413,10 @@ async fn a_controller_that_panics_on_a_change_misses_only_that_one() {
     for name in ["a", "poison", "b"] {
         client.create(&map(name, "1")).await.unwrap();
     }
-    until("a reconcile of what follows", || squeamish.reconciled.lock().unwrap().contains(&"b".to_owned()))
-        .await;
-    until("all changes", || diary.0.lock().unwrap().len() == 3).await;
+    until("a reconcile of what follows", || squeamish.reconciled.lock().contains(&"b".to_owned())).await;
+    until("all changes", || diary.0.lock().len() == 3).await;
     let names = ["a", "poison", "b"].map(|name| (name.to_owned(), false));
-    assert_eq!(*diary.0.lock().unwrap(), names);
+    assert_eq!(*diary.0.lock(), names);
     assert_eq!(supervisor.failures(), BTreeMap::from([("squeamish".to_owned(), 1)]));
     supervisor.shutdown().cancel();
     supervisor.stopped().await;
@@ -442,7 +438,7 @@ async fn an_interrupted_hub_rebuilds_its_cache() {
         }
     }
     let shown = ["a", "a", "b"].map(|name| (name.to_owned(), false));
-    assert_eq!(*diary.0.lock().unwrap(), shown, "what was there is shown again");
+    assert_eq!(*diary.0.lock(), shown, "what was there is shown again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

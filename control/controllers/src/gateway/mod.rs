@@ -13,11 +13,7 @@ mod statuses;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Node, Secret, Service},
@@ -27,6 +23,7 @@ use k8s_openapi::api::{
 use naru_model::Object as _;
 use naru_routing::{GATEWAY_CONTROLLER, GATEWAY_GROUP, ObjectKey, Objects, Statuses};
 use naru_store::Key;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{
@@ -132,7 +129,7 @@ impl Gateways {
         plan: &mut Plan,
     ) -> Vec<Write> {
         let (mut events, mut found) = (Vec::new(), BTreeSet::new());
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         for ingress in &objects.ingresses {
             let key = ObjectKey::new(ingress.namespace(), ingress.name());
             let problems = statuses.ingresses.get(&key).map(Vec::as_slice).unwrap_or_default();

@@ -3,15 +3,11 @@
 //! Failures are remembered, so a failed pod counts even after it was deleted. After a restart of the
 //! controller, only existing pods count.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::pods::JobPod;
 use crate::{
@@ -79,7 +75,7 @@ impl Memory {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut HashMap<String, Past>) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.0.lock())
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use futures::future::BoxFuture;
@@ -14,9 +14,10 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
     kube_aggregator::pkg::apis::apiregistration::v1::APIService,
 };
+use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
+use parking_lot::Mutex;
 
 use crate::framework::{Cache, Effect};
-use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
 
 /// The time for which a result is used.
 pub(super) const FRESH: SignedDuration = SignedDuration::from_secs(5);
@@ -61,13 +62,13 @@ impl AggregatedContents {
 
     /// A recent result, if the API versions have not changed since.
     pub fn known(&self, uid: &str, versions: &Versions, now: Timestamp) -> Option<RemainingContent> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         let is_fresh = |seen: &&Seen| now.duration_since(seen.at) < FRESH && seen.versions == *versions;
         seen.get(uid).filter(is_fresh).map(|seen| seen.found.clone())
     }
 
     pub fn forget(&self, uid: &str) {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.seen.lock().remove(uid);
     }
 }
 
@@ -95,7 +96,7 @@ impl Effect for DeleteAggregatedContents {
             let available: Vec<String> = available.map(|(version, _)| version.clone()).collect();
             let found = self.aggregated.servers.empty(&self.namespace, &available).await;
             let seen = Seen { at: (self.aggregated.clock)(), versions: self.versions.clone(), found };
-            let mut known = self.aggregated.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.aggregated.seen.lock();
             known.insert(self.uid.clone(), seen);
         })
     }

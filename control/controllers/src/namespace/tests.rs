@@ -1,7 +1,4 @@
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::BoxFuture;
 use k8s_openapi::{
@@ -11,6 +8,7 @@ use k8s_openapi::{
 };
 use naru_model::condition;
 use naru_store::Key;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{AggregatedContents, Namespaces, OtherServers, RemainingContent};
@@ -33,8 +31,8 @@ struct Shop {
 impl OtherServers for Shop {
     fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, RemainingContent> {
         assert_eq!(namespace, "default");
-        self.received.lock().unwrap().push(versions.to_vec());
-        Box::pin(async { self.found.lock().unwrap().clone() })
+        self.received.lock().push(versions.to_vec());
+        Box::pin(async { self.found.lock().clone() })
     }
 }
 
@@ -148,7 +146,7 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     let controller = controller_beside(&shop);
     let mut cluster = cluster();
     cluster.add(api_service("True"));
-    *shop.found.lock().unwrap() = RemainingContent {
+    *shop.found.lock() = RemainingContent {
         undiscovered: Default::default(),
         failures: vec!["carts are locked".into()],
         remaining: BTreeMap::from([("carts.shop.example.com".into(), 2)]),
@@ -156,10 +154,10 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     };
     // While there are pods, the other server is not queried.
     cluster.settle(&controller, &key());
-    assert!(shop.received.lock().unwrap().is_empty());
+    assert!(shop.received.lock().is_empty());
     cluster.finish_pods();
     cluster.settle(&controller, &key());
-    assert_eq!(*shop.received.lock().unwrap(), [["shop.example.com/v1".to_owned()]]);
+    assert_eq!(*shop.received.lock(), [["shop.example.com/v1".to_owned()]]);
     let told = |cluster: &SimulatedCluster, kind| complaint(cluster, kind).1;
     assert_eq!(
         complaint(&cluster, "NamespaceDeletionContentFailure"),
@@ -178,12 +176,12 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     );
     // It is queried again when the result is old, not earlier.
     assert!(cluster.plan(&controller, &key()).again.is_some_and(|again| !again.is_zero()));
-    *shop.found.lock().unwrap() = RemainingContent::default();
+    *shop.found.lock() = RemainingContent::default();
     cluster.settle(&controller, &key());
     assert!(cluster.find::<Namespace>("", "default").is_some());
     cluster.advance(6);
     let again = cluster.reconcile(&controller, &key()).again;
-    assert_eq!((again, shop.received.lock().unwrap().len()), (Some(std::time::Duration::ZERO), 2));
+    assert_eq!((again, shop.received.lock().len()), (Some(std::time::Duration::ZERO), 2));
     cluster.now = SimulatedCluster::default().now;
     cluster.settle(&controller, &key());
     assert!(cluster.find::<Namespace>("", "default").is_none());
@@ -211,7 +209,7 @@ fn failed_discovery_of_an_aggregated_api_server_keeps_namespaces_terminating() {
         )
     );
     assert!(cluster.find::<ConfigMap>("default", "prices").is_none());
-    assert_eq!(*shop.received.lock().unwrap(), [Vec::<String>::new()]);
+    assert_eq!(*shop.received.lock(), [Vec::<String>::new()]);
     // When the server is available again, it is queried at once.
     cluster.report::<APIService>("", "v1.shop.example.com", |service| {
         service.status = api_service("True").status;

@@ -3,19 +3,19 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::future::BoxFuture;
 use k8s_openapi::jiff::Timestamp;
-use serde_json::json;
-
-use super::RETRY_DELAY;
 use naru_apimachinery::ApiClient;
 use naru_model::{ApiError, Patch};
 use naru_store::{Entry, Key, Revision, Scope};
+use parking_lot::Mutex;
+use serde_json::json;
 
+use super::RETRY_DELAY;
 use crate::framework::Effect;
 
 /// The maximum duration of a batch, during which others may have to wait.
@@ -73,7 +73,7 @@ impl Walks {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut HashMap<String, Walk>) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.0.lock())
     }
 }
 

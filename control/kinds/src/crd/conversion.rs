@@ -1,13 +1,10 @@
 //! Converts custom resources between versions: by changing `apiVersion`, or with a webhook.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceConversion;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::Error as _;
 use serde_json::{Value, json};
 
@@ -175,7 +172,7 @@ impl Conversion {
 
 impl Converter {
     fn cache(&self) -> MutexGuard<'_, ConversionCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     fn remember(&self, key: (Bytes, String), converted: &Value) {

@@ -3,20 +3,18 @@
 //! Each distinct name is stored once and never freed. So a definition that is deleted and created again takes
 //! no more memory, and only users who may create definitions can make this grow.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashSet;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinitionNames;
 use naru_model::{ResourceInfo, resource::ALL_VERBS};
+use parking_lot::Mutex;
 
 static TEXTS: Mutex<Option<HashSet<&'static str>>> = Mutex::new(None);
 static LISTS: Mutex<Option<HashSet<&'static [&'static str]>>> = Mutex::new(None);
 static INFOS: Mutex<Option<HashSet<&'static ResourceInfo>>> = Mutex::new(None);
 
 pub fn text(text: &str) -> &'static str {
-    let mut known = TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = TEXTS.lock();
     let known = known.get_or_insert_default();
     if let Some(known) = known.get(text) {
         return known;
@@ -28,7 +26,7 @@ pub fn text(text: &str) -> &'static str {
 
 fn list<'a>(texts: impl IntoIterator<Item = &'a String>) -> &'static [&'static str] {
     let list: Vec<&'static str> = texts.into_iter().map(|item| text(item)).collect();
-    let mut known = LISTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = LISTS.lock();
     let known = known.get_or_insert_default();
     if let Some(known) = known.get(&*list) {
         return known;
@@ -68,7 +66,7 @@ impl VersionFacts<'_> {
                 ALL_VERBS
             },
         };
-        let mut known = INFOS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = INFOS.lock();
         let known = known.get_or_insert_default();
         if let Some(known) = known.get(&info) {
             return known;

@@ -1,6 +1,6 @@
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use naru_model::{ApiError, pod::node_name};
 use naru_store::{Change, Draft, Key, Op, Precondition, Scope, Store};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +55,7 @@ impl Bare {
     }
 
     fn events(&self) -> Vec<String> {
-        self.events.lock().expect("no panic").clone()
+        self.events.lock().clone()
     }
 }
 
@@ -90,7 +91,7 @@ impl Cluster for Bare {
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {
         let (reason, message) = (event.reason.as_deref(), event.message.as_deref());
         let text = format!("{}: {}", reason.unwrap_or_default(), message.unwrap_or_default());
-        self.events.lock().expect("no panic").push(text);
+        self.events.lock().push(text);
         Ok(())
     }
 

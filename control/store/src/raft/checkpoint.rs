@@ -15,10 +15,11 @@ use std::{
     io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use redb::{
     Builder, Database, DatabaseError, ReadOnlyDatabase, ReadTransaction, ReadableDatabase as _,
     ReadableTable as _, Table, TableDefinition,
@@ -209,7 +210,7 @@ impl Checkpoint {
 
     /// Waits for exclusive access to the file, which can take as long as reading it.
     pub fn use_alone(&self) -> MutexGuard<'_, ()> {
-        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_use.lock()
     }
 
     fn draft(&self) -> PathBuf {

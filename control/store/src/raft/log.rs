@@ -19,7 +19,7 @@ use std::{
     ops::{Bound, RangeBounds},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -30,6 +30,7 @@ use openraft::{
     StorageError, StorageIOError,
     storage::{LogFlushed, RaftLogStorage},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use super::{
@@ -166,7 +167,7 @@ impl Log {
             let ahead = index.slots.iter().filter(is_in_doubt);
             ahead.map(|slot| slot.location).collect()
         };
-        let files = self.shared.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = self.shared.files.lock();
         for location in locations {
             let Some(file) = files.reader(location.segment) else { continue };
             let Ok(body) = segments::read(&file, location) else { continue };
@@ -195,7 +196,7 @@ impl Log {
     /// Allocates disk space for Raft's first frames, which are written without a call of [`Log::reserve`].
     /// Also makes sure that no term up to that of `applied` is used again, even if the log has lost its end.
     pub fn prepare(&self, applied: Option<LogId>) -> io::Result<()> {
-        let mut files = self.shared.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.shared.files.lock();
         self.shared.claim(&mut files, 64 << 10, true)?;
         let vote = self.shared.index().vote;
         let Some(leader) = applied.map(|id| id.leader_id) else { return Ok(()) };
@@ -239,7 +240,7 @@ impl Log {
         let is_privileged = frees_space || self.written() < self.shared.opened_with + FIRST_BYTES;
         // There is almost always enough space, and checking that here is faster than on another thread.
         if (is_privileged || self.shared.reserve.is_whole())
-            && self.shared.files.try_lock().is_ok_and(|files| !files.is_full() && files.has_space(len))
+            && self.shared.files.try_lock().is_some_and(|files| !files.is_full() && files.has_space(len))
         {
             return Ok(());
         }
@@ -256,7 +257,7 @@ impl Log {
 
 impl LogInner {
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     /// Runs `change` on the files, on a thread where it may block.
@@ -265,7 +266,7 @@ impl LogInner {
         change: impl FnOnce(&mut Segments, &Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let write = move || {
-            let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut files = self.files.lock();
             change(&mut files, &self)
         };
         tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?

@@ -1,14 +1,9 @@
 //! Several members in one process, whose connections can be cut.
 
-use std::{
-    collections::HashMap,
-    io,
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, io, path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -32,7 +27,7 @@ struct Wire {
 
 impl Transport for Wire {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        let members = self.network.0.lock().unwrap();
+        let members = self.network.0.lock();
         let (own, other) = (members.get(&self.own).cloned(), members.get(&address).cloned());
         Box::pin(async move {
             let (Some((_, own_cut)), Some((store, cut))) = (own, other) else {
@@ -68,11 +63,11 @@ impl Network {
     }
 
     fn connect(&self, name: &str, store: &Store) {
-        self.0.lock().unwrap().insert(name.into(), (store.clone(), CancellationToken::new()));
+        self.0.lock().insert(name.into(), (store.clone(), CancellationToken::new()));
     }
 
     fn cut(&self, name: &str) {
-        self.0.lock().unwrap().remove(name).expect("it was connected").1.cancel();
+        self.0.lock().remove(name).expect("it was connected").1.cancel();
     }
 }
 

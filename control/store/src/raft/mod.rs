@@ -43,13 +43,14 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use openraft::{
     Config, EntryPayload, Raft, RaftLogReader as _, RaftMetrics, ServerState, SnapshotPolicy, error::Fatal,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -70,18 +71,19 @@ use self::{
     snapshot_stream::SnapshotStream,
     state_machine::StateMachine,
 };
+use super::{
+    MemberSettings, Op, Snapshot, StoreError, Term,
+    cache::{Cache, Outcome},
+    encryption::Encryptor,
+    export::beyond_all_known,
+};
+
 pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
     directory::set_introducer,
     messages::MembersChange,
     proposer::AllowedWriter,
-};
-use super::{
-    MemberSettings, Op, Snapshot, StoreError, Term,
-    cache::{Cache, Outcome},
-    encryption::Encryptor,
-    export::beyond_all_known,
 };
 
 openraft::declare_raft_types!(
@@ -436,7 +438,7 @@ impl Member {
 
     /// Stops all tasks and releases the directory. Nothing is flushed, since the log has all acknowledged writes.
     pub async fn close(&self) {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let running = self.running.lock().take();
         let Some(running) = running else { return };
         self.failure.close();
         if let Err(error) = self.raft.shutdown().await {

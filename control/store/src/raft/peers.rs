@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,7 @@ use openraft::{
         SnapshotResponse, VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{io::AsyncReadExt as _, task::JoinHandle, time::timeout};
 
@@ -98,7 +99,7 @@ impl Peers {
 
     /// Whether the member with this id has responded recently at `address`.
     pub fn is_reachable(&self, id: u64, address: &str) -> bool {
-        let links = self.0.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self.0.links.lock();
         links
             .get(address)
             .and_then(|link| link.responded)
@@ -112,7 +113,7 @@ impl Peers {
 
     /// Whether a member followed this one in `term` at some moment within the last `time`.
     pub fn has_followed(&self, id: u64, term: u64, time: Duration) -> bool {
-        let followed = self.0.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = self.0.followed.lock();
         followed.get(&id).is_some_and(|(of, requested_at)| *of == term && requested_at.elapsed() < time)
     }
 
@@ -133,7 +134,7 @@ impl Peers {
 
 impl PeersInner {
     fn link<T>(&self, address: &str, change: impl FnOnce(&mut PeerLink) -> T) -> T {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         if !links.contains_key(address) {
             links.insert(address.to_owned(), PeerLink::default());
         }
@@ -277,7 +278,7 @@ impl Line {
         if let AppendEntriesResponse::HigherVote(vote) = response {
             return self.check_is_for_another(vote);
         }
-        let mut followed = self.peers.0.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.peers.0.followed.lock();
         followed.insert(self.target, (term, sent_at));
         Ok(())
     }

@@ -3,11 +3,9 @@
 //!
 //! The leader has to hear from a majority first. So reads that arrive while a query is in flight share the next query.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{Member, leadership::leader};
@@ -71,7 +69,7 @@ impl Reads {
         }
     }
 
-    fn questions(&self) -> std::sync::MutexGuard<'_, Questions> {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn questions(&self) -> parking_lot::MutexGuard<'_, Questions> {
+        self.questions.lock()
     }
 }

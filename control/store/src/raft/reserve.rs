@@ -10,12 +10,10 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 use tokio::sync::Notify;
 
@@ -80,7 +78,7 @@ impl Reserve {
         if self.is_whole() {
             return Ok(());
         }
-        let mut len = self.len.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut len = self.len.lock();
         match self.claim(*len) {
             Ok(()) => *len = self.size,
             Err(error) if is_full(&error) => return Err(error),
@@ -116,7 +114,7 @@ impl Reserve {
 
     /// Releases up to `bytes` of the reserve. Returns false if nothing was left.
     fn lend(&self, bytes: u64) -> bool {
-        let mut len = self.len.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut len = self.len.lock();
         let left = len.saturating_sub(bytes);
         let cut = |file: File| file.set_len(left);
         if left == *len || OpenOptions::new().write(true).open(&self.path).and_then(cut).is_err() {

@@ -1,17 +1,12 @@
 //! The replicated state machine, which applies commands to the cache and writes checkpoints.
 
-use std::{
-    collections::HashSet,
-    io, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{collections::HashSet, io, mem, sync::Arc, thread, time::Duration};
 
 use openraft::{
     AnyError, Entry, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageError, StorageIOError,
     storage::RaftStateMachine,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use super::{
@@ -201,10 +196,10 @@ impl StateMachine {
 
 impl StateMachineInner {
     fn state(&self) -> MutexGuard<'_, AppliedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
     fn saved(&self) -> MutexGuard<'_, Saved> {
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.saved.lock()
     }
 }
 

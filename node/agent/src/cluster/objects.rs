@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     hash::RandomState,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -18,6 +18,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 use naru_model::{pod::RUNTIME_HANDLERS, selector::Selector};
+use parking_lot::Mutex;
 
 use super::{Cluster, ClusterError, ClusterResult, trust_bundles};
 use crate::identity::PodIdentity;
@@ -60,7 +61,7 @@ impl<T> Default for Cache<T> {
 
 impl<T> Cache<T> {
     fn slot(&self, namespace: &str, name: &str) -> Slot<T> {
-        let mut slots = self.slots.lock().expect("no one panics holding it");
+        let mut slots = self.slots.lock();
         let now = Instant::now();
         if slots.len() > SWEEP_ABOVE {
             slots.retain(|_, (used, _)| now.duration_since(*used) < FORGET_AFTER);

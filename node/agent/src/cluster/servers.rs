@@ -10,7 +10,7 @@ use std::{
     os::fd::AsFd as _,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -19,6 +19,7 @@ use futures::StreamExt as _;
 use http::Uri;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -66,8 +67,8 @@ impl ApiServers {
         }))
     }
 
-    fn addresses(&self) -> std::sync::MutexGuard<'_, Vec<SocketAddr>> {
-        self.0.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    fn addresses(&self) -> parking_lot::MutexGuard<'_, Vec<SocketAddr>> {
+        self.0.addresses.lock()
     }
 
     /// Connects to the first server that responds.
@@ -109,8 +110,8 @@ impl ApiServers {
         }
     }
 
-    fn connections(&self) -> std::sync::MutexGuard<'_, VecDeque<std::net::TcpStream>> {
-        self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    fn connections(&self) -> parking_lot::MutexGuard<'_, VecDeque<std::net::TcpStream>> {
+        self.0.connections.lock()
     }
 
     /// The server that currently responds.

@@ -16,7 +16,7 @@ pub use kubelet_dir::{KubeletDir, VolumeDir, remove_empty};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use naru_csi::{
     CallError, Driver,
     registration::{self, SocketId},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -48,7 +49,7 @@ impl Drivers {
     }
 
     fn registered(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Driver>>> {
-        self.registered.lock().expect("no one panics holding it")
+        self.registered.lock()
     }
 
     /// Registers drivers until `shutdown`.

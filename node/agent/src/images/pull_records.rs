@@ -10,11 +10,11 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use k8s_cri::v1 as cri;
 use naru_model::image_name;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -161,7 +161,7 @@ impl PullRecords {
     }
 
     fn state(&self) -> MutexGuard<'_, PullRecordsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

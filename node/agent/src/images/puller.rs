@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Secret};
 use naru_model::{image_name, registry_credentials::RegistryCredentials};
+use parking_lot::Mutex;
 
 use super::{
     cluster_images::ClusterImages,
@@ -129,7 +130,7 @@ impl ImagePuller {
     /// Never returns.
     pub async fn follow(&self, retry: impl Fn(&str)) {
         let retry_all = || {
-            let failures = self.failures.lock().expect("no one panics holding it");
+            let failures = self.failures.lock();
             let is_history = |image: &str, failure: &FailedPull| self.images.newest(image) != failure.offer;
             let waiting = failures.iter().filter(|((_, image), failure)| is_history(image, failure));
             waiting.for_each(|((uid, _), _)| retry(uid));
@@ -185,7 +186,7 @@ impl ImagePuller {
         let announce = || told(EventKind::Normal, "Pulling", format!("Pulling image {image:?}"));
         match self.arrive(pod, &image, policy, &offer, announce).await {
             Ok(arrival) => {
-                self.failures.lock().expect("no one panics holding it").remove(&key(pod, &image));
+                self.failures.lock().remove(&key(pod, &image));
                 told(EventKind::Normal, "Pulled", arrival.message(&image, waited_since.elapsed()));
                 Ok(arrival.image_ref)
             }
@@ -214,7 +215,7 @@ impl ImagePuller {
     }
 
     fn still_backing_off(&self, pod: &PodView, image: &str, offer: &Offer) -> Option<Missing> {
-        let failures = self.failures.lock().expect("no one panics holding it");
+        let failures = self.failures.lock();
         let failure = failures.get(&key(pod, image))?;
         if offer.as_ref().is_ok_and(|offer| *offer != failure.offer) {
             return None;
@@ -238,7 +239,7 @@ impl ImagePuller {
             PullFailure::Pull(message) => message.clone(),
         };
         let now = Timestamp::now();
-        let mut failures = self.failures.lock().expect("no one panics holding it");
+        let mut failures = self.failures.lock();
         if failures.len() > SWEEP_ABOVE {
             failures.retain(|_, failure| now.duration_since(failure.at) < FORGET_AFTER);
         }
@@ -298,7 +299,7 @@ impl ImagePuller {
     }
 
     fn flight(&self, key: FlightKey) -> Flight {
-        let mut flights = self.flights.lock().expect("no one panics holding it");
+        let mut flights = self.flights.lock();
         if flights.len() > SWEEP_ABOVE {
             flights.retain(|_, flight| Arc::strong_count(flight) > 1);
         }

@@ -8,10 +8,7 @@
 //! Not here: evicting pods to free capacity. `resize` decides about new requests of running pods; they are counted
 //! here.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
@@ -21,6 +18,7 @@ use naru_model::{
     pod::{self, HostPort},
     taint,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{
@@ -159,7 +157,7 @@ impl Admission {
     /// without end. So each round of its pods waits longer than the last, up to two minutes.
     pub fn rejection_delay(&self, pod: &PodView, now: Timestamp) -> SignedDuration {
         let Some(owner) = owner::controller_of(&pod.pod().metadata) else { return SignedDuration::ZERO };
-        let mut delays = self.delays.lock().expect("no one panics holding it");
+        let mut delays = self.delays.lock();
         delays.retain(|_, (backoff, _)| !backoff.is_expired(RETRY_DELAYS, now));
         let last = delays.get(&owner.uid).copied();
         if let Some(left) = last.and_then(|(backoff, since)| backoff.remaining(RETRY_DELAYS, since, now)) {
@@ -171,7 +169,7 @@ impl Admission {
     }
 
     fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.shares.lock().expect("no one panics holding it")
+        self.shares.lock()
     }
 }
 
@@ -414,6 +412,6 @@ mod tests {
         let rounds = [1, 2, 4, 8, 16, 32, 64, 128].map(|seconds| delay(&owned("a"), seconds));
         assert_eq!(rounds, [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 122_000]);
         assert_eq!(delay(&owned("b"), 300), 500);
-        assert_eq!(admission.delays.lock().unwrap().len(), 2);
+        assert_eq!(admission.delays.lock().len(), 2);
     }
 }

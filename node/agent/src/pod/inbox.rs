@@ -1,10 +1,11 @@
 //! Updates for one pod's worker. Only the latest of each kind is kept, so nothing queues up.
 
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::PodStatus;
 use naru_model::{json, pod};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use super::{
@@ -150,7 +151,7 @@ impl Inbox {
     }
 
     fn tell(&self, change: impl FnOnce(&mut InboxState) -> bool) {
-        let mut state = self.state.lock().expect("no one panics holding it");
+        let mut state = self.state.lock();
         let interrupts = change(&mut state);
         state.is_woken = true;
         state.is_interrupting |= interrupts;
@@ -162,20 +163,20 @@ impl Inbox {
     }
 
     pub fn take(&self) -> Updates {
-        let mut state = self.state.lock().expect("no one panics holding it");
+        let mut state = self.state.lock();
         (state.is_woken, state.is_interrupting) = (false, false);
         std::mem::take(&mut state.updates)
     }
 
     pub fn set_grace(&self, grace_seconds: Option<i64>) {
-        self.state.lock().expect("no one panics holding it").grace_seconds = grace_seconds;
+        self.state.lock().grace_seconds = grace_seconds;
     }
 
     /// Waits for an update, at most for `delay`. Returns whether there is one.
     pub async fn wait(&self, delay: Option<SignedDuration>) -> bool {
         let limit = delay.map(|delay| std::time::Duration::try_from(delay).unwrap_or_default());
         let news = async {
-            while !self.state.lock().expect("no one panics holding it").is_woken {
+            while !self.state.lock().is_woken {
                 self.wake.notified().await;
             }
         };
@@ -190,18 +191,18 @@ impl Inbox {
 
     /// Returns when the worker should cancel its current action: the pod must terminate, or terminate sooner.
     pub async fn interrupted(&self) {
-        while !self.state.lock().expect("no one panics holding it").is_interrupting {
+        while !self.state.lock().is_interrupting {
             self.interrupt.notified().await;
         }
     }
 
     pub fn set_report(&self, report: Report) {
-        *self.report.write().expect("no one panics holding it") = Some(Stored::Open(Arc::new(report)));
+        *self.report.write() = Some(Stored::Open(Arc::new(report)));
     }
 
     /// Keeps what was reported last in its packed form.
     pub fn pack_report(&self, packed: &Packed) {
-        let mut report = self.report.write().expect("no one panics holding it");
+        let mut report = self.report.write();
         if let Some(Stored::Open(open)) = &*report
             && packed.status.is_some()
         {
@@ -211,7 +212,7 @@ impl Inbox {
     }
 
     pub fn report(&self) -> Option<Arc<Report>> {
-        match self.report.read().expect("no one panics holding it").as_ref()? {
+        match self.report.read().as_ref()? {
             Stored::Open(report) => Some(report.clone()),
             Stored::Packed { packed, observed } => {
                 let (pod, status) = packed.open();
@@ -222,12 +223,12 @@ impl Inbox {
 
     #[cfg(test)]
     pub fn is_packed(&self) -> bool {
-        matches!(*self.report.read().expect("no one panics holding it"), Some(Stored::Packed { .. }))
+        matches!(*self.report.read(), Some(Stored::Packed { .. }))
     }
 
     /// The last state of the pod in the runtime. Unlike [`report`](Self::report), this unpacks nothing.
     pub fn observed(&self) -> Option<(PodIdentity, Arc<ObservedPod>)> {
-        match self.report.read().expect("no one panics holding it").as_ref()? {
+        match self.report.read().as_ref()? {
             Stored::Open(report) => Some((report.pod.identity.clone(), report.observed.clone())),
             Stored::Packed { packed, observed } => Some((packed.identity.clone(), observed.clone())),
         }

@@ -2,10 +2,10 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, RwLock},
+    sync::Arc,
 };
 
-use futures::StreamExt;
+use parking_lot::RwLock;
 
 use super::{
     inbox::{Inbox, Report},
@@ -24,7 +24,7 @@ pub struct Workers {
 impl Workers {
     /// The newest pod of that name.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Report>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
+        let by_uid = self.by_uid.read();
         let named = by_uid.values().filter(|(pod, _)| pod.namespace == namespace && pod.name == name);
         named
             .filter_map(|(_, inbox)| inbox.report())
@@ -32,13 +32,13 @@ impl Workers {
     }
 
     pub fn reports(&self) -> Vec<Arc<Report>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
+        let by_uid = self.by_uid.read();
         by_uid.values().filter_map(|(_, inbox)| inbox.report()).collect()
     }
 
     /// The last state of each pod in the runtime.
     pub fn observed(&self) -> Vec<(PodIdentity, Arc<ObservedPod>)> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
+        let by_uid = self.by_uid.read();
         by_uid.values().filter_map(|(_, inbox)| inbox.observed()).collect()
     }
 
@@ -47,7 +47,7 @@ impl Workers {
     }
 
     pub fn inbox(&self, uid: &str) -> Option<Arc<Inbox>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
+        let by_uid = self.by_uid.read();
         by_uid.get(uid).map(|(_, inbox)| inbox.clone())
     }
 
@@ -66,24 +66,24 @@ impl Workers {
     }
 
     pub fn inboxes(&self) -> Vec<Arc<Inbox>> {
-        let by_uid = self.by_uid.read().expect("no one panics holding it");
+        let by_uid = self.by_uid.read();
         by_uid.values().map(|(_, inbox)| inbox.clone()).collect()
     }
 
     pub fn uids(&self) -> HashSet<String> {
-        self.by_uid.read().expect("no one panics holding it").keys().cloned().collect()
+        self.by_uid.read().keys().cloned().collect()
     }
 
     pub fn insert(&self, pod: PodIdentity, inbox: Arc<Inbox>) {
-        self.by_uid.write().expect("no one panics holding it").insert(pod.uid.clone(), (pod, inbox));
+        self.by_uid.write().insert(pod.uid.clone(), (pod, inbox));
     }
 
     /// Forgets the workers of an earlier manager, whose tasks stopped with it.
     pub fn clear(&self) {
-        self.by_uid.write().expect("no one panics holding it").clear();
+        self.by_uid.write().clear();
     }
 
     pub fn remove(&self, uid: &str) {
-        self.by_uid.write().expect("no one panics holding it").remove(uid);
+        self.by_uid.write().remove(uid);
     }
 }

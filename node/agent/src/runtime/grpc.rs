@@ -258,14 +258,14 @@ impl Runtime for GrpcRuntime {
         digest: &str,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
-        let failure = Arc::new(std::sync::Mutex::new(None));
+        let failure = Arc::new(parking_lot::Mutex::new(None));
         let head =
             dataplane::ImportImageRequest { name: name.into(), digest: digest.into(), chunk: Vec::new() };
         let body = import_chunks(content, failure.clone());
         let messages = futures::stream::once(async move { head }).chain(body);
         let result = self.data_plane.clone().import_image(messages).await;
         // Distinguish a failed download from a rejection by the runtime: the download's error is the useful one.
-        if let Some(reason) = failure.lock().expect("no one panics holding it").take() {
+        if let Some(reason) = failure.lock().take() {
             return Err(RuntimeError::new(tonic::Code::Aborted, reason));
         }
         Ok(result?.into_inner().image_ref)
@@ -311,12 +311,12 @@ async fn open_updates(
 /// runtime keeps nothing, and the reason is left in `failure`.
 fn import_chunks(
     content: BoxStream<'static, Result<Bytes, String>>,
-    failure: Arc<std::sync::Mutex<Option<String>>>,
+    failure: Arc<parking_lot::Mutex<Option<String>>>,
 ) -> impl futures::Stream<Item = dataplane::ImportImageRequest> + Send + 'static {
     content
         .take_while(move |chunk| {
             if let Err(reason) = chunk {
-                *failure.lock().expect("no one panics holding it") = Some(reason.clone());
+                *failure.lock() = Some(reason.clone());
             }
             futures::future::ready(chunk.is_ok())
         })

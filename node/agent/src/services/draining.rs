@@ -4,11 +4,9 @@
 //! Workers send requests through [`Draining`]; the data plane feed, which knows all endpoints, responds from its
 //! [`PendingDrains`].
 
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{HashMap, VecDeque};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::identity::PodIdentity;
@@ -35,13 +33,13 @@ impl Draining {
     /// The requests for a data plane feed. There is one feed at a time: a new one replaces the last.
     pub fn requests(&self) -> mpsc::Receiver<DrainRequest> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.0.lock() = Some(sender);
         requests
     }
 
     /// Waits until this node's data plane sends no new connections to the pod, except where it is a Service's only endpoint.
     pub async fn wait(&self, pod: &PodIdentity) {
-        let feed = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let feed = self.0.lock().clone();
         let Some(feed) = feed else { return };
         let (waiter, drained) = oneshot::channel();
         let request = DrainRequest { pod: (pod.namespace.clone(), pod.name.clone()), waiter };

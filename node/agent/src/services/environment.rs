@@ -1,11 +1,9 @@
 //! Services as the agent last saw them: for environment variables of new containers.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, RwLock},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::Service;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// All Services of the cluster; the data plane feed keeps it up to date.
@@ -31,17 +29,17 @@ pub fn key_of(service: &Service) -> (String, String) {
 
 impl Services {
     pub fn upsert(&self, service: Arc<Service>) {
-        self.by_key.write().expect("no one panics holding it").insert(key_of(&service), service);
+        self.by_key.write().insert(key_of(&service), service);
         self.changes.send_replace(());
     }
 
     pub fn remove(&self, key: &(String, String)) {
-        self.by_key.write().expect("no one panics holding it").remove(key);
+        self.by_key.write().remove(key);
         self.changes.send_replace(());
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
-        let by_key = self.by_key.read().expect("no one panics holding it");
+        let by_key = self.by_key.read();
         by_key.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 
@@ -61,7 +59,7 @@ impl Services {
 
     /// The variables that Kubernetes gives every container: the API's address, and the namespace's Services.
     pub fn environment(&self, namespace: &str, with_links: bool) -> BTreeMap<String, String> {
-        let by_key = self.by_key.read().expect("no one panics holding it");
+        let by_key = self.by_key.read();
         let mut chosen = BTreeMap::new();
         if let Some(api) = by_key.get(&("default".into(), "kubernetes".into())) {
             chosen.insert("kubernetes", api);

@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use k8s_openapi::api::core::v1::PodStatus;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinSet,
@@ -120,7 +121,7 @@ impl StatusWriter {
         urgency: Urgency,
         written: Option<oneshot::Sender<bool>>,
     ) {
-        let mut queue = self.queue.lock().expect("no one panics holding it");
+        let mut queue = self.queue.lock();
         let is_new = !queue.waiting.contains_key(&pod.uid);
         let entry = queue.waiting.entry(pod.uid.clone()).or_insert_with(|| Entry {
             pod: pod.clone(),
@@ -166,7 +167,7 @@ impl StatusWriter {
     }
 
     fn next_due(&self) -> Option<Entry> {
-        let mut queue = self.queue.lock().expect("no one panics holding it");
+        let mut queue = self.queue.lock();
         let now = Instant::now();
         while queue.held.first().is_some_and(|(at, _)| *at <= now) {
             let (_, uid) = queue.held.pop_first().expect("it was there a line ago");
@@ -190,7 +191,7 @@ impl StatusWriter {
     }
 
     fn finish(&self, uid: &str) {
-        let mut queue = self.queue.lock().expect("no one panics holding it");
+        let mut queue = self.queue.lock();
         queue.in_flight.remove(uid);
         if queue.waiting.get(uid).is_some_and(|entry| entry.is_due) {
             queue.due.push_back(uid.to_owned());
@@ -198,7 +199,7 @@ impl StatusWriter {
     }
 
     fn next_held(&self) -> Option<Instant> {
-        self.queue.lock().expect("no one panics holding it").held.first().map(|(at, _)| *at)
+        self.queue.lock().held.first().map(|(at, _)| *at)
     }
 
     async fn write(&self, entry: Entry) {
@@ -230,7 +231,7 @@ impl StatusWriter {
 
     /// Requeues the entry, unless a newer status is already queued.
     fn retry(&self, mut entry: Entry) {
-        let mut queue = self.queue.lock().expect("no one panics holding it");
+        let mut queue = self.queue.lock();
         let uid = entry.pod.uid.clone();
         if let Some(newer) = queue.waiting.get_mut(&uid) {
             newer.written.append(&mut entry.written);

@@ -8,12 +8,12 @@
 use std::{
     cmp::Reverse,
     path::PathBuf,
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use naru_files::guest_files;
 use naru_model::{DiskThreshold, pod, quantity::Quantity};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::storage_limits::{CRITICAL_PRIORITY, RESOURCE, Usage};
@@ -53,7 +53,7 @@ impl NodeDisk {
     /// Describes the available and the required disk space, if there is a shortage or was one a few minutes ago.
     pub fn pressure(&self) -> Option<String> {
         self.shortage();
-        let last = *self.last_shortage.lock().expect("no one panics holding it");
+        let last = *self.last_shortage.lock();
         let (_, shortage) = last.filter(|(at, _)| at.elapsed() < TRANSITION)?;
         let whole_mebibytes = |number: u64| quantity(number >> 20 << 20);
         Some(format!(
@@ -69,7 +69,7 @@ impl NodeDisk {
         let available = disk.f_bavail * disk.f_frsize;
         let threshold = self.threshold.on(disk.f_blocks * disk.f_frsize);
         let shortage = (available < threshold).then_some(Shortage { threshold, available })?;
-        let mut last = self.last_shortage.lock().expect("no one panics holding it");
+        let mut last = self.last_shortage.lock();
         // The node's status has these numbers, and is written whenever it changes.
         if last.is_none_or(|(at, _)| at.elapsed() >= POLL_INTERVAL) {
             *last = Some((Instant::now(), shortage));
@@ -184,7 +184,7 @@ mod tests {
     fn pressure_is_told_in_numbers_that_do_not_change_all_the_time() {
         let disk = NodeDisk::new("/".into(), DiskThreshold::Bytes(u64::MAX));
         let shortage = Shortage { threshold: 10 << 30, available: (3 << 30) + 5 };
-        *disk.last_shortage.lock().unwrap() = Some((Instant::now(), shortage));
+        *disk.last_shortage.lock() = Some((Instant::now(), shortage));
         let expected = "only 3Gi were available within the last 5 minutes, and the threshold is 10Gi";
         assert_eq!(disk.pressure().as_deref(), Some(expected));
     }

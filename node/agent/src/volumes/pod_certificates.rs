@@ -3,11 +3,7 @@
 //!
 //! They are kept in memory. After a restart, the agent requests new ones, and the files stay as they are until then.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
@@ -18,6 +14,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time},
 };
+use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
@@ -102,7 +99,7 @@ impl PodCertificates {
     }
 
     fn records(&self) -> MutexGuard<'_, HashMap<SourceKey, Record>> {
-        self.records.lock().expect("no one panics holding it")
+        self.records.lock()
     }
 
     async fn advance(
@@ -355,7 +352,7 @@ mod tests {
         }
 
         fn requests(&self) -> Vec<PodCertificateRequest> {
-            self.cluster.certificate_requests.lock().unwrap().clone()
+            self.cluster.certificate_requests.lock().clone()
         }
 
         async fn wait_for_events(&self, count: usize) -> Vec<String> {

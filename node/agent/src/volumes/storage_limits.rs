@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use naru_model::{
     pod::{self, Resources},
     quantity::Quantity,
 };
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -207,12 +208,12 @@ impl StorageLimits {
         if let Some(limits) = Limits::of(pod.spec()) {
             let watched =
                 Watched { pod: pod.identity.clone(), limits: Arc::new(limits), inbox: Arc::downgrade(inbox) };
-            self.watched.lock().expect("no one panics holding it").push(watched);
+            self.watched.lock().push(watched);
         }
     }
 
     fn alive(&self) -> Vec<Watched> {
-        let mut watched = self.watched.lock().expect("no one panics holding it");
+        let mut watched = self.watched.lock();
         watched.retain(|watched| watched.inbox.strong_count() > 0);
         watched.clone()
     }

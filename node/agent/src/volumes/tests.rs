@@ -111,12 +111,12 @@ async fn a_claim_is_mounted_once_it_is_bound() {
             "metadata": { "name": "data", "uid": "c" },
             "spec": { "volumeName": "pv" }, "status": { "phase": phase },
         });
-        cluster.claims.lock().unwrap().push(serde_json::from_value(claim).unwrap());
+        cluster.claims.lock().push(serde_json::from_value(claim).unwrap());
         let volume = json!({
             "metadata": { "name": "pv" },
             "spec": { "claimRef": { "uid": "c" }, "local": { "path": data.path() } },
         });
-        cluster.persistent_volumes.lock().unwrap().push(serde_json::from_value(volume).unwrap());
+        cluster.persistent_volumes.lock().push(serde_json::from_value(volume).unwrap());
         cluster
     };
     let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
@@ -211,7 +211,7 @@ async fn trust_bundles_are_selected_by_name_or_signer() {
         ),
     ] {
         let cluster = FakeCluster::default();
-        cluster.trust_bundles.lock().unwrap().extend([
+        cluster.trust_bundles.lock().extend([
             bundle("own", None),
             bundle("example.com:root:a", Some(signer)),
             bundle("example.com:other:a", Some("example.com/other")),

@@ -18,7 +18,7 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -33,6 +33,8 @@ use naru_linux_containers::{
 };
 use naru_model::loopback::Block;
 use naru_oci_fallback::{Image, ImageKind, ImageStore, Lease};
+use parking_lot::{Mutex, MutexGuard};
+use pod_cgroup::PodCgroup;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -47,7 +49,6 @@ use super::{
 
 pub use leftovers::Leftovers;
 pub use plugins::{PodPlugins, maps_ports};
-use pod_cgroup::PodCgroup;
 pub use records::{SandboxRecord, StateRecords};
 
 /// The entries in every pod's hosts file.
@@ -230,13 +231,13 @@ impl Linux {
     }
 
     fn use_cgroup(&self, sandbox: &str, path: Option<&Path>) {
-        let mut used = self.pod_cgroups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.pod_cgroups.lock();
         used.extend(path.map(|path| (sandbox.to_owned(), path.to_owned())));
     }
 
     /// Releases the sandbox's use of the cgroup. Returns whether no other sandbox uses it.
     fn leave_cgroup(&self, sandbox: &str, path: &Path) -> bool {
-        let mut used = self.pod_cgroups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.pod_cgroups.lock();
         used.remove(sandbox);
         !used.values().any(|other| other == path)
     }
@@ -341,7 +342,7 @@ impl Linux {
     }
 
     fn created(&self) -> MutexGuard<'_, HashMap<String, Container>> {
-        self.created.lock().unwrap_or_else(PoisonError::into_inner)
+        self.created.lock()
     }
 
     fn find(&self, container_id: &str) -> Option<Container> {

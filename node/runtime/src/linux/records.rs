@@ -6,10 +6,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use k8s_cri::v1::{ContainerStatus, PodSandboxConfig};
+use parking_lot::Mutex;
 use prost::Message;
 
 const SANDBOX: &str = "sandbox.note";
@@ -81,17 +81,17 @@ impl StateRecords {
     }
 
     pub fn forget_container(&self, id: &str) {
-        let _is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
+        let _is_open = self.is_open.lock();
         let _ = fs::remove_file(self.dir.join(container_file(id))); // The container may never have had a record.
     }
 
     /// Stops recording changes.
     pub fn close(&self) {
-        *self.is_open.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.is_open.lock() = false;
     }
 
     fn change(&self, write: impl FnOnce() -> io::Result<()>) {
-        let is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_open = self.is_open.lock();
         if *is_open && let Err(error) = write() {
             let dir = self.dir.display();
             tracing::warn!(%dir, %error, "a Linux container will not survive the exit of this runtime");

@@ -3,10 +3,7 @@
 //! Requests and connections to them are function calls. Containers are removed from here when they begin to stop, so
 //! that new requests go to other endpoints.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use ahash::AHashMap;
 use http::Request;
@@ -14,6 +11,7 @@ use http_body_util::BodyExt as _;
 use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
 use naru_network::{Network, ServesConnections, Traffic};
 use naru_wasi_shim::{Container, NetworkError, RequestEvent, RequestObserver};
+use parking_lot::RwLock;
 use tokio::net::TcpStream;
 
 pub struct LocalContainers {
@@ -27,24 +25,24 @@ impl LocalContainers {
     }
 
     pub fn add(&self, address: SocketAddr, container: &Container) {
-        self.containers.write().unwrap_or_else(PoisonError::into_inner).insert(address, container.clone());
+        self.containers.write().insert(address, container.clone());
         self.network.serve_locally(address, Arc::new(Served(container.clone())));
     }
 
     pub fn remove(&self, address: SocketAddr) {
         self.network.stop_serving_locally(address);
-        self.containers.write().unwrap_or_else(PoisonError::into_inner).remove(&address);
+        self.containers.write().remove(&address);
     }
 
     pub fn get(&self, address: SocketAddr) -> Option<Container> {
-        self.containers.read().unwrap_or_else(PoisonError::into_inner).get(&address).cloned()
+        self.containers.read().get(&address).cloned()
     }
 }
 
 /// Serves requests from gateways.
 impl LocalServices for LocalContainers {
     fn serves(&self, endpoint: SocketAddr) -> bool {
-        self.containers.read().unwrap_or_else(PoisonError::into_inner).contains_key(&endpoint)
+        self.containers.read().contains_key(&endpoint)
     }
 
     fn call(

@@ -5,7 +5,7 @@ use std::{
     error::Error,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -27,6 +27,7 @@ use naru_host_network::Namespace;
 use naru_model::loopback;
 use naru_network::{ActiveRequest, Traffic};
 use naru_wasi_shim::{HttpBody, NetworkError, PodNetwork};
+use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpSocket, TcpStream};
 use tower::Service;
@@ -180,7 +181,7 @@ impl Outgoing {
 
     /// The client of an endpoint. A new client evicts the least recently used one.
     fn client(&self, kind: Kind) -> Result<Client<To, HttpBody>, NetworkError> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let now = Instant::now();
         if let Some(known) = clients.get_mut(&kind) {
             if kind.source.is_none() || now - known.created < MAX_REUSE {
@@ -239,7 +240,7 @@ impl Outgoing {
         let Some(ca_certs) = api_ca_certs else {
             return self.public_tls.get_or_init(public_tls).clone();
         };
-        let mut known = self.api_tls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.api_tls.lock();
         if let Some((_, settings)) = known.as_ref().filter(|(trusted, _)| *trusted == ca_certs) {
             return Ok(settings.clone());
         }
@@ -509,7 +510,7 @@ mod tests {
             outgoing.client(kind(port)).unwrap();
             outgoing.client(kind(1)).unwrap();
         }
-        let clients = outgoing.clients.lock().unwrap();
+        let clients = outgoing.clients.lock();
         assert_eq!(clients.len(), MAX_CLIENTS);
         assert!([1, 300].into_iter().all(|port| clients.contains_key(&kind(port))));
     }

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -12,6 +12,7 @@ use http::{Request, Response};
 use naru_host_network::Namespace;
 use naru_network::{DnsView, Frontend, Listen, Network, Protocol, ResolveError, Route, Traffic};
 use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, RequestEvent};
+use parking_lot::Mutex;
 
 use super::{local_containers::count, name_servers::NameServers, outgoing::Outgoing};
 
@@ -74,7 +75,7 @@ impl PodNet {
     }
 
     fn is_response(&self, to: SocketAddr) -> bool {
-        let senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let senders = self.senders.lock();
         senders.get(&to).is_some_and(|sent| sent.elapsed() < RESPONSE_WINDOW)
     }
 
@@ -153,7 +154,7 @@ impl PodNetwork for PodNet {
         if !self.network.has_policies() {
             return;
         }
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         if senders.len() >= MAX_SENDERS && !senders.contains_key(&sender) {
             senders.retain(|_, sent| sent.elapsed() < RESPONSE_WINDOW);
         }

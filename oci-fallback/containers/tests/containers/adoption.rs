@@ -145,7 +145,7 @@ async fn waiting_goes_on_until_a_killed_monitor_has_lost_its_lock() {
     send(monitor, Signal::KILL);
     // Prolongs the window in which the monitor's socket is closed but its lock is still held.
     let lock = fs::File::open(world.dir.join("state/containers/sleeper/lock")).unwrap();
-    lock.lock().unwrap();
+    lock.lock();
     let mut waiting = std::pin::pin!(container.wait());
     let early = tokio::time::timeout(Duration::from_millis(300), &mut waiting).await;
     assert!(early.is_err(), "{early:?}");

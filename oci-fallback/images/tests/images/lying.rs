@@ -4,11 +4,12 @@ use std::{
     io::{BufRead, BufReader, Write},
     net::{TcpListener, TcpStream},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use naru_oci_fallback::{ImageStore, Limits, Progress, PullAuth, PullError, Settings};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -90,7 +91,7 @@ impl Registry {
 
     /// The start offset of each request for a layer.
     fn requested_from(&self) -> Vec<String> {
-        self.received.lock().unwrap().clone()
+        self.received.lock().clone()
     }
 }
 
@@ -111,7 +112,7 @@ fn respond(
         };
         match name.to_lowercase().as_str() {
             "range" => {
-                log.lock().unwrap().push(value.to_owned());
+                log.lock().push(value.to_owned());
                 received.from = value.trim_start_matches("bytes=").trim_end_matches('-').parse().unwrap();
             }
             "authorization" => received.authorization = Some(value.to_owned()),
@@ -166,17 +167,14 @@ async fn another_process_goes_on_where_the_first_gave_up() {
     let dir = tempfile::tempdir().unwrap();
     let is_broken = Arc::new(Mutex::new(true));
     let broken = Arc::clone(&is_broken);
-    let registry =
-        Registry::with_layer(&large_wasm(), move |received, content| match *broken.lock().unwrap() {
-            true if received.from == 0 => {
-                FakeResponse { cut: 700_000, ..FakeResponse::new("200 OK", content) }
-            }
-            true => FakeResponse::new("503 Service Unavailable", "later"),
-            false => part(received, content),
-        });
+    let registry = Registry::with_layer(&large_wasm(), move |received, content| match *broken.lock() {
+        true if received.from == 0 => FakeResponse { cut: 700_000, ..FakeResponse::new("200 OK", content) },
+        true => FakeResponse::new("503 Service Unavailable", "later"),
+        false => part(received, content),
+    });
     let error = pull(&store(dir.path()), &registry).await.unwrap_err();
     assert!(error.to_string().contains("503"), "{error}");
-    *is_broken.lock().unwrap() = false;
+    *is_broken.lock() = false;
     assert!(pull(&store(dir.path()), &registry).await.unwrap() == large_wasm());
     assert!(registry.requested_from().iter().all(|from| from == "bytes=700000-"));
 }
@@ -358,7 +356,7 @@ async fn credentials_go_to_no_server_that_a_redirect_names() {
     let is_requested = Arc::new(Mutex::new(false));
     let noted = is_requested.clone();
     let thief = Registry::start(move |_| {
-        *noted.lock().unwrap() = true;
+        *noted.lock() = true;
         FakeResponse::new("200 OK", r#"{"token":"t"}"#)
     })
     .address;
@@ -374,6 +372,6 @@ async fn credentials_go_to_no_server_that_a_redirect_names() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         store(dir.path()).pull(&registry.name(), auth).await.unwrap_err();
-        assert!(!*is_requested.lock().unwrap());
+        assert!(!*is_requested.lock());
     }
 }

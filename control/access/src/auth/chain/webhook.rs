@@ -162,7 +162,9 @@ fn without_empty(value: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use naru_model::validation::{FieldErrors, Path};
 
@@ -175,7 +177,7 @@ mod tests {
         let sent = Arc::new(Mutex::new(Vec::new()));
         let memory = sent.clone();
         let server = Server::start(move |_, review| {
-            memory.lock().expect("no panic").push(review["spec"].clone());
+            memory.lock().push(review["spec"].clone());
             let status = json!({ "allowed": review["spec"]["user"] == "jane" });
             json!({ "apiVersion": review["apiVersion"], "kind": "SubjectAccessReview", "status": status })
         })
@@ -234,14 +236,14 @@ mod tests {
                 json!({ "user": "jane", groups: by, "resourceAttributes": of_resource }),
                 json!({ "user": "jane", groups: by, "nonResourceAttributes": { "path": "/metrics", "verb": "get" } }),
             ];
-            assert_eq!(*sent.lock().expect("no panic"), expected);
+            assert_eq!(*sent.lock(), expected);
         }
     }
 
     #[tokio::test]
     async fn webhook_responses_are_cached_for_their_configured_time() {
         let (sent, webhook) = webhook(&["request.resourceAttributes.resource == 'pods'"], false).await;
-        let calls = || std::mem::take(&mut *sent.lock().expect("no panic")).len();
+        let calls = || std::mem::take(&mut *sent.lock()).len();
         let (jane, joe) = (User::new("jane", vec![]), User::new("joe", vec![]));
         for _ in 0..2 {
             assert!(webhook.call(&jane, &list()).await.is_allowed());

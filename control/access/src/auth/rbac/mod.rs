@@ -11,19 +11,16 @@ mod rules;
 pub use defaults::{AUTO_UPDATE, Defaults, defaults};
 pub use rules::{Rule, everything, missing};
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding};
 use naru_model::Object;
 use naru_store::{Event, Lagged, Scope, Snapshot, Store, StoreError, Watch};
+use parking_lot::RwLock;
+use policy::Policy;
 use tokio_util::sync::CancellationToken;
 
 use super::{Attributes, User};
-use policy::Policy;
 
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 const ROLES: &str = "roles.rbac.authorization.k8s.io";
@@ -64,7 +61,7 @@ impl Rbac {
     }
 
     fn read(&self) -> Arc<Policy> {
-        self.policy.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.policy.read().clone()
     }
 
     pub fn is_allowed(&self, user: &User, attributes: &Attributes<'_>) -> bool {
@@ -180,7 +177,7 @@ impl Rbac {
             let (roles, bindings) = (roles.iter().map(AsRef::as_ref), bindings.iter().map(AsRef::as_ref));
             policy.set_namespace(namespace, roles, bindings);
         }
-        *self.policy.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(policy);
+        *self.policy.write() = Arc::new(policy);
     }
 }
 

@@ -3,9 +3,10 @@
 use std::{
     collections::HashMap,
     hash::Hash,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of cached responses.
 const MAX_KEPT: usize = 8192;
@@ -23,7 +24,7 @@ impl<Q, A> Default for ResponseCache<Q, A> {
 
 impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
     fn kept(&self) -> MutexGuard<'_, HashMap<Q, (Instant, A)>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// The cached response, if it is still valid at `now`.

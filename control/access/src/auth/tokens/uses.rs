@@ -3,13 +3,11 @@
 //! The day is stored in a label of the Secret, so that unused tokens can be found. The controller `token_uses` writes
 //! the labels.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use k8s_openapi::{api::core::v1::Secret, jiff::Timestamp};
 use naru_model::Object;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The label with the date of the last use.
@@ -35,7 +33,7 @@ pub struct TokenUse {
 
 impl TokenUses {
     fn waiting(&self) -> MutexGuard<'_, HashMap<(String, String), TokenUse>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Records that the token of `secret` was used at `now`, unless its label says so already.

@@ -14,15 +14,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, RandomState},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use k8s_openapi::api::core::v1::ResourceQuota;
+use naru_store::{Draft, Fingerprint, Key, Snapshot};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as TurnLock, MutexGuard as TurnGuard, Notify};
 
 use super::is_rationed;
-use naru_store::{Draft, Fingerprint, Key, Snapshot};
-
 use crate::registry::ApiCall;
 
 const QUEUES: usize = 64;
@@ -151,7 +151,7 @@ impl QuotaTurn<'_> {
 
 impl Queue {
     fn chain(&self) -> MutexGuard<'_, Chain> {
-        self.chain.lock().unwrap_or_else(PoisonError::into_inner)
+        self.chain.lock()
     }
 }
 

@@ -72,7 +72,7 @@ impl Fixture {
     /// Sets the CPU of the Node object.
     fn set_cpu(&self, cpu: &str) {
         let node = json!({ "status": { "allocatable": { "cpu": cpu, "pods": "10" } } });
-        *self.cluster.node.lock().unwrap() = serde_json::from_value(node).unwrap();
+        *self.cluster.node.lock() = serde_json::from_value(node).unwrap();
     }
 
     fn view(&self) -> PodView {
@@ -124,7 +124,7 @@ impl Drop for Fixture {
 async fn a_pod_that_starts_quickly_costs_one_status_write() {
     let fixture = fixture(json!({})).start();
     fixture.until_status("/phase", "Running").await;
-    assert_eq!(fixture.cluster.statuses.lock().unwrap().len(), 1);
+    assert_eq!(fixture.cluster.statuses.lock().len(), 1);
     assert_eq!(fixture.runtime.calls(), ["sandbox", "create web", "start web"]);
     for line in [
         "Pulled: Container image \"x\" already present on machine",
@@ -187,7 +187,7 @@ async fn a_deleted_pod_is_stopped_reported_and_removed() {
     let mut fixture = fixture(json!({})).start();
     fixture.until_status("/phase", "Running").await;
     fixture.delete(5);
-    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().unwrap().len() == 1).await;
+    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
     assert_eq!(fixture.runtime.count("stop web 5"), 1);
     assert_eq!(fixture.cluster.last_status()["phase"], "Failed");
     let end = fixture.cluster.last_status()["containerStatuses"][0]["state"]["terminated"].clone();
@@ -233,7 +233,7 @@ async fn a_succeeded_pod_stops_its_sandbox_and_keeps_its_object() {
     fixture.until_status("/phase", "Succeeded").await;
     fixture.until("the end of the sandbox", |fixture| fixture.runtime.count("stop sandbox") == 1).await;
     assert_eq!(fixture.cluster.last_status()["podIP"], "127.5.0.1");
-    assert!(fixture.cluster.deleted.lock().unwrap().is_empty());
+    assert!(fixture.cluster.deleted.lock().is_empty());
 }
 
 #[tokio::test]
@@ -299,7 +299,7 @@ async fn deletion_interrupts_a_start_that_hangs() {
         fixture(json!({ "containers": [{ "name": "web", "image": "x", "lifecycle": hook }] })).start();
     fixture.until("the start", |fixture| fixture.runtime.running("web").is_some()).await;
     fixture.delete(1);
-    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().unwrap().len() == 1).await;
+    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
 }
 
 #[tokio::test]
@@ -310,7 +310,7 @@ async fn a_pre_stop_hook_runs_once_and_within_the_grace_period() {
     fixture.until_status("/phase", "Running").await;
     let since = Instant::now();
     fixture.delete(30);
-    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().unwrap().len() == 1).await;
+    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
     assert!(since.elapsed() >= Duration::from_secs(1));
     assert_eq!(fixture.runtime.count("stop web 29"), 1);
 }
@@ -348,14 +348,14 @@ async fn a_restarted_agent_adopts_running_containers() {
     fixture.until_status("/phase", "Running").await;
     fixture.task.take().unwrap().abort();
     fixture.pod["status"] = fixture.cluster.last_status();
-    let writes = fixture.cluster.statuses.lock().unwrap().len();
+    let writes = fixture.cluster.statuses.lock().len();
     fixture.inbox = Arc::new(Inbox::default());
     let worker =
         Worker::new(fixture.context.clone(), fixture.inbox.clone(), fixture.view(), vec!["s1".into()]);
     fixture.task = Some(tokio::spawn(worker.run()));
     fixture.until("a report", |fixture| fixture.inbox.report().is_some()).await;
     assert_eq!(fixture.runtime.calls(), ["sandbox", "create web", "start web"]);
-    assert_eq!(fixture.cluster.statuses.lock().unwrap().len(), writes);
+    assert_eq!(fixture.cluster.statuses.lock().len(), writes);
     let report = fixture.inbox.report().unwrap();
     assert_eq!(report.status.container_statuses.as_ref().unwrap()[0].restart_count, 0);
 }
@@ -423,7 +423,7 @@ fn crowded(metadata: Value) -> Fixture {
         fixture(json!({ "containers": [{ "name": "web", "image": "x", "resources": resources }] }));
     fixture.pod["metadata"].as_object_mut().unwrap().extend(metadata.as_object().unwrap().clone());
     fixture.set_cpu("1");
-    fixture.context.node.admission.set_node(fixture.cluster.node.lock().unwrap().clone());
+    fixture.context.node.admission.set_node(fixture.cluster.node.lock().clone());
     fixture
 }
 
@@ -439,7 +439,7 @@ async fn a_pod_that_exceeds_the_free_resources_fails_without_running() {
     );
     fixture.until_told(&format!("OutOfcpu: {why}")).await;
     fixture.delete(0);
-    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().unwrap().len() == 1).await;
+    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
     assert_eq!(fixture.runtime.calls(), Vec::<String>::new());
 }
 
@@ -462,7 +462,7 @@ async fn a_pod_that_waits_for_its_rejection_can_be_deleted() {
     }
     let mut fixture = fixture.start_new();
     fixture.delete(30);
-    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().unwrap().len() == 1).await;
+    fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
 }
 
 #[tokio::test]
@@ -703,7 +703,7 @@ async fn certificate_keys_of_a_deleted_pod_are_dropped() {
     let source = serde_json::from_value(source).unwrap();
     let certificates = &fixture.context.storage.certificates;
     certificates.credential(&fixture.view(), ("v", 0), &source, &fixture.context.node.events).await.unwrap();
-    assert_eq!(fixture.cluster.certificate_requests.lock().unwrap().len(), 2);
+    assert_eq!(fixture.cluster.certificate_requests.lock().len(), 2);
 }
 
 #[tokio::test]
@@ -711,7 +711,7 @@ async fn a_retry_signal_ends_the_backoff_of_failed_steps() {
     let fixture = fixture(json!({}));
     let mut worker = Worker::new(fixture.context.clone(), fixture.inbox.clone(), fixture.view(), Vec::new());
     let now = Timestamp::now();
-    let backoff = Backoff::next(None, crate::pod::backoff::CONTAINER_DELAYS, now, now);
+    let backoff = Backoff::next(None, crate::pod::CONTAINER_DELAYS, now, now);
     worker.holds.insert("web".into(), (backoff, now + SignedDuration::from_mins(5)));
     worker.take_updates();
     assert_eq!(worker.holds.len(), 1);

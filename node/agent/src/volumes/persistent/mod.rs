@@ -17,12 +17,14 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
+use claim::NamedClaim;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeSpec, Volume};
 use naru_model::storage;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -33,7 +35,6 @@ use crate::{
     identity::{Directories, PodIdentity},
     pod::PodView,
 };
-use claim::NamedClaim;
 
 const EXCLUSIVE: &str = "ReadWriteOncePod";
 /// The maximum number of concurrent queries to drivers for the space on a volume.
@@ -269,7 +270,7 @@ impl PersistentVolumes {
     }
 
     fn uses(&self) -> MutexGuard<'_, Uses> {
-        self.uses.lock().expect("no one panics holding it")
+        self.uses.lock()
     }
 }
 

@@ -115,7 +115,7 @@ fn mount_point(dir: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use serde_json::json;
 
@@ -129,12 +129,12 @@ mod tests {
     impl Mounter for FakeMounter {
         async fn mount(&self, kind: &str, source: &str, target: &Path, options: &str) -> Result<(), String> {
             assert!(target.is_dir());
-            self.0.lock().unwrap().push(format!("mount -t {kind} -o {options} {source}"));
+            self.0.lock().push(format!("mount -t {kind} -o {options} {source}"));
             Ok(())
         }
 
         async fn unmount_below(&self, dir: &Path) -> Result<(), String> {
-            self.0.lock().unwrap().push(format!("unmount {}", dir.display()));
+            self.0.lock().push(format!("unmount {}", dir.display()));
             Ok(())
         }
     }
@@ -164,7 +164,7 @@ mod tests {
         let set_up = plugin.set_up(&of, &PodView::packed(pod), directory.path()).await.unwrap();
         assert_eq!(set_up.path, directory.path().join("mount"));
         plugin.tear_down(&of, directory.path()).await.unwrap();
-        let calls = plugin.0.0.lock().unwrap().clone();
+        let calls = plugin.0.0.lock().clone();
         let unmount = format!("unmount {}", directory.path().display());
         assert_eq!(calls, ["mount -t nfs -o nfsvers=4.2,hard,ro nas:/data".to_owned(), unmount]);
     }

@@ -1,6 +1,7 @@
-use std::{fs, future::poll_fn, io, path::Path, pin::pin, sync::Mutex, task::Poll};
+use std::{fs, future::poll_fn, io, path::Path, pin::pin, task::Poll};
 
 use naru_tasks::Supervisor;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{dirs::Quotas, *};
@@ -18,7 +19,7 @@ struct FakeQuotas(Arc<Mutex<Vec<u64>>>);
 impl Quotas for FakeQuotas {
     fn limit(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         assert!(dir.is_dir());
-        self.0.lock().unwrap().push(bytes);
+        self.0.lock().push(bytes);
         Ok(())
     }
 }
@@ -35,7 +36,7 @@ impl Node {
         let class = json!({
             "metadata": { "name": "local" }, "provisioner": "naru.dev/directory", "reclaimPolicy": policy,
         });
-        cluster.storage_classes.lock().unwrap().push(serde_json::from_value(class).unwrap());
+        cluster.storage_classes.lock().push(serde_json::from_value(class).unwrap());
         Self { directory: TempDir::new().unwrap(), cluster: Arc::new(cluster), limits: Arc::default() }
     }
 
@@ -54,11 +55,11 @@ impl Node {
     }
 
     fn volume(&self) -> Option<PersistentVolume> {
-        self.cluster.persistent_volumes.lock().unwrap().first().cloned()
+        self.cluster.persistent_volumes.lock().first().cloned()
     }
 
     fn set_phase(&self, phase: &str) {
-        for volume in self.cluster.persistent_volumes.lock().unwrap().iter_mut() {
+        for volume in self.cluster.persistent_volumes.lock().iter_mut() {
             volume.status.get_or_insert_default().phase = Some(phase.into());
         }
     }
@@ -128,7 +129,7 @@ async fn a_claim_gets_a_directory_and_a_volume_for_this_node() {
     assert_eq!(spec.claim_ref.unwrap().uid.as_deref(), Some("1"));
     assert_eq!(spec.capacity.unwrap()["storage"].0, "1Mi");
     assert_eq!(Path::new(&spec.local.unwrap().path), node.directory.path().join("volumes").join(NAME));
-    assert_eq!((node.files(), node.limits.lock().unwrap().clone()), (vec![NAME.into()], vec![1 << 20]));
+    assert_eq!((node.files(), node.limits.lock().clone()), (vec![NAME.into()], vec![1 << 20]));
 }
 
 #[tokio::test]
@@ -176,7 +177,7 @@ async fn retained_files_stay_even_without_their_volume() {
     node.set_phase("Released");
     node.converge(None).await;
     assert!(node.volume().is_some());
-    node.cluster.persistent_volumes.lock().unwrap().clear();
+    node.cluster.persistent_volumes.lock().clear();
     node.converge(None).await;
     assert_eq!(node.files(), [NAME]);
 }
@@ -212,18 +213,15 @@ async fn a_claim_that_cannot_be_provided_says_why() {
 #[tokio::test]
 async fn a_claim_without_space_here_may_go_to_another_node() {
     let node = Node::new("Delete");
-    node.cluster.storage_classes.lock().unwrap()[0].volume_binding_mode = Some("WaitForFirstConsumer".into());
+    node.cluster.storage_classes.lock()[0].volume_binding_mode = Some("WaitForFirstConsumer".into());
     let huge = claim(json!({
         "metadata": { "annotations": { SELECTED_NODE: "amber" } },
         "spec": { "resources": { "requests": { "storage": "1Ei" } } },
     }));
-    node.cluster.claims.lock().unwrap().push(huge.clone());
+    node.cluster.claims.lock().push(huge.clone());
     let outcome = node.provisioner().step(NAME, Some(&huge), None).await;
     assert!(matches!(outcome, Outcome::Failed));
-    assert_eq!(
-        naru_model::storage::annotation(&node.cluster.claims.lock().unwrap()[0].metadata, SELECTED_NODE),
-        None
-    );
+    assert_eq!(naru_model::storage::annotation(&node.cluster.claims.lock()[0].metadata, SELECTED_NODE), None);
 }
 
 #[tokio::test]
@@ -237,15 +235,15 @@ async fn a_claim_that_requests_more_gets_a_larger_volume_even_if_that_is_killed(
     killed_anywhere(async |polls| {
         let node = Node::new("Delete");
         node.converge(Some(&claim(json!({})))).await;
-        node.cluster.claims.lock().unwrap().push(bound("1Mi"));
+        node.cluster.claims.lock().push(bound("1Mi"));
         let volume = node.volume();
         let is_done =
             cut_off(node.provisioner().step(NAME, Some(&bound("1Mi")), volume.as_ref()), polls).await;
-        let seen = node.cluster.claims.lock().unwrap()[0].clone();
+        let seen = node.cluster.claims.lock()[0].clone();
         node.provisioner().step(NAME, Some(&seen), node.volume().as_ref()).await;
-        assert_eq!(node.limits.lock().unwrap().last(), Some(&(2 << 20)));
+        assert_eq!(node.limits.lock().last(), Some(&(2 << 20)));
         assert_eq!(node.volume().unwrap().spec.unwrap().capacity.unwrap()["storage"].0, "2Mi");
-        assert_eq!(node.cluster.claims.lock().unwrap()[0].status, bound("2Mi").status, "{polls}");
+        assert_eq!(node.cluster.claims.lock()[0].status, bound("2Mi").status, "{polls}");
         is_done
     })
     .await;

@@ -6,11 +6,12 @@ mod driver_volume; // A volume's description for its driver.
 use std::{
     collections::{BTreeMap, HashMap},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use async_trait::async_trait;
+use driver_volume::DriverVolume;
 use k8s_openapi::api::{
     core::v1::SecretReference,
     storage::v1::{CSIDriverSpec, VolumeAttachment},
@@ -23,6 +24,7 @@ use naru_csi::{
     },
 };
 use naru_model::quantity::Quantity;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::plugin::{Amounts, SetUp, Source, Space, VolumePlugin, VolumeUse};
@@ -32,7 +34,6 @@ use crate::{
     pod::PodView,
     volumes::tokens,
 };
-use driver_volume::DriverVolume;
 
 /// The time limit for a call if the driver's own is not known.
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -74,13 +75,13 @@ impl CsiVolumes {
         Self { cluster, drivers, published: Mutex::default(), locks: Mutex::default() }
     }
 
-    fn published(&self) -> std::sync::MutexGuard<'_, HashMap<(String, String), Duration>> {
-        self.published.lock().expect("no one panics holding it")
+    fn published(&self) -> parking_lot::MutexGuard<'_, HashMap<(String, String), Duration>> {
+        self.published.lock()
     }
 
     /// The volume's lock. With it, no volume is unstaged that another pod is about to use.
     fn lock(&self, wanted: &DriverVolume) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.locks.lock().expect("no one panics holding it");
+        let mut locks = self.locks.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(format!("{}^{}", wanted.driver, wanted.handle)).or_default().clone()
     }

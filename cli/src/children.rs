@@ -12,7 +12,7 @@ use ipnet::Ipv4Net;
 use naru_cni::Plugins;
 use naru_model::DiskThreshold;
 use naru_runtime::until_exit;
-use naru_tasks::Supervisor;
+use naru_tasks::{BackoffSchedule, Supervisor};
 use tokio::{
     net::UnixStream,
     process::{Child, Command},
@@ -23,8 +23,7 @@ const TASK: &str = "runtime";
 /// Timeout for a runtime to open its socket.
 const START_DEADLINE: Duration = Duration::from_secs(20);
 /// The delay before a runtime that exited is restarted. It doubles each time the runtime exits soon after starting.
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-const LONGEST_DELAY: Duration = Duration::from_secs(10);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A runtime that ran longer than this is restarted with the shortest delay.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -49,13 +48,13 @@ impl Runtime {
     /// Restarts the runtime whenever it exits, until this future is dropped. Its WebAssembly containers are lost, and
     /// the agent starts them again. Linux containers keep running.
     pub async fn keep_running(&mut self, node: &str, supervisor: &Supervisor) {
-        let mut delay = FIRST_DELAY;
+        let mut delay = BACKOFF.initial;
         let mut started = Instant::now();
         loop {
             let status =
                 self.child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
             if started.elapsed() > STABLE_AFTER {
-                delay = FIRST_DELAY;
+                delay = BACKOFF.initial;
             }
             supervisor.count(TASK);
             let log = self.spec.log().display().to_string();
@@ -69,7 +68,7 @@ impl Runtime {
             // Back off, so that a runtime that exits at once does not use up the CPU. Dropping this future cancels the
             // wait.
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(LONGEST_DELAY);
+            delay = BACKOFF.next(delay);
             started = Instant::now();
             match spawn_runtime(&self.spec) {
                 Ok(child) => self.child = child,

@@ -9,6 +9,10 @@
 
 mod test_panics; // Panics on request, for tests.
 
+mod backoff;
+
+pub use backoff::BackoffSchedule;
+
 use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
@@ -18,8 +22,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The back-off before a failed task is restarted. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A task that ran this long is healthy again, and its back-off is reset.
 const WELL_AFTER: Duration = Duration::from_mins(1);
 
@@ -149,7 +152,7 @@ impl Supervisor {
         mut start: impl FnMut() -> P,
         is_over: impl Fn() -> bool,
     ) {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF.initial;
         loop {
             let started = Instant::now();
             // Boxed, because its wrappers reserve space for the future several times, and some tasks exist ten thousand
@@ -162,13 +165,13 @@ impl Supervisor {
             };
             self.count(task);
             if started.elapsed() > WELL_AFTER {
-                backoff = INITIAL_BACKOFF;
+                backoff = BACKOFF.initial;
             }
             tracing::error!(task, reason, ?backoff, "a task failed and is started again");
             if self.0.shutdown.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
                 return;
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            backoff = BACKOFF.next(backoff);
         }
     }
 }

@@ -12,6 +12,7 @@ use naru_model::{
     storage::{SELECTED_NODE, annotation, is_bound, is_reachable, volume_name},
 };
 use naru_store::Snapshot;
+use naru_tasks::BackoffSchedule;
 
 use super::{
     NodeInfo, PodInfo, PodKey,
@@ -23,8 +24,7 @@ use super::{
 const LONGEST_WAIT: Duration = Duration::from_mins(10);
 /// The initial back-off before a node is tried again for a volume that it could not provide. It doubles with each
 /// failure.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
-const MAX_BACKOFF: Duration = Duration::from_mins(10);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(30), Duration::from_mins(10));
 
 /// All pods that wait for their volumes.
 #[derive(Default)]
@@ -129,7 +129,7 @@ impl Preparations {
         let rejections = self.rejections.entry(claim).or_default();
         let before = rejections.iter().position(|rejection| rejection.node == node);
         let before = before.map(|index| rejections.swap_remove(index));
-        let backoff = before.map_or(INITIAL_BACKOFF, |before| (before.backoff * 2).min(MAX_BACKOFF));
+        let backoff = before.map_or(BACKOFF.initial, |before| BACKOFF.next(before.backoff));
         rejections.push(NodeRejection { node, backoff, until: now + backoff, is_over: false });
     }
 
@@ -143,7 +143,7 @@ impl Preparations {
                 rejection.is_over = true;
                 has_ended = true;
             }
-            rejections.retain(|rejection| now < rejection.until + MAX_BACKOFF);
+            rejections.retain(|rejection| now < rejection.until + BACKOFF.max);
             !rejections.is_empty()
         });
         has_ended

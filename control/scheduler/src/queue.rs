@@ -18,14 +18,14 @@ use std::{
 };
 
 use ahash::{AHashMap, AHashSet};
+use naru_tasks::BackoffSchedule;
 
 use super::{PodInfo, PodKey, framework::QueueSort, is_gated};
 
 /// The time since the scheduler's start.
 pub type Moment = Duration;
 
-const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(10));
 /// The time after which unschedulable pods are tried again, even without a known change.
 const RETRY_UNSCHEDULABLE: Duration = Duration::from_mins(5);
 
@@ -171,7 +171,7 @@ impl Queue {
         if let Some(waiting) = self.pods.get_mut(key).filter(|waiting| waiting.state == QueueState::InFlight)
         {
             waiting.tried = now;
-            let until = now + backoff(waiting.attempts);
+            let until = now + BACKOFF.after_failures(waiting.attempts);
             self.wait_until(key, until);
         }
     }
@@ -182,7 +182,7 @@ impl Queue {
         else {
             return;
         };
-        let until = waiting.tried + backoff(waiting.attempts);
+        let until = waiting.tried + BACKOFF.after_failures(waiting.attempts);
         self.unschedulable.remove(key);
         if until > now { self.wait_until(key, until) } else { self.activate(key, sort) }
     }
@@ -235,10 +235,6 @@ impl Queue {
         waiting.state = QueueState::BackingOff(self.number);
         self.backoff.push(Reverse((until, self.number, waiting.pod.key.clone())));
     }
-}
-
-fn backoff(attempts: u32) -> Duration {
-    FIRST_BACKOFF.saturating_mul(1 << attempts.saturating_sub(1).min(4)).min(LONGEST_BACKOFF)
 }
 
 #[cfg(test)]

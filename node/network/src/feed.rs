@@ -4,6 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use futures::{FutureExt as _, Stream, StreamExt};
 use naru_protocol::dataplane::{UpdateRequest, UpdateResponse, update_request::Update};
+use naru_tasks::BackoffSchedule;
 use tokio::{sync::mpsc, time::Instant};
 use tonic::{Code, Status};
 
@@ -19,8 +20,7 @@ const QUIET: Duration = Duration::from_millis(20);
 const MAX_DELAY: Duration = Duration::from_millis(50);
 /// The first delay before taken ports are tried again. It is short, because a socket may just be closing, and
 /// grows with each attempt.
-const FIRST_RETRY: Duration = Duration::from_millis(50);
-const LAST_RETRY: Duration = Duration::from_secs(5);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(5));
 
 type ResponseSender = mpsc::Sender<Result<UpdateResponse, Status>>;
 
@@ -93,7 +93,7 @@ impl Feed<'_> {
                     continue; // Thousands of ports take several commits. Other services may interleave.
                 }
                 synced = None;
-                retry = (!errors.is_empty()).then_some(FIRST_RETRY);
+                retry = (!errors.is_empty()).then_some(BACKOFF.initial);
                 let response = UpdateResponse { synced: id, errors, follows_policies: true };
                 if responses.send(Ok(response)).await.is_err() {
                     return Ok(());
@@ -112,7 +112,7 @@ impl Feed<'_> {
             };
             let Some(next) = next else {
                 let is_failing = !self.commit().await?.is_empty();
-                retry = is_failing.then(|| retry.map_or(FIRST_RETRY, |last| (last * 2).min(LAST_RETRY)));
+                retry = is_failing.then(|| retry.map_or(BACKOFF.initial, |last| BACKOFF.next(last)));
                 continue;
             };
             let Some(request) = next else { return Ok(()) };

@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use naru_tasks::BackoffSchedule;
 use rustix::{
     fs::{FlockOperation, Mode, OFlags, flock},
     io::Errno,
@@ -99,7 +100,8 @@ pub(crate) fn is_owned(dir: &Path) -> bool {
 /// Waits until no process holds the directory's lock, or until `is_enough`.
 pub(crate) fn is_released_within(dir: &Path, timeout: Duration, is_enough: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
-    let mut backoff = Duration::from_millis(1);
+    let schedule = BackoffSchedule::new(Duration::from_millis(1), Duration::from_millis(20));
+    let mut backoff = schedule.initial;
     while is_owned(dir) {
         if is_enough() {
             break;
@@ -108,7 +110,7 @@ pub(crate) fn is_released_within(dir: &Path, timeout: Duration, is_enough: impl 
             return false;
         }
         std::thread::sleep(backoff);
-        backoff = (backoff * 2).min(Duration::from_millis(20));
+        backoff = schedule.next(backoff);
     }
     true
 }

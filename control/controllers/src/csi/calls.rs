@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use naru_apimachinery::other_servers::{DriverCall, StorageDrivers};
 use naru_csi::{Call, CallError, Code, v1::GetCapacityRequest};
+use naru_tasks::BackoffSchedule;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
@@ -16,8 +17,7 @@ use crate::{
     framework::{Effect, Plan, Write},
 };
 
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_mins(5);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_mins(5));
 /// The maximum number of concurrent calls per method and driver, so that a driver that hangs cannot occupy all workers
 /// of a controller.
 const CALLS_PER_DRIVER: usize = 16;
@@ -56,8 +56,7 @@ struct LastResponse {
 
 impl LastResponse {
     fn retry_at(&self) -> Timestamp {
-        let backoff = INITIAL_BACKOFF * 2_u32.saturating_pow(self.failures.saturating_sub(1).min(16));
-        self.at + backoff.min(MAX_BACKOFF)
+        self.at + BACKOFF.after_failures(self.failures)
     }
 }
 

@@ -5,12 +5,12 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use k8s_openapi::{api::apps::v1::DaemonSet, jiff::Timestamp};
 use naru_model::Object;
+use naru_tasks::BackoffSchedule;
 use parking_lot::Mutex;
 
 use crate::framework::{Effect, Write};
 
-const FIRST_DELAY: Duration = Duration::from_secs(1);
-const LONGEST_DELAY: Duration = Duration::from_mins(15);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_mins(15));
 /// The time after which the failures on a node are forgotten.
 const REMEMBERED: Duration = Duration::from_mins(30);
 
@@ -75,8 +75,9 @@ impl Effect for RecordFailure {
     fn run(&self) -> BoxFuture<'_, ()> {
         self.failures.with(|known| {
             known.retain(|_, failure| failure.age(self.now) < REMEMBERED);
-            let delay = known.get(&self.failure_key).map_or(FIRST_DELAY, |failure| failure.delay * 2);
-            let failure = FailureRecord { at: self.now, delay: delay.min(LONGEST_DELAY) };
+            let delay =
+                known.get(&self.failure_key).map_or(BACKOFF.initial, |failure| BACKOFF.next(failure.delay));
+            let failure = FailureRecord { at: self.now, delay };
             known.insert(self.failure_key.clone(), failure);
         });
         Box::pin(std::future::ready(()))

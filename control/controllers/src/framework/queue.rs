@@ -9,12 +9,12 @@ use std::{
 };
 
 use naru_store::Key;
+use naru_tasks::BackoffSchedule;
 use tokio::time::Instant;
 
-const FIRST_DELAY: Duration = Duration::from_millis(5);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(5), Duration::from_secs(1000));
 /// The maximum delay of a key that changed while a worker failed to process it.
 const DIRTY_DELAY: Duration = Duration::from_secs(1);
-const LONGEST_DELAY: Duration = Duration::from_secs(1000);
 /// In a rate-limited queue, the delay after a reconcile is at least this many times its duration.
 const DELAY_PER_RECONCILE: u32 = 8;
 const MAX_DELAY: Duration = Duration::from_millis(500);
@@ -88,8 +88,8 @@ impl Queue {
     /// are met. An `again` of zero does not skip the back-off.
     pub fn failed(&mut self, key: &Key, again: Option<Duration>, now: Instant) {
         let Some(state) = self.states.get_mut(key) else { return };
-        let delay = FIRST_DELAY.saturating_mul(2_u32.saturating_pow(state.failures)).min(LONGEST_DELAY);
         state.failures += 1;
+        let delay = BACKOFF.after_failures(state.failures);
         let again = again.filter(|again| !again.is_zero()).map(|again| again.max(DIRTY_DELAY));
         self.release(key, Some(now + again.map_or(delay, |again| again.min(delay))), now);
     }
@@ -231,14 +231,14 @@ mod tests {
         let (mut queue, mut now) = often_failed();
         queue.take(now);
         queue.failed(&key("a"), None, now);
-        assert_eq!(queue.next_due(), Some(now + LONGEST_DELAY));
-        now += LONGEST_DELAY;
+        assert_eq!(queue.next_due(), Some(now + BACKOFF.max));
+        now += BACKOFF.max;
         queue.take(now);
         queue.done(&key("a"), None, now);
         queue.add(key("a"), now);
         queue.take(now);
         queue.failed(&key("a"), None, now);
-        assert_eq!(queue.next_due(), Some(now + FIRST_DELAY));
+        assert_eq!(queue.next_due(), Some(now + BACKOFF.initial));
     }
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
         queue.take_back(now);
         assert_eq!(queue.take(now), Some(key("b")));
         assert_eq!(queue.take(now), None);
-        assert_eq!(queue.take(now + FIRST_DELAY), Some(key("a")));
+        assert_eq!(queue.take(now + BACKOFF.initial), Some(key("a")));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use k8s_openapi::jiff::Timestamp;
+use naru_tasks::BackoffSchedule;
 use parking_lot::Mutex;
 
 use super::pods::JobPod;
@@ -15,8 +16,7 @@ use crate::{
     framework::{Effect, Write},
 };
 
-const FIRST: Duration = Duration::from_secs(10);
-const LONGEST: Duration = Duration::from_mins(10);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(10), Duration::from_mins(10));
 /// The number of failures after which the delay no longer grows.
 const ENOUGH: usize = 7;
 
@@ -47,9 +47,7 @@ impl Past {
 /// The remaining delay after this number of failures, the last of them at `last`.
 pub fn after(failures: i32, last: Option<Timestamp>, now: Timestamp) -> Duration {
     let Some(last) = last.filter(|_| failures > 0) else { return Duration::ZERO };
-    let doublings = u32::try_from(failures - 1).unwrap_or(0).min(10);
-    let wait = (FIRST * 2_u32.pow(doublings)).min(LONGEST);
-    until(last + wait, now)
+    until(last + BACKOFF.after_failures(failures.unsigned_abs()), now)
 }
 
 /// The failures of each job, by its uid. They change only when plans are carried out.

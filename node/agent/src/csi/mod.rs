@@ -24,12 +24,13 @@ use naru_csi::{
     CallError, Driver,
     registration::{self, SocketId},
 };
+use naru_tasks::BackoffSchedule;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_mins(2);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(POLL_INTERVAL, Duration::from_mins(2));
 
 /// The drivers that are registered on this node.
 pub struct Drivers {
@@ -160,9 +161,9 @@ impl Registrar {
             Ok(state) => (socket.state, socket.failures) = (state.clone(), 0),
             Err(reason) => {
                 tracing::warn!(socket = %path.display(), reason, "a storage driver cannot be registered yet");
-                let backoff = POLL_INTERVAL * 2_u32.pow(socket.failures.min(7));
-                socket.state = RegistrationState::Failed(Instant::now() + backoff.min(MAX_BACKOFF));
                 socket.failures += 1;
+                socket.state =
+                    RegistrationState::Failed(Instant::now() + BACKOFF.after_failures(socket.failures));
             }
         }
         if outcome != Ok(RegistrationState::Ignored) {

@@ -1,20 +1,16 @@
 //! Exponential back-off as plain values: each failure doubles the delay, up to a limit.
 
-use jiff::{SignedDuration, Timestamp};
+use std::time::Duration;
 
-/// The delay after the first failure, and the longest delay.
-#[derive(Debug, Clone, Copy)]
-pub struct Schedule {
-    pub initial: SignedDuration,
-    pub max: SignedDuration,
-}
+use jiff::{SignedDuration, Timestamp};
+use naru_tasks::BackoffSchedule;
 
 /// Containers and image pulls: 10 s doubling to 5 min.
-pub const CONTAINER_DELAYS: Schedule =
-    Schedule { initial: SignedDuration::from_secs(10), max: SignedDuration::from_secs(300) };
+pub const CONTAINER_DELAYS: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_secs(10), Duration::from_mins(5));
 /// Volumes, sandboxes and everything else that failed: 0.5 s doubling to about 2 min.
-pub const RETRY_DELAYS: Schedule =
-    Schedule { initial: SignedDuration::from_millis(500), max: SignedDuration::from_secs(122) };
+pub const RETRY_DELAYS: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(500), Duration::from_secs(122));
 
 /// The current delay after one or more failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +21,12 @@ pub struct Backoff {
 
 impl Backoff {
     /// The rest of the delay after a failure at `since`. `None` when it is over.
-    pub fn remaining(&self, schedule: Schedule, since: Timestamp, now: Timestamp) -> Option<SignedDuration> {
+    pub fn remaining(
+        &self,
+        schedule: BackoffSchedule,
+        since: Timestamp,
+        now: Timestamp,
+    ) -> Option<SignedDuration> {
         if self.is_expired(schedule, since) {
             return None;
         }
@@ -34,17 +35,19 @@ impl Backoff {
     }
 
     /// The next, longer delay. A failure that comes twice the cap after the last one starts afresh.
-    pub fn next(previous: Option<Self>, schedule: Schedule, since: Timestamp, now: Timestamp) -> Self {
+    pub fn next(previous: Option<Self>, schedule: BackoffSchedule, since: Timestamp, now: Timestamp) -> Self {
         let delay = match previous {
-            Some(previous) if !previous.is_expired(schedule, since) => (previous.delay * 2).min(schedule.max),
+            Some(previous) if !previous.is_expired(schedule, since) => {
+                schedule.next(previous.delay.unsigned_abs())
+            }
             _ => schedule.initial,
         };
-        Self { delay, last_update: now }
+        Self { delay: delay.try_into().unwrap_or(SignedDuration::MAX), last_update: now }
     }
 
     /// Whether a failure at `since` would start afresh.
-    pub fn is_expired(&self, schedule: Schedule, since: Timestamp) -> bool {
-        since.duration_since(self.last_update) > schedule.max * 2
+    pub fn is_expired(&self, schedule: BackoffSchedule, since: Timestamp) -> bool {
+        since > self.last_update + schedule.max * 2
     }
 }
 

@@ -24,6 +24,7 @@ use naru_csi::{
     },
 };
 use naru_model::quantity::Quantity;
+use naru_tasks::BackoffSchedule;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -40,8 +41,8 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 /// A shorter timeout, because `/metrics` and `/stats/summary` wait for the responses of all drivers.
 const SPACE_DEADLINE: Duration = Duration::from_secs(3);
 const ATTACHED_WITHIN: Duration = Duration::from_secs(20);
-const FIRST_POLL_DELAY: Duration = Duration::from_millis(100);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_BACKOFF: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(2));
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 
 pub struct CsiVolumes {
@@ -129,7 +130,7 @@ impl CsiVolumes {
     async fn attached(&self, wanted: &DriverVolume) -> Result<BTreeMap<String, String>, String> {
         let name = wanted.attachment(&self.drivers.node);
         let started = tokio::time::Instant::now();
-        let mut backoff = FIRST_POLL_DELAY;
+        let mut backoff = POLL_BACKOFF.initial;
         loop {
             let last = match self.cluster.volume_attachment(&name).await {
                 Ok(attachment) => match progress(attachment) {
@@ -145,7 +146,7 @@ impl CsiVolumes {
                 ));
             }
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(POLL_INTERVAL);
+            backoff = POLL_BACKOFF.next(backoff);
         }
     }
 

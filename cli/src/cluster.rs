@@ -10,7 +10,6 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
-use hyper_util::{client::legacy::Client as HttpClient, rt::TokioExecutor};
 use kube::{
     client::ConfigExt as _,
     config::{KubeConfigOptions, Kubeconfig},
@@ -70,7 +69,7 @@ impl Cluster {
         &self,
         request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
     ) -> anyhow::Result<T> {
-        let http = HttpClient::builder(TokioExecutor::new()).build(self.config.rustls_https_connector()?);
+        let http = naru_http_client::builder().build(self.config.rustls_https_connector()?);
         let service = tower::ServiceBuilder::new()
             .layer(self.config.base_uri_layer())
             .option_layer(self.config.auth_layer()?)

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -35,10 +35,8 @@ pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<Certificat
     let connected = TcpStream::connect((host, port)).await;
     let stream = connected.map_err(|error| dialing::tcp_error(&format!("{host}:{port}"), &error))?;
     let provider = Arc::new(ring::default_provider());
-    let verifier = Verifier { token: token.clone(), server, provider: provider.clone() };
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+    let verifier = Verifier { token: token.clone(), server, provider };
+    let config = naru_trust::tls_builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();

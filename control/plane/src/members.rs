@@ -55,12 +55,9 @@ impl MemberTransport {
                 let certificate = certificate.map_err(|error| error.to_string())?;
                 roots.add(certificate).map_err(|error| error.to_string())?;
             }
-            let mut config =
-                ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                    .with_safe_default_protocol_versions()
-                    .map_err(|error| error.to_string())?
-                    .with_root_certificates(roots)
-                    .with_client_cert_resolver(certificate.clone());
+            let mut config = naru_trust::tls_builder()
+                .with_root_certificates(roots)
+                .with_client_cert_resolver(certificate.clone());
             config.alpn_protocols = vec![protocol.to_vec()];
             let _ = place.set(Arc::new(config));
         }

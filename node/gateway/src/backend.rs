@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::TokioIo,
 };
 use naru_connections::BodyWith;
 use naru_network::{ActiveRequest, Network, Traffic};
@@ -72,7 +72,7 @@ struct Kind {
 
 impl Backends {
     pub fn new(network: Network, local: Arc<dyn LocalServices>) -> Self {
-        let plain = client_builder().build(connector());
+        let plain = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE).build(connector());
         Self { network, local, pool: Arc::default(), plain, clients: Mutex::default() }
     }
 
@@ -217,7 +217,9 @@ impl Backends {
         } else {
             builder.enable_http1().wrap_connector(to)
         };
-        let client: Client<_, Body> = client_builder().http2_only(kind.is_http2).build(connector);
+        let client: Client<_, Body> = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE)
+            .http2_only(kind.is_http2)
+            .build(connector);
         clients.insert(kind, (client.clone(), now));
         Ok(client)
     }
@@ -282,22 +284,10 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-fn client_builder() -> hyper_util::client::legacy::Builder {
-    let mut builder = Client::builder(TokioExecutor::new());
-    builder
-        .pool_idle_timeout(IDLE_TIMEOUT)
-        .pool_timer(TokioTimer::new())
-        .pool_max_idle_per_host(MAX_IDLE)
-        .set_host(false);
-    builder
-}
-
 fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    let mut connector = naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT));
     // The kernel closes the connection if the endpoint reads nothing for this long.
     connector.set_tcp_user_timeout(Some(BODY_TIMEOUT));
-    connector.enforce_http(false);
+
     connector
 }

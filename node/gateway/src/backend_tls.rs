@@ -12,7 +12,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring},
+    crypto::WebPkiSupportedAlgorithms,
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -42,11 +42,8 @@ impl Hash for GatewayCertificate {
 
 /// The settings for connections to a backend. Without `tls`, they trust nobody.
 pub fn config(tls: Option<&BackendTls>, own: Option<&GatewayCertificate>) -> Result<ClientConfig, String> {
-    let provider = ring::default_provider();
-    let algorithms = provider.signature_verification_algorithms;
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?;
+    let builder = naru_trust::tls_builder();
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let Some(tls) = tls else {
         return Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
     };

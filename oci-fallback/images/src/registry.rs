@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures::{StreamExt, TryStreamExt as _, stream::BoxStream};
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::{
@@ -117,10 +117,9 @@ impl Registry {
             base.query_pairs_mut().append_pair("ns", reference.registry());
         }
         let builder = || {
-            Client::builder()
+            naru_http_client::reqwest_builder(host.tls.clone())
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
-                .tls_backend_preconfigured(host.tls.clone())
         };
         let oauth = || builder().redirect(Policy::none()).read_timeout(READ_TIMEOUT).build();
         let oauth = matches!(auth, PullAuth::Identity { .. }).then(oauth).transpose()?;
@@ -406,7 +405,7 @@ async fn document(response: Response) -> Result<Vec<u8>, RegistryError> {
 }
 
 /// Turns an error response into a failure with the registry's own message.
-async fn succeeded(response: Response) -> Result<Response, RegistryError> {
+pub(crate) async fn succeeded(response: Response) -> Result<Response, RegistryError> {
     #[derive(Deserialize)]
     struct Errors {
         errors: Vec<Error>,

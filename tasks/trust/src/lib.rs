@@ -42,10 +42,11 @@ pub fn client_tls_with_native(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, 
 /// A TLS client configuration that accepts every certificate.
 pub fn unverified_tls() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let verifier = Unverified(Arc::new(ring::default_provider()));
-    builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+    tls_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
 }
 
-fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+/// The start of every TLS client configuration: ring, with TLS 1.2 and 1.3.
+pub fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     builder.with_safe_default_protocol_versions().expect("ring has the usual versions")
 }
@@ -54,7 +55,7 @@ fn trusting(
     roots: RootCertStore,
     pem: &[u8],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
-    let builder = builder();
+    let builder = tls_builder();
     if pem.is_empty() {
         return Ok(builder.with_root_certificates(roots));
     }

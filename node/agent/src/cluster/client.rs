@@ -7,17 +7,13 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use hyper_rustls::FixedServerNameResolver;
-use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioTimer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{
     Api, Client, Resource,
     api::{GetParams, ListParams, Patch, PatchParams, PostParams},
-    client::{Body, ClientBuilder, ConfigExt},
+    client::{Body, ClientBuilder},
     core::{ApiResource, Request, request},
-    runtime::{
-        WatchStreamExt,
-        watcher::{self, watcher},
-    },
+    runtime::watcher::{self, watcher},
 };
 use naru_model::{json, selector::FieldSelector};
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -179,10 +175,7 @@ fn connect(
         // A resumed TLS session would keep using the certificate of the first session.
         tls.resumption = Resumption::disabled();
     }
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    // Otherwise the kernel holds back the second half of a request for up to 40 ms.
-    tcp.set_nodelay(true);
+    let tcp = naru_http_client::tcp_connector(None);
     let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
     let connector = match servers {
         // The URL names only one of the API servers.
@@ -191,13 +184,12 @@ fn connect(
         )),
         None => connector,
     };
-    let mut http = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
+    let mut http = naru_http_client::builder();
     http.http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW);
     if servers.is_some() {
         // A host that loses power does not close its connections.
-        http.timer(TokioTimer::new())
-            .http2_keep_alive_interval(PING_EVERY)
+        http.http2_keep_alive_interval(PING_EVERY)
             .http2_keep_alive_timeout(PING_DEADLINE)
             .http2_keep_alive_while_idle(true);
     }

@@ -16,17 +16,17 @@ use http::{
     uri::{Authority, Scheme},
 };
 use http_body::Body as _;
-use http_body_util::BodyExt;
+use http_body_util::BodyExt as _;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::TokioIo,
 };
 use naru_connections::BodyWith;
 use naru_host_network::Namespace;
 use naru_model::loopback;
 use naru_network::{ActiveRequest, Traffic};
-use naru_wasi_shim::{HttpBody, NetworkError, PodNetwork};
+use naru_wasi_shim::{HttpBody, NetworkError, PodNetwork as _};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpSocket, TcpStream};
@@ -86,7 +86,8 @@ impl Outgoing {
     pub fn new(local_containers: Arc<LocalContainers>) -> Self {
         Self {
             local_containers,
-            plain: pool().build(connector()),
+            plain: naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE)
+                .build(naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT))),
             clients: Mutex::default(),
             public_tls: OnceLock::new(),
             api_tls: Mutex::default(),
@@ -171,7 +172,7 @@ impl Outgoing {
             Source::Node => self.client(Kind { endpoint, source: None, is_http2 })?,
             Source::Pod(address) => self.client(Kind { endpoint, source: Some(address), is_http2 })?,
             Source::Namespace(..) => {
-                let mut client = pool();
+                let mut client = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE);
                 client.pool_max_idle_per_host(0).http2_only(is_http2);
                 client.build(To::new(endpoint, source)?)
             }
@@ -197,7 +198,9 @@ impl Outgoing {
             clients.remove(&oldest);
         }
         let source = kind.source.map_or(Source::Node, Source::Pod);
-        let client = pool().http2_only(kind.is_http2).build(To::new(kind.endpoint, source)?);
+        let client = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE)
+            .http2_only(kind.is_http2)
+            .build(To::new(kind.endpoint, source)?);
         clients.insert(kind, UsedClient { client: client.clone(), created: now, last_used: now });
         Ok(client)
     }
@@ -246,7 +249,7 @@ impl Outgoing {
         }
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(ca_certs.iter().map(|der| der.as_slice().into()));
-        let settings = tls()?.with_root_certificates(roots).with_no_client_auth();
+        let settings = naru_trust::tls_builder().with_root_certificates(roots).with_no_client_auth();
         *known = Some((ca_certs, settings.clone()));
         Ok(settings)
     }
@@ -302,7 +305,7 @@ struct To {
 impl To {
     fn new(endpoint: SocketAddr, source: Source) -> Result<Self, NetworkError> {
         let endpoint = rebase(&Uri::default(), Scheme::HTTP, &endpoint.to_string())?;
-        let (mut connector, mut inside) = (connector(), None);
+        let (mut connector, mut inside) = (naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT)), None);
         match source {
             Source::Node => {}
             Source::Pod(address) => connector.set_local_address(Some(address)),
@@ -359,7 +362,7 @@ async fn send_tls(
         .enable_all_versions()
         .wrap_connector(To::new(endpoint, source)?);
     *request.uri_mut() = rebase(request.uri(), Scheme::HTTPS, authority.as_str())?;
-    let client: Client<_, HttpBody> = pool().pool_max_idle_per_host(0).build(connector);
+    let client: Client<_, HttpBody> = naru_http_client::proxy_builder(IDLE_TIMEOUT, 0).build(connector);
     finish(endpoint, client.request(request).await)
 }
 
@@ -456,34 +459,11 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     causes(error).last().map(ToString::to_string).unwrap_or_default()
 }
 
-fn pool() -> hyper_util::client::legacy::Builder {
-    let mut builder = Client::builder(TokioExecutor::new());
-    builder
-        .pool_idle_timeout(IDLE_TIMEOUT)
-        .pool_timer(TokioTimer::new())
-        .pool_max_idle_per_host(MAX_IDLE)
-        .set_host(false);
-    builder
-}
-
-fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector.enforce_http(false);
-    connector
-}
-
-fn tls() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    builder.map_err(|error| error.to_string())
-}
-
 /// TLS settings with the host's trusted CAs, which are read once.
 fn public_tls() -> Result<ClientConfig, String> {
     use hyper_rustls::ConfigBuilderExt;
-    let builder = tls()?.with_native_roots().map_err(|error| format!("no trusted CAs: {error}"))?;
+    let builder =
+        naru_trust::tls_builder().with_native_roots().map_err(|error| format!("no trusted CAs: {error}"))?;
     Ok(builder.with_no_client_auth())
 }
 

@@ -9,10 +9,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_rustls::HttpsConnector;
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
@@ -135,7 +132,7 @@ impl Oidc {
             .with_tls_config(tls.with_no_client_auth())
             .https_only()
             .enable_http1()
-            .build();
+            .wrap_connector(naru_http_client::tcp_connector(None));
         let discovery_url = match issuer.discovery_url.as_str() {
             "" => format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/')),
             url => url.to_owned(),
@@ -146,7 +143,7 @@ impl Oidc {
             audiences: issuer.audiences.clone(),
             algorithms,
             mapping,
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client: naru_http_client::builder().build(connector),
             keys: ArcSwap::default(),
             fetched: Mutex::default(),
         })

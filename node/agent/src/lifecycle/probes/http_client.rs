@@ -1,6 +1,6 @@
 //! Sends HTTP requests for probes and hooks, each on a new connection and with a deadline. Errors read like Go's.
 
-use std::{error::Error, io, sync::LazyLock, time::Duration};
+use std::{error::Error as _, io, sync::LazyLock, time::Duration};
 
 use reqwest::{
     Client,
@@ -20,10 +20,13 @@ const TOO_MANY: &str = "stopped after 10 redirects";
 
 /// Probes don't verify certificates: they check that the container serves, not its identity.
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    let _ = rustls::crypto::ring::default_provider().install_default(); // A provider may already be installed.
-    let builder =
-        Client::builder().no_proxy().redirect(Policy::custom(follow)).http1_only().pool_max_idle_per_host(0);
-    builder.tls_danger_accept_invalid_certs(true).build().expect("the settings are constants that fit")
+    let tls = naru_trust::unverified_tls().with_no_client_auth();
+    let builder = naru_http_client::reqwest_builder(tls)
+        .no_proxy()
+        .redirect(Policy::custom(follow))
+        .http1_only()
+        .pool_max_idle_per_host(0);
+    builder.build().expect("the settings are constants that fit")
 });
 
 /// Follows redirects on the same host, whatever the port. A redirect to another host is returned as the response.

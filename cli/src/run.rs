@@ -24,6 +24,7 @@ use kube::{
     api::{DeleteParams, ListParams, LogParams, PostParams},
     runtime::wait::await_condition,
 };
+use naru_model::image_name::ImageName;
 use serde_json::json;
 use tokio::{net::TcpStream, sync::oneshot};
 use tokio_util::sync::CancellationToken;
@@ -158,10 +159,7 @@ impl Source {
     fn label(&self) -> String {
         let name = match self {
             Self::File { path, .. } => path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
-            Self::Image(image) => {
-                let last = image.rsplit('/').next().unwrap_or_default();
-                last.split([':', '@']).next().unwrap_or_default().to_owned()
-            }
+            Self::Image(image) => ImageName::split(image).base_name().to_owned(),
         };
         let is_allowed = |character: char| character.is_ascii_alphanumeric();
         let name: String =

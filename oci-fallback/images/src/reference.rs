@@ -3,21 +3,18 @@
 //! Imported Wasm files have plain names (`hello`, `hello:v1`), images from registries have normalized names
 //! (`docker.io/library/x:latest`). Both are found with or without `:latest`.
 
-use oci_spec::distribution::{ParseError, Reference};
+use naru_image_name::ImageName;
+use oci_spec::distribution::Reference;
 
 use crate::{PullError, record::is_digest};
-
-/// The registry of names that have none.
-const DEFAULT_REGISTRY: &str = "docker.io";
-const MAX_REPOSITORY_LENGTH: usize = 255;
-const MAX_TAG_LENGTH: usize = 128;
 
 /// The names under which the image may be stored, in the order to try them.
 pub(crate) fn candidates(name: &str) -> Vec<String> {
     let mut candidates = vec![name.to_owned()];
+    let ImageName { tag, digest, .. } = ImageName::split(name);
     match name.strip_suffix(":latest") {
         Some(bare) => candidates.push(bare.to_owned()),
-        None if !has_tag(name) && !name.contains('@') => candidates.push(format!("{name}:latest")),
+        None if tag.is_none() && digest.is_none() => candidates.push(format!("{name}:latest")),
         None => {}
     }
     if let Ok(reference) = normalize(name) {
@@ -45,7 +42,7 @@ pub(crate) fn is_same_repository(one: &str, other: &str) -> bool {
 /// Refuses a name that pins another image than the one with `digest`. The API checks this too, but reads no archives, and so has to
 /// believe its client about their digests.
 pub(crate) fn check_pin(name: &str, digest: &str) -> Result<(), PullError> {
-    if name.split_once('@').is_none_or(|(_, pinned)| pinned == digest) {
+    if naru_image_name::fits_digest(name, digest) {
         return Ok(());
     }
     let reason = format!("its digest is {digest}, not the one in this name: use that digest, or a tag");
@@ -56,36 +53,12 @@ pub(crate) fn parse(name: &str) -> Result<Reference, PullError> {
     normalize(name).map_err(|error| PullError::InvalidName(name.to_owned(), error.to_string()))
 }
 
-/// Parses `[HOST[:PORT]/]PATH[:TAG][@DIGEST]` and adds the defaults. Paths and tags are as in the OCI Distribution Specification,
-/// "Pulling manifests".
-///
-/// `Reference::from_str` does the same with a regular expression, which takes 60 ms to build and stays in memory with 8 MB.
-fn normalize(text: &str) -> Result<Reference, ParseError> {
-    if text.is_empty() {
-        return Err(ParseError::NameEmpty);
-    }
-    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
-    let (name, tag) = match name.rsplit_once(':') {
-        Some((path, tag)) if has_tag(name) => (path, Some(tag)),
-        _ => (name, None),
-    };
-    let (registry, path) = match name.split_once('/') {
-        Some(("index.docker.io", path)) => (DEFAULT_REGISTRY, path),
-        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
-        _ => (DEFAULT_REGISTRY, name),
-    };
-    let is_registry = is_host_and_port(registry) || is_path_component(registry);
-    if !is_registry || !path.split('/').all(is_path_component) || !tag.is_none_or(is_tag) {
-        return Err(ParseError::ReferenceInvalidFormat);
-    }
-    let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
-    let repository = if is_official { format!("library/{path}") } else { path.to_owned() };
-    if repository.len() > MAX_REPOSITORY_LENGTH {
-        return Err(ParseError::NameTooLong);
-    }
-    digest.map(check_digest).transpose()?;
-    let registry = registry.to_owned();
-    Ok(match (tag, digest) {
+/// Parses a name, and adds the default registry and tag.
+fn normalize(text: &str) -> Result<Reference, &'static str> {
+    let name = ImageName::parse(text)?;
+    let (registry, repository) = name.location();
+    let (registry, repository) = (registry.to_owned(), repository.into_owned());
+    Ok(match (name.tag, name.digest) {
         (tag, None) => Reference::with_tag(registry, repository, tag.unwrap_or("latest").into()),
         (None, Some(digest)) => Reference::with_digest(registry, repository, digest.into()),
         (Some(tag), Some(digest)) => {
@@ -94,47 +67,10 @@ fn normalize(text: &str) -> Result<Reference, ParseError> {
     })
 }
 
-fn is_host_and_port(text: &str) -> bool {
-    let (host, port) = text.split_once(':').unwrap_or((text, "0"));
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && label.trim_matches('-') == label
-            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    };
-    host.split('.').all(is_label) && !port.is_empty() && port.chars().all(|c| c.is_ascii_digit())
-}
-
-/// Lowercase letters and digits, with `.`, `_`, `__` or dashes between them.
-fn is_path_component(text: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_separator = |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|c| c == '-');
-    text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(is_separator)
-}
-
-fn is_tag(text: &str) -> bool {
-    (1..=MAX_TAG_LENGTH).contains(&text.len())
-        && !text.starts_with(['.', '-'])
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
-}
-
-fn check_digest(digest: &str) -> Result<(), ParseError> {
-    let parts = digest.split_once(':').filter(|(_, digits)| digits.chars().all(|c| c.is_ascii_hexdigit()));
-    match parts.map(|(algorithm, digits)| (algorithm, digits.len())) {
-        Some(("sha256", 64) | ("sha384", 96) | ("sha512", 128)) => Ok(()),
-        Some(("sha256" | "sha384" | "sha512", _)) => Err(ParseError::DigestInvalidLength),
-        Some(_) => Err(ParseError::DigestUnsupported),
-        None => Err(ParseError::DigestInvalidFormat),
-    }
-}
-
 /// Whether the registry has a loopback address. Such registries use plain HTTP, as in other container tools.
 pub(crate) fn is_loopback(registry: &str) -> bool {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
     host == "localhost" || host.parse::<std::net::Ipv4Addr>().is_ok_and(|address| address.is_loopback())
-}
-
-fn has_tag(name: &str) -> bool {
-    name.rsplit_once('/').map_or(name, |(_, last)| last).contains(':')
 }
 
 #[cfg(test)]
@@ -191,7 +127,7 @@ mod tests {
     #[test]
     fn names_that_no_registry_accepts_are_refused() {
         for name in ["web:größer", "Team/web"] {
-            assert_eq!(normalize(name), Err(ParseError::ReferenceInvalidFormat), "{name}");
+            assert!(normalize(name).unwrap_err().starts_with("invalid reference format"), "{name}");
         }
     }
 

@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use k8s_openapi::jiff::Timestamp;
-use naru_model::image_name;
+use naru_model::image_name::{self, ImageName};
 use naru_store::{
     Change, Draft, Entry, Key, MemberStatus, Op, Precondition, Revision, Scope, Snapshot, Store, StoreError,
 };
@@ -533,7 +533,7 @@ fn check_name(name: &str) -> Result<(), LibraryError> {
         _ if name.contains("..") || name.contains("//") => "it has an empty part",
         // Nodes request images by their digests, and would get this one in place of another.
         _ if is_digest(name) || is_digest(&format!("sha256:{name}")) => "it is a digest",
-        _ => match image_name::check(name) {
+        _ => match ImageName::parse(name).map(drop) {
             Ok(()) => return Ok(()),
             Err(reason) => reason,
         },

@@ -3,11 +3,13 @@
 //! Templates get fewer defaults than pods. Values that can be decided when a pod is created are left open, so
 //! that a Deployment does not change with an upgrade.
 
-use k8s_openapi::api::core::v1::{
-    Container, EnvVar, EphemeralContainer, LifecycleHandler, ObjectFieldSelector, PodSpec, Probe,
+use k8s_openapi::{
+    api::core::v1::{
+        Container, EnvVar, EphemeralContainer, LifecycleHandler, ObjectFieldSelector, PodSpec, Probe,
+    },
+    apimachinery::pkg::api::resource::Quantity,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use naru_model::pod::DEFAULT_SCHEDULER;
+use naru_model::{image_name::ImageName, pod::DEFAULT_SCHEDULER};
 
 use super::{OrEmpty, resources::canonical_quantities, volume_defaults};
 
@@ -61,12 +63,9 @@ pub fn default_pod(spec: &mut PodSpec) {
 
 /// `Always` for the tag `latest` or no tag, otherwise `IfNotPresent`.
 pub fn pull_policy_for(image: &str) -> &'static str {
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-    let last = name.rsplit('/').next().unwrap_or_default();
-    let is_latest = match last.split_once(':') {
-        Some((_, tag)) => tag == "latest",
-        None => digest.is_none() && !last.is_empty(),
-    };
+    let name = ImageName::split(image);
+    let is_latest =
+        name.tag.map_or(name.digest.is_none() && !name.base_name().is_empty(), |tag| tag == "latest");
     if is_latest { "Always" } else { "IfNotPresent" }
 }
 

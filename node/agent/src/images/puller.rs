@@ -13,7 +13,10 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Secret};
-use naru_model::{image_name, registry_credentials::RegistryCredentials};
+use naru_model::{
+    image_name::{self, ImageName},
+    registry_credentials::RegistryCredentials,
+};
 use parking_lot::Mutex;
 
 use super::{
@@ -31,6 +34,8 @@ use crate::{
 const SHARE_FOR: Duration = Duration::from_secs(1);
 const FORGET_AFTER: SignedDuration = SignedDuration::from_mins(20);
 const SWEEP_ABOVE: usize = 1024;
+/// The delay before a pod whose image cannot be pulled at all is checked again.
+const RECHECK_AFTER: SignedDuration = SignedDuration::from_secs(10);
 /// The largest file that is fetched before a pod needs it, in bytes.
 const MAX_AHEAD: u64 = 64 << 20;
 
@@ -234,7 +239,7 @@ impl ImagePuller {
         failure: &PullFailure,
     ) -> SignedDuration {
         let message = match failure {
-            PullFailure::InvalidName(_) => return CONTAINER_DELAYS.initial,
+            PullFailure::InvalidName(_) => return RECHECK_AFTER,
             PullFailure::NeverPull => String::new(),
             PullFailure::Pull(message) => message.clone(),
         };
@@ -249,8 +254,7 @@ impl ImagePuller {
             (*failure != PullFailure::NeverPull).then(|| Backoff::next(previous, CONTAINER_DELAYS, now, now));
         failures.insert(key, FailedPull { offer: offer.unwrap_or_default(), backoff, at: now, message });
         // Soon, so that the reason turns into ImagePullBackOff; the pull itself waits for the back-off.
-        backoff
-            .map_or(CONTAINER_DELAYS.initial, |backoff| SignedDuration::from_millis(1500).min(backoff.delay))
+        backoff.map_or(RECHECK_AFTER, |backoff| SignedDuration::from_millis(1500).min(backoff.delay))
     }
 
     async fn arrive(
@@ -261,7 +265,7 @@ impl ImagePuller {
         offer: &Offer,
         announce: impl Fn(),
     ) -> Outcome {
-        image_name::check(image).map_err(PullFailure::InvalidName)?;
+        ImageName::parse(image).map_err(PullFailure::InvalidName)?;
         if let Ok(Some(_)) = offer {
             // The cluster's store needs neither a pull policy nor credentials, so all pods share the outcome.
             return self

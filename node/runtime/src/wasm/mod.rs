@@ -19,11 +19,18 @@ use std::{
 };
 
 use async_trait::async_trait;
+use files::{ContainerFiles, Root};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
+use local_containers::LocalContainers;
+use log::LogFile;
+use name_servers::NameServers;
 use naru_files::DiskUsage;
+use naru_model::image_name::ImageName;
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_wasi_shim::{Container, ContainerSpec, Engine, Limits, ModuleKind, Reuse};
+use outgoing::Outgoing;
+use pod_network::PodNet;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -37,12 +44,6 @@ use super::{
     mounts::{Mounted, make_message_file},
     sandbox::Sandbox,
 };
-use files::{ContainerFiles, Root};
-use local_containers::LocalContainers;
-use log::LogFile;
-use name_servers::NameServers;
-use outgoing::Outgoing;
-use pod_network::PodNet;
 
 /// The container's ports, as kubelet writes them.
 const PORTS: &str = "io.kubernetes.container.ports";
@@ -375,8 +376,7 @@ fn args(image: &Image, name: &str, command: Vec<String>, args: Vec<String>) -> V
 fn program_name(image: &Image, name: &str) -> String {
     let by_digest = name.starts_with("sha256:");
     let name = if by_digest { image.names.first().map_or("main", String::as_str) } else { name };
-    let last = name.rsplit('/').next().unwrap_or(name);
-    last.split([':', '@']).next().unwrap_or(last).to_owned()
+    ImageName::split(name).base_name().to_owned()
 }
 
 /// The mounts that wasm containers get, and the hosts file.

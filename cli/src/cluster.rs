@@ -243,7 +243,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_is_down_is_named() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         drop(listener);

@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_goes_on_with_its_own_certificate_only() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let dir = tempfile::tempdir().unwrap();
         let kubeconfig = dir.path().join("kubeconfig");
         assert!(!is_usable(&kubeconfig, None, "amber").await.unwrap(), "there is none");

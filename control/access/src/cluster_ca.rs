@@ -12,7 +12,7 @@ use rustls::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio::net::TcpStream;
@@ -34,7 +34,7 @@ pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<Certificat
     let server = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is not a host name"))?;
     let connected = TcpStream::connect((host, port)).await;
     let stream = connected.map_err(|error| dialing::tcp_error(&format!("{host}:{port}"), &error))?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(naru_trust::crypto_provider());
     let verifier = Verifier { token: token.clone(), server, provider };
     let config = naru_trust::tls_builder()
         .dangerous()
@@ -129,7 +129,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let pki = Pki::open(dir.path(), &[name.to_owned()]).expect("certificates");
         let own = CertificateDer::from_pem_slice(pki.ca().as_bytes()).expect("a certificate");
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_no_client_auth()

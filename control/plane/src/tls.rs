@@ -59,7 +59,7 @@ impl Tls {
             }
             Ok(Arc::new(roots))
         };
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = naru_trust::crypto_provider();
         // Prefer 128-bit keys, as Go's servers and clients do. Encryption is most of the cost of large lists,
         // and longer keys cost a fifth more.
         provider.cipher_suites.sort_by_key(|suite| !HAVE_SHORT_KEYS.contains(&suite.suite()));

@@ -17,6 +17,10 @@ pub fn read_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, S
     }
     let key =
         PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("tls.key cannot be read: {error}"))?;
+    #[expect(
+        deprecated,
+        reason = "see `naru_trust::crypto_provider`; that crate does I/O, and this one must not"
+    )]
     let read = CertifiedKey::from_der(chain, key, &ring::default_provider());
     read.map(Arc::new).map_err(|error| format!("the certificate cannot be used: {}", reason(&error)))
 }

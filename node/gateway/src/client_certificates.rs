@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::ring,
     server::{
         NoServerSessionStorage, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -34,7 +33,7 @@ impl Validator {
     pub fn new(of: &ClientValidation) -> Result<Self, String> {
         let roots = read_ca_certs(&of.ca_certs)?;
         let hints: usize = roots.roots.iter().map(|root| root.subject.len()).sum();
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(naru_trust::crypto_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let builder = if hints > MAX_HINTS { builder.clear_root_hint_subjects() } else { builder };
         let strict = builder.build().map_err(|error| error.to_string())?;

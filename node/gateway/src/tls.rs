@@ -11,7 +11,6 @@ use naru_routing::read_certificate;
 use rustls::{
     ConfigBuilder, ServerConfig, WantsVerifier,
     client::verify_server_name,
-    crypto::ring,
     server::{Acceptor, ParsedCertificate},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -71,7 +70,7 @@ fn self_signed_certificate() -> Result<Arc<CertifiedKey>, String> {
 }
 
 pub fn builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()));
     builder.with_safe_default_protocol_versions().expect("ring has cipher suites for the default versions")
 }
 

@@ -41,13 +41,22 @@ pub fn client_tls_with_native(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, 
 
 /// A TLS client configuration that accepts every certificate.
 pub fn unverified_tls() -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let verifier = Unverified(Arc::new(ring::default_provider()));
+    let verifier = Unverified(Arc::new(crypto_provider()));
     tls_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+}
+
+/// The cryptography of every TLS client and server in Naru.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to every first build"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 /// The start of every TLS client configuration: ring, with TLS 1.2 and 1.3.
 pub fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
     builder.with_safe_default_protocol_versions().expect("ring has the usual versions")
 }
 
@@ -240,7 +249,7 @@ mod tests {
         let (ours, other) = (self_signed_ca(), self_signed_ca());
         let verify = |shown: &rcgen::Certificate, name: &'static str, seconds: u64| {
             let roots = Arc::new(ca_certs(ours.pem().as_bytes()).expect("authorities"));
-            let provider = Arc::new(ring::default_provider());
+            let provider = Arc::new(crypto_provider());
             let issued =
                 WebPkiServerVerifier::builder_with_provider(roots, provider).build().expect("usable");
             let verifier = GivenOrIssuedVerifier { issued, given: vec![ours.der().clone()] };

@@ -22,7 +22,6 @@ use rcgen::{
 use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
@@ -219,7 +218,7 @@ struct Current {
 impl Current {
     fn new(identity: Identity) -> Result<Self, String> {
         let (chain, key) = identity.to_rustls()?;
-        let key = CertifiedKey::from_der(chain, key, &ring::default_provider());
+        let key = CertifiedKey::from_der(chain, key, &naru_trust::crypto_provider());
         Ok(Self { key: Arc::new(key.map_err(|error| error.to_string())?), identity })
     }
 }

@@ -30,16 +30,15 @@ impl Server {
         let pair = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec!["localhost".into()]).expect("a name");
         let certificate = params.self_signed(&pair).expect("a certificate");
-        let tls =
-            rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .expect("versions")
-                .with_no_client_auth()
-                .with_single_cert(
-                    vec![certificate.der().clone()],
-                    rustls::pki_types::PrivateKeyDer::try_from(pair.serialize_der()).expect("a key"),
-                )
-                .expect("an identity");
+        let tls = rustls::ServerConfig::builder_with_provider(naru_trust::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_no_client_auth()
+            .with_single_cert(
+                vec![certificate.der().clone()],
+                rustls::pki_types::PrivateKeyDer::try_from(pair.serialize_der()).expect("a key"),
+            )
+            .expect("an identity");
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("https://localhost:{}", listener.local_addr().expect("an address").port());

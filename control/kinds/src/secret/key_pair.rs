@@ -2,7 +2,6 @@
 
 use rustls::{
     Error, InconsistentKeys,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::CertifiedKey,
 };
@@ -42,7 +41,7 @@ pub(super) fn problem(certificate: &[u8], key: &[u8]) -> Option<String> {
     }
     let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).flatten().collect();
     let key = PrivateKeyDer::from_pem_slice(key).ok()?;
-    match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
+    match CertifiedKey::from_der(chain, key, &naru_trust::crypto_provider()) {
         Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
             Some("tls: private key does not match public key".into())
         }

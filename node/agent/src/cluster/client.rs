@@ -11,9 +11,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{
     Api, Client, Resource,
     api::{GetParams, ListParams, Patch, PatchParams, PostParams},
-    client::{Body, ClientBuilder},
+    client::{Body, ClientBuilder, ConfigExt as _},
     core::{ApiResource, Request, request},
-    runtime::watcher::{self, watcher},
+    runtime::{
+        WatchStreamExt as _,
+        watcher::{self, watcher},
+    },
 };
 use naru_model::{json, selector::FieldSelector};
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -52,7 +55,7 @@ impl KubeClient {
         servers: Option<&ApiServers>,
     ) -> Result<Self, kube::Error> {
         // This fails if another part of the process has installed a provider already, which is fine.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         connect(config, certificate, servers).map(Self)
     }
 

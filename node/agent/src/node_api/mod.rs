@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_usage::NodeUsage;
 use percent_encoding::percent_decode_str;
-use rustls::{RootCertStore, ServerConfig, crypto::ring, server::WebPkiClientVerifier};
+use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc};
@@ -122,7 +122,7 @@ fn tls_config(names: Vec<String>, cas: Vec<CertificateDer<'static>>) -> Result<S
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der())?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(cas);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(naru_trust::crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
@@ -216,7 +216,7 @@ impl Context {
         if let ["portForward", namespace, pod] | ["portForward", namespace, pod, _] = parts.as_slice() {
             let (runtime, shutdown) = (&*self.node.runtime, self.streams.clone());
             let call = streams::Call { workers: &self.node.workers, runtime, request, shutdown };
-            return streams::handle(streams::port_forward(call, (*namespace, *pod)).await);
+            return streams::into_response(streams::port_forward(call, (*namespace, *pod)).await);
         }
         if let [action @ ("exec" | "attach"), namespace, pod, container]
         | [action @ ("exec" | "attach"), namespace, pod, _, container] = parts.as_slice()
@@ -224,7 +224,7 @@ impl Context {
             let (runtime, streams) = (&*self.node.runtime, self.streams.clone());
             let place = (*namespace, *pod, *container);
             let call = streams::Call { workers: &self.node.workers, runtime, request, shutdown: streams };
-            return streams::handle(streams::remote_command(call, action, place).await);
+            return streams::into_response(streams::remote_command(call, action, place).await);
         }
         if request.method() != Method::GET {
             return text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed\n");

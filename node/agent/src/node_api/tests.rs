@@ -96,7 +96,7 @@ fn report() -> Report {
 impl Fixture {
     /// Sends a GET request with a client certificate of the organization, or without a certificate.
     async fn get(&self, organization: Option<&str>, path: &str) -> (u16, String) {
-        let _ = ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let mut client = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true);
         if let Some(organization) = organization {
             let key = KeyPair::generate().unwrap();

@@ -58,7 +58,7 @@ async fn tls_server(names: &[&str]) -> (SocketAddr, Vec<u8>) {
     let identity = rcgen::generate_simple_self_signed(names).unwrap();
     let certificate = identity.cert.der().clone();
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(naru_trust::crypto_provider());
     let settings = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let settings = settings.unwrap().with_no_client_auth();
     let mut settings = settings.with_single_cert(vec![certificate.clone()], key).unwrap();

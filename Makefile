@@ -3,16 +3,17 @@
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export NARU_TOOLS ?= $(HOME)/.cache/naru/tools
 SAMPLES := $(CURDIR)/build/samples
-NARU := $(CARGO_TARGET_DIR)/debug/naru
+NARU ?= $(CARGO_TARGET_DIR)/debug/naru
 
-# Development builds use the C library's allocator: that of the release takes a minute to build.
-DEV := --locked --no-default-features
+# Development builds use the C library's allocator: that of the release takes a minute to build. They always select the whole
+# workspace with its tests or examples: otherwise cargo would choose other features, and build most crates again.
+DEV := --locked --no-default-features --workspace
+# A filterset of nextest, such as 'test(rollout)'.
+TESTS ?= all()
+NEXTEST = NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV)
 
-# Link-time optimisation takes 8 GB of memory. `make install` does without it on machines with less than 10 GB.
-LTO ?= $(or $(CARGO_PROFILE_RELEASE_LTO),$(shell awk '/^MemTotal:/ { print ($$2 < 10000000) ? "false" : "fat" }' /proc/meminfo))
-
-.PHONY: help demo build samples setup tools clients install uninstall dist test unit e2e schemathesis torture bench lint \
-  fmt deny clean
+.PHONY: help demo build samples setup tools clients release install uninstall dist test unit e2e soak torture fuzz bench lint fmt \
+  deny clean test-binaries nextest doctests schemathesis packaging
 
 help: ## this list
 	@grep -hE '^[a-z0-9]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
@@ -21,7 +22,7 @@ setup: ## what the build needs from the system (protoc)
 	@tools/setup.sh build
 
 build: setup ## the naru binary, for development
-	cargo build $(DEV) --workspace --bins
+	cargo build $(DEV) --bins --examples
 
 samples: ## the sample services, as WebAssembly
 	@samples/build-all.sh $(SAMPLES)
@@ -32,17 +33,19 @@ tools: ## kubectl (two versions) and helm, for demo and tests
 clients: ## the Python and the JavaScript client, a kubelet and further OCI runtimes, for tests
 	@tools/setup.sh test
 	@tools/clients.sh $(NARU_TOOLS)
-	@tools/kubelet.sh $(NARU_TOOLS)
-	@tools/youki.sh $(NARU_TOOLS)
+	@# Only tests that need root use these.
+	@[ "$$(id -u)" != 0 ] || { tools/kubelet.sh $(NARU_TOOLS) && tools/youki.sh $(NARU_TOOLS); }
 
-demo: build samples tools ## a cluster, the samples in it, and their answers
+demo: build samples tools ## a cluster, the samples in it, and their responses
 	@tools/demo.sh $(NARU) $(SAMPLES) $(NARU_TOOLS)
 
+release: setup
+	@echo 'A first build takes about 35 CPU minutes.'
+	@tools/rustc-test.sh
+	cargo build --locked --release -p naru
+
 # A binary that is built already is taken with BIN=path. The scripts find PREFIX and DESTDIR in their environment.
-install: $(if $(BIN),,setup) ## a release build, with completions and systemd units, into ~/.local or PREFIX=DIR
-	@$(if $(BIN),,echo 'A first build takes about 45 CPU minutes; up to 15 of them, at the end, print nothing.')
-	@$(if $(BIN),,tools/rustc-test.sh)
-	$(if $(BIN),,CARGO_PROFILE_RELEASE_LTO=$(LTO) cargo build --locked --release -p naru)
+install: $(if $(BIN),,release) ## a release build, with completions and systemd units, into ~/.local or PREFIX=DIR
 	@packaging/stage.sh $(or $(BIN),$(CARGO_TARGET_DIR)/release/naru) build/package
 	@build/package/install.sh
 
@@ -52,30 +55,42 @@ uninstall: ## removes what `make install` has installed, from ~/.local or PREFIX
 dist: setup samples ## a release for every Linux since 2020, as dist/naru-VERSION-ARCH-linux.tar.gz
 	@packaging/dist.sh $(SAMPLES)/hello.wasm dist $(BIN)
 
-test: lint unit e2e ## all that CI runs
+test: ## the gate: all that CI runs
+	@tools/gate.sh lint deny samples tools clients test-binaries nextest doctests schemathesis packaging
 
-# The samples come first: the guests of the tests need the same WebAssembly toolchain, and bringing it takes a new machine
-# longer than a test may.
-unit: setup samples ## unit tests
-	@tools/setup.sh test
+unit: ## unit tests; choose some with TESTS='test(NAME)'
+	@TESTS='not package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples clients test-binaries nextest
+
+e2e: ## end-to-end tests, with the real binary and real clients; choose some with TESTS='test(NAME)'
+	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples tools clients test-binaries nextest
+
+soak: ## the end-to-end tests at their full lengths, on an optimised binary
+	@NARU=$(CARGO_TARGET_DIR)/release/naru NARU_SOAK=1 NEXTEST_PROFILE=soak TESTS='package(naru-tests)' \
+	  tools/gate.sh release samples tools clients test-binaries nextest schemathesis
+
+test-binaries: setup
 	@tools/rustc-test.sh
-	@# All of the workspace is built, as for the other targets: with other packages, cargo would choose other features and
-	@# build most of the house again.
-	cargo nextest run $(DEV) --workspace -E 'not package(naru-tests)'
-	cargo test $(DEV) --workspace --doc --quiet
+	cargo build $(DEV) --bins --tests
 
-e2e: build samples tools clients ## end-to-end tests: the real binary, driven by real clients
-	NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV) -p naru-tests -p naru
-	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 40
+nextest:
+	$(NEXTEST) -E '$(TESTS)'
+
+doctests:
+	cargo test $(DEV) --doc --quiet
+
+schemathesis: build
+	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) $(if $(NARU_SOAK),300,40)
+
+packaging: build samples
 	@packaging/test.sh $(SAMPLES)/hello.wasm $(NARU)
 
-schemathesis: build ## what the OpenAPI documents allow and forbid, sent for five minutes: no 500
-	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 300
-
-torture: build ## clients of three members, to which everything happens, for an hour or NARU_TORTURE_SECONDS
-	@tools/setup.sh linux
+torture: build ## clients of three members under crashes and partitions, for an hour or NARU_TORTURE_SECONDS
+	@tools/setup.sh test
 	NARU_BIN=$(NARU) NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
-	  cargo test $(DEV) -p naru-tests -p naru --test resilience torture:: -- --nocapture
+	  cargo test $(DEV) --test resilience torture:: -- --nocapture
+
+fuzz: setup ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
+	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)
 
 bench: samples tools ## benchmarks beside their peers; rewrites the tables of docs/performance.md
 	@tools/setup.sh bench
@@ -83,14 +98,13 @@ bench: samples tools ## benchmarks beside their peers; rewrites the tables of do
 
 lint: setup ## formatting and clippy, without a warning
 	cargo fmt --all --check
-	cargo clippy $(DEV) --workspace --all-targets -- -D warnings
+	cargo clippy $(DEV) --all-targets -- -D warnings
 
 fmt: ## formats the code
 	cargo fmt --all
 
-deny: ## licences, sources and duplicate bans of all dependencies
-	@tools/setup.sh deny
-	$(NARU_TOOLS)/cargo-deny/bin/cargo-deny check licenses bans sources
+deny: ## licences, sources, bans and advisories of all dependencies
+	@tools/deny.sh
 
 clean: ## removes what was built
 	cargo clean

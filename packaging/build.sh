@@ -11,8 +11,8 @@ tools/rustc-test.sh >&2
 export PATH=$tools/zig/bin:$PATH PYTHONPATH=$tools/zig
 # The binary embeds its build date.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
-cargo zigbuild --locked --release -p naru --target "$target.$glibc" >&2
-naru=${CARGO_TARGET_DIR:-$PWD/target}/$target/release/naru
+cargo zigbuild --locked --profile dist -p naru --target "$target.$glibc" >&2
+naru=${CARGO_TARGET_DIR:-$PWD/target}/$target/dist/naru
 newest=$(objdump -T "$naru" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -1)
 [ "$(printf '%s\n' "$newest" GLIBC_$glibc | sort -V | tail -1)" = GLIBC_$glibc ] || {
   echo "build: $naru needs $newest" >&2

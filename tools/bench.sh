@@ -3,19 +3,19 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
-wasmtime=48.0.8
+wasmtime=48.0.12
 if [ ! -x "$tools/wasmtime/bin/wasmtime" ]; then
   echo "installing wasmtime-cli $wasmtime for comparison (about 17 minutes of CPU, once)"
   CARGO_TARGET_DIR=$(mktemp -d) cargo install --locked --version $wasmtime --root "$tools/wasmtime" wasmtime-cli
 fi
 target=${CARGO_TARGET_DIR:-$PWD/target}
-export NARU_BIN=$target/release/naru NARU_TOOLS=$tools NARU_SAMPLES=$PWD/build/samples
+export NARU_BIN=$target/dist/naru NARU_TOOLS=$tools NARU_SAMPLES=$PWD/build/samples
 # Always the same packages: with others, cargo would choose other features and rebuild most of the workspace.
 packages=(-p naru -p naru-store -p naru-scheduler -p naru-apiserver -p naru-tests)
 # The last four print their tables only. docs/decisions/raft-log.md explains the decision based on raft_log.
 benches=(startup deployment api http gateway wake linux members raft_log scheduler fairness admission)
-cargo build --locked --release "${packages[@]}" --bins "${benches[@]/#/--bench=}"
+cargo build --locked --profile dist "${packages[@]}" --bins "${benches[@]/#/--bench=}"
 for bench in "${benches[@]}"; do
   echo "== $bench"
-  cargo bench --locked "${packages[@]}" --bench "$bench"
+  cargo bench --locked --profile dist "${packages[@]}" --bench "$bench"
 done

@@ -14,7 +14,7 @@ if [ "$(cat "$out/python/.version" 2>/dev/null)" != "$python $operators" ]; then
     --target "$out/python" "kubernetes==$python" "kopf==$operators"
   echo "$python $operators" >"$out/python/.version"
 fi
-if [ "$(cat "$out/javascript/.version" 2>/dev/null)" != $javascript ]; then
+if command -v npm >/dev/null && [ "$(cat "$out/javascript/.version" 2>/dev/null)" != $javascript ]; then
   echo "fetching the JavaScript client $javascript"
   rm -rf "$out/javascript"
   mkdir -p "$out/javascript"

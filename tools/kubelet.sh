@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Brings the programs that test `naru runtime` as others use it into a folder: Kubernetes' kubelet, criu, checkpointctl and runsc.
-# A program that cannot be fetched is named here, and only its test fails.
+# Brings the programs that test `naru runtime` as others use it into a directory: Kubernetes' kubelet, criu, checkpointctl and runsc.
+# A program that cannot be fetched is named here, and its test is skipped.
 set -euo pipefail
-out=${1:?folder}
+out=${1:?directory}
 kubelet=1.34.3
 # The criu of older releases does not run on new kernels, and they have no checkpointctl. With their runsc, reads of blocking
 # sockets fail now and then.

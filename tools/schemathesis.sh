@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Sends a cluster of its own what its OpenAPI document allows, and what it forbids: no answer may be a fault of the server.
+# Sends a cluster of its own what its OpenAPI document allows, and what it forbids: no response may be a fault of the server.
 # usage: schemathesis.sh NARU TOOLS SECONDS
 set -euo pipefail
-naru=${1:?naru} tools=${2:?folder of tools} seconds=${3:?seconds}
+naru=${1:?naru} tools=${2:?directory of tools} seconds=${3:?seconds}
 here=$(cd "$(dirname "$0")" && pwd)
 version=4.32.5
 
@@ -40,7 +40,7 @@ field client-key-data | base64 -d >"$work/client.key"
 
 cd "$work"
 export PYTHONPATH=$tools/schemathesis SCHEMATHESIS_HOOKS=$here/schemathesis_hooks.py REQUESTS_CA_BUNDLE=$work/ca.pem
-# Not bindings: to those that are wrong Kubernetes, and so we, answer 500. Nor proxies: what is behind them answers, and
+# Not bindings: to those that are wrong Kubernetes, and so we, respond with 500. Nor proxies: what is behind them responds, and
 # nothing there is a 503.
 st() {
   python3 -m schemathesis.cli run "$@" --url "$url" --tls-verify "$work/ca.pem" --request-cert "$work/client.pem" \

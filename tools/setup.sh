@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Installs what the system lacks. The argument says for what: build, linux, test, bench, deny or dist.
+# Installs what the system lacks. The argument says for what: build, ci, linux, test, bench, deny, fuzz or dist.
 set -euo pipefail
 PATH=$PATH:/usr/sbin # Some systems have runc there, and not in the path of users.
 
 apt_install() {
-  command -v apt-get >/dev/null || { echo "setup: please install: $*" >&2; exit 1; }
+  command -v apt-get >/dev/null || { echo "setup: please install: $*" >&2; return 1; }
   local sudo=
   [ "$(id -u)" = 0 ] || sudo=sudo
   echo "setup: installing $*"
-  $sudo apt-get update -q >/dev/null
+  $sudo apt-get update -q >/dev/null || return
   # Tests start the servers by themselves: an installed one must not take port 80.
   local policy=/usr/sbin/policy-rc.d
   if [ ! -e $policy ]; then
@@ -30,7 +30,11 @@ need() { # command, package
 missing=()
 need protoc protobuf-compiler
 need cc build-essential
+[ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
+
+missing=()
 case ${1:-build} in
+  ci) need rsync rsync ;;
   test)
     need docker-registry docker-registry
     need skopeo skopeo
@@ -74,17 +78,33 @@ case ${1:-build} in
     ;;
   dist) need pip3 python3-pip ;;
 esac
-[ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
+if [ ${#missing[@]} -gt 0 ]; then
+  # The gate never asks for a password.
+  if [ "$1" = test ] && ! { command -v apt-get && { [ "$(id -u)" = 0 ] || sudo -n true; }; } >/dev/null 2>&1; then
+    echo "setup: tests that need these Debian packages will be skipped: ${missing[*]}" >&2
+  else
+    apt_install "${missing[@]}"
+  fi
+fi
 case ${1:-build} in
   test) cargo nextest --version >/dev/null 2>&1 || cargo install --locked cargo-nextest ;;
   deny)
     # Pinned, and kept with the other tools: building it takes minutes, running it seconds.
-    version=0.20.2
+    version=0.19.0
     tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
     case $("$tools/cargo-deny/bin/cargo-deny" --version 2>/dev/null) in
       "cargo-deny $version") ;;
-      *) CARGO_TARGET_DIR=$(mktemp -d) cargo install --locked --version $version --root "$tools/cargo-deny" cargo-deny ;;
+      *)
+        rm -rf "$tools/cargo-deny"
+        echo "setup: fetching cargo-deny $version"
+        micromamba create --yes --quiet --prefix "$tools/cargo-deny" --channel conda-forge cargo-deny=$version >/dev/null 2>&1 ||
+          env -u CARGO_TARGET_DIR cargo install --locked --debug --version $version --root "$tools/cargo-deny" cargo-deny
+        ;;
     esac
+    ;;
+  fuzz)
+    tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
+    [ -x "$tools/cargo-fuzz/bin/cargo-fuzz" ] || env -u CARGO_TARGET_DIR cargo install --locked --debug --root "$tools/cargo-fuzz" cargo-fuzz
     ;;
   dist)
     # cargo-zigbuild and Zig, as packages that carry the binaries.

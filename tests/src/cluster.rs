@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::{
     Kubectl, checkout, eventually,
     kubectl::{CommandOutput, finish, tool},
-    naru_binary, sample,
+    naru_binary, prepared, sample,
 };
 
 /// Flags that let nodes run pods however full the host's disk is.
@@ -30,11 +30,20 @@ pub struct Options {
     pub env: Vec<(&'static str, &'static str)>,
     /// Whether [`Cluster::fail`] may make the cluster's tasks panic.
     pub may_fail: bool,
+    /// Whether nodes compile every module themselves, instead of reusing those of other tests.
+    pub is_cold: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { nodes: 1, args: Vec::new(), is_on_host: false, env: Vec::new(), may_fail: false }
+        Self {
+            nodes: 1,
+            args: Vec::new(),
+            is_on_host: false,
+            env: Vec::new(),
+            may_fail: false,
+            is_cold: false,
+        }
     }
 }
 
@@ -60,7 +69,7 @@ impl Cluster {
     /// A cluster that is not started yet, for tests that prepare its empty data directory.
     pub fn prepare(options: Options) -> Self {
         // Several libraries of this process bring TLS providers. This selects the one that all clients of the test use.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let dir = tempfile::Builder::new().prefix("naru-test-").tempdir().expect("a temp dir");
         let cluster = Self { dir, options, process: None };
         std::fs::create_dir(cluster.data_dir()).expect("the temp dir is writable");
@@ -215,7 +224,18 @@ impl Cluster {
         }
     }
 
+    fn node_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        std::fs::read_dir(self.data_dir().join("nodes"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|node| node.path())
+    }
+
     pub fn import(&self, file: &Path, name: &str) {
+        if !self.options.is_cold {
+            self.node_dirs().for_each(|dir| prepared::restore_modules(&dir));
+        }
         self.naru(&["image", "import", &file.to_string_lossy(), "--name", name]).ok();
     }
 
@@ -264,6 +284,7 @@ impl Drop for Cluster {
                 std::thread::sleep(Duration::from_millis(10)); // Another process can only be polled.
             }
         }
+        self.node_dirs().for_each(|dir| prepared::save_modules(&dir));
         if std::thread::panicking() {
             eprintln!("--- log of the cluster:\n{}", self.log());
         }

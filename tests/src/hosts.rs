@@ -22,7 +22,7 @@ use crate::{
     ANY_DISK, CommandOutput, Kubectl, eventually,
     kubectl::finish,
     linux::{leave_network, run},
-    naru_binary, sample, signal,
+    naru_binary, prepared, sample, signal,
 };
 
 const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNET
@@ -50,7 +50,7 @@ impl Network {
     /// Existing threads, such as those of a multi-threaded runtime, stay where they are. Needs root.
     pub fn start() -> Self {
         // Several libraries of this process bring TLS providers. This selects the one that all clients of the test use.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         leave_network();
         for segment in [0, 1] {
             let (bridge, address) = (bridge(segment), format!("{}/24", router(segment)));
@@ -190,6 +190,7 @@ impl Host {
 
     /// Starts a node, which is ready some time later. `token` is one for nodes.
     pub fn join_as_node(&mut self, url: &str, token: &str) {
+        prepared::restore_modules(&self.dir().join("node"));
         self.start(&self.node_arguments(url, token));
     }
 
@@ -444,6 +445,7 @@ impl Drop for Host {
             }
         }
         self.crash();
+        prepared::save_modules(&self.dir().join("node"));
     }
 }
 

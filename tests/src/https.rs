@@ -78,7 +78,7 @@ impl HttpsServer {
         A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
     {
         let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).expect("a key");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(naru_trust::crypto_provider());
         let config = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .expect("versions");

@@ -43,13 +43,23 @@ impl CommandOutput {
     }
 }
 
-/// A program that `make tools` or `make clients` has installed.
-pub fn tool(name: &str) -> PathBuf {
-    let tools = std::env::var_os("NARU_TOOLS").map_or_else(
+fn tools_dir() -> PathBuf {
+    std::env::var_os("NARU_TOOLS").map_or_else(
         || PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/naru/tools"),
         PathBuf::from,
-    );
-    let path = tools.join(name);
+    )
+}
+
+/// Skips the test unless `make clients` could install these tools on this host.
+pub fn needs_tools(names: &[&str]) {
+    for name in names {
+        naru_test_needs::file(tools_dir().join(name));
+    }
+}
+
+/// A program that `make tools` or `make clients` has installed.
+pub fn tool(name: &str) -> PathBuf {
+    let path = tools_dir().join(name);
     assert!(path.exists(), "{} is missing: run `make tools clients`", path.display());
     path
 }

@@ -18,6 +18,7 @@ pub mod kubelet;
 pub mod linux;
 pub mod load_client;
 pub mod members;
+pub mod prepared;
 pub mod raw_client;
 pub mod reviews;
 mod wait;
@@ -25,7 +26,7 @@ mod wait;
 pub use cluster::{ANY_DISK, Cluster, Options, signal};
 pub use echo::Echo;
 pub use guest::{sample, write_guest};
-pub use kubectl::{CommandOutput, Kubectl, tool};
+pub use kubectl::{CommandOutput, Kubectl, needs_tools, tool};
 pub use wait::{DEADLINE, eventually, eventually_within};
 
 use std::path::PathBuf;
@@ -73,4 +74,14 @@ spec:
   ports: [{{port: 80, targetPort: 8080}}]
 "
     )
+}
+
+/// Whether this is `make soak`, which runs kill loops and timeouts at their full lengths.
+pub fn is_soak() -> bool {
+    std::env::var_os("NARU_SOAK").is_some()
+}
+
+/// The number of rounds of a kill loop: ten in the gate, `full` in `make soak`.
+pub fn rounds(full: usize) -> usize {
+    if is_soak() { full } else { 10 }
 }

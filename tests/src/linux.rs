@@ -19,11 +19,10 @@ use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
-
 use rustix::process::Signal;
 
 use crate::{
-    Cluster, DEADLINE, Kubectl, Options, bench::children, checkout, eventually, naru_binary, signal,
+    Cluster, DEADLINE, Kubectl, Options, bench::children, eventually, naru_binary, prepared, signal,
 };
 
 /// Where the registry listens in each test's network.
@@ -54,11 +53,20 @@ impl LinuxCluster {
     /// Starts a cluster with the given options.
     pub async fn start_as(options: Options, prepare: impl FnOnce(&Cluster)) -> Self {
         leave_network();
+        naru_test_needs::programs(&["docker-registry", "skopeo", "buildah", "redis-server"]);
         let cluster = Cluster::prepare(Options { is_on_host: true, ..options });
         prepare(&cluster);
         let mut this = Self { cluster, registries: Vec::new() };
         this.start_registry(REGISTRY, "", "").await;
-        this.push(&["busybox", "nginx", "redis"]);
+        let copy = |from: &Path, to: &Path| {
+            drop(run("cp", &["-rT", &from.to_string_lossy(), &to.to_string_lossy()]));
+        };
+        let storage = this.cluster.temp_dir().join("registry");
+        let shared = prepared::once("registry", |dir| {
+            this.push(&["busybox", "nginx", "redis"]);
+            copy(&storage, dir);
+        });
+        copy(&shared, &storage);
         this.cluster.up();
         this
     }
@@ -89,11 +97,8 @@ impl LinuxCluster {
 
     /// Puts images of `samples/build-linux.sh` into the registry.
     pub fn push(&self, names: &[&str]) {
-        let dir = self.cluster.temp_dir().join("images");
-        let script = checkout("samples/build-linux.sh");
-        run(&script.to_string_lossy(), &[&[&*dir.to_string_lossy()], names].concat());
         for name in names {
-            let archive = format!("docker-archive:{}", dir.join(format!("{name}.tar")).display());
+            let archive = format!("docker-archive:{}", prepared::linux_image(name).display());
             let image = format!("docker://{}", image(name));
             run(
                 "skopeo",
@@ -282,13 +287,15 @@ fn found(program: &str, args: &[&str]) -> String {
 /// Gives the calling thread, and everything that it starts, a network namespace of its own, without a default route.
 /// Needs root.
 pub fn leave_network() {
-    assert!(rustix::process::geteuid().is_root(), "Linux containers need root");
+    naru_test_needs::root();
+    naru_test_needs::programs(&["ip", "nft", "iptables", "conntrack", "curl", "runc", "busybox", "nginx"]);
     unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace");
     run("ip", &["link", "set", "lo", "up"]);
 }
 
 /// Gives the calling thread, and everything that it starts, mounts of its own. Needs root.
 pub fn own_mounts(propagation: MsFlags) {
+    naru_test_needs::root();
     unshare(CloneFlags::CLONE_NEWNS).expect("mounts of its own need root");
     let none = None::<&str>;
     for propagation in [MsFlags::MS_PRIVATE, propagation] {

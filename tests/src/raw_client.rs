@@ -30,7 +30,7 @@ pub struct Target {
 
 fn client_config(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     // Go's clients prefer AES with the shorter key.
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = naru_trust::crypto_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()

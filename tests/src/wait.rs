@@ -5,8 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use naru_tasks::BackoffSchedule;
+
 /// The longest time that a test waits for a state. It is generous, because many clusters share two cores.
 pub const DEADLINE: Duration = Duration::from_mins(1);
+/// The delays between two checks. Many checks start kubectl, which takes the CPU from the cluster that they wait for.
+const POLL_BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// Polls `check` until it returns `Ok`, for at most [`DEADLINE`].
 ///
@@ -23,6 +27,7 @@ pub async fn eventually_within<T, E: Display>(
     mut check: impl AsyncFnMut() -> Result<T, E>,
 ) -> T {
     let started = Instant::now();
+    let mut delay = POLL_BACKOFF.initial;
     loop {
         let error = match check().await {
             Ok(value) => return value,
@@ -30,6 +35,7 @@ pub async fn eventually_within<T, E: Display>(
         };
         assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}; last seen: {error}");
         // The interval for polling an external process; nothing relies on its length.
-        tokio::time::sleep(Duration::from_millis(25)).await;
+        tokio::time::sleep(delay).await;
+        delay = POLL_BACKOFF.next(delay);
     }
 }

@@ -37,6 +37,8 @@ pub use export::{Export, restore};
 pub use key::{Key, Scope};
 pub use members::{MemberSettings, MemberStatus, MemberStream, Role, Term, Transport};
 pub use metadata_json::{blank, differing};
+#[cfg(any(test, fuzzing))]
+pub use raft::fuzzing;
 pub use snapshot::{Contents, Snapshot};
 pub use watch::{Event, EventKind, Lagged, Watch};
 

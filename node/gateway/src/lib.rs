@@ -17,6 +17,8 @@ mod client_certificates;
 mod connection; // Serves client connections.
 mod feed; // The table, as the agent sends it.
 mod forward; // Routes and forwards one request.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod hosts; // Look-ups by hostname.
 mod mirror; // Copies of requests.
 mod paths; // Look-ups by path.

@@ -18,19 +18,16 @@ use nix::{
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 1);
 const TIME: Duration = Duration::from_secs(5);
 
-/// Runs `test` on a thread with a network namespace of its own. `None` without root, where there are no such namespaces, or without
-/// `nft`.
-fn alone<T: Send + 'static>(test: impl AsyncFnOnce() -> T + Send + 'static) -> Option<T> {
-    if !nix::unistd::geteuid().is_root() || Command::new("nft").arg("--version").output().is_err() {
-        eprintln!("skipped: needs root and nft");
-        return None;
-    }
+/// Runs `test` on a thread with a network namespace of its own.
+fn alone<T: Send + 'static>(test: impl AsyncFnOnce() -> T + Send + 'static) -> T {
+    naru_test_needs::root();
+    naru_test_needs::programs(&["nft"]);
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).expect("a namespace");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(test())
     });
-    Some(thread.join().expect("the test passes"))
+    thread.join().expect("the test passes")
 }
 
 /// Makes a network namespace, and the file `path` that keeps it.

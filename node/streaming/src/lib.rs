@@ -6,6 +6,8 @@
 //! Not here: who may connect (the servers), and running programs (the runtime).
 
 mod channel; // Streams, independent of their transport.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod negotiation; // Chooses the protocol of a connection.
 mod port_forward;
 mod remote_command; // exec and attach.

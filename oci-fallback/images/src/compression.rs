@@ -84,6 +84,7 @@ mod tests {
     use super::*;
 
     fn zstd(bytes: &[u8]) -> Vec<u8> {
+        naru_test_needs::programs(&["zstd"]);
         let mut child = Command::new("zstd")
             .args(["-c", "-q"])
             .stdin(Stdio::piped())

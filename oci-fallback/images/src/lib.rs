@@ -10,6 +10,8 @@ mod compression; // gzip and zstd.
 mod download; // Resumable blob downloads.
 mod draft; // Builds an image from a manifest and its content.
 mod entries; // Reads untrusted tar archives.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod hosts; // Mirrors and private certificate authorities.
 mod image; // The images and errors that the store returns.
 mod images; // The image store: names, digests, atomic imports.

@@ -75,10 +75,7 @@ mod tests {
 
     #[test]
     fn a_directory_with_a_mounted_file_system_can_be_removed() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        naru_test_needs::root();
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("pod/volume one");
         fs::create_dir_all(&inner).unwrap();

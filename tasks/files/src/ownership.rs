@@ -76,10 +76,7 @@ mod tests {
 
     #[test]
     fn a_group_gets_all_files_of_a_volume_and_nothing_else() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+        naru_test_needs::root();
         let directory = tempfile::tempdir().unwrap();
         let (volume, outside) = (directory.path().join("volume"), directory.path().join("outside"));
         fs::create_dir_all(volume.join("deep/er")).unwrap();

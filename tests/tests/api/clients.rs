@@ -102,6 +102,7 @@ fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
 
 #[test]
 fn the_python_and_the_javascript_client_work() {
+    naru_tests::needs_tools(&["javascript/.version"]);
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);
     for program in ["python_client.py", "javascript_client.mjs"] {

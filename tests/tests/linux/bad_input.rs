@@ -73,7 +73,7 @@ impl Images {
     fn new(linux: &LinuxCluster) -> Self {
         let dir = linux.cluster.temp_dir().join("made");
         fs::create_dir(&dir).expect("a directory");
-        let busybox = linux.cluster.temp_dir().join("images/busybox.tar");
+        let busybox = naru_tests::prepared::linux_image("busybox");
         run("tar", &["-xf", &busybox.to_string_lossy(), "-C", &dir.to_string_lossy()]);
         Self { dir }
     }

@@ -14,6 +14,8 @@ use crate::{create_pod, field, in_pod, ready};
 
 #[tokio::test]
 async fn a_stock_kubelet_runs_both_kinds_of_containers() {
+    naru_tests::needs_tools(&["kubelet", "checkpoints/checkpointctl"]);
+    naru_test_needs::file("/usr/lib/cni/bridge");
     own_mounts(MsFlags::MS_SHARED);
     // The cluster chooses its addresses at random, and must not take those of the kubelet's host.
     let route = |verb| drop(run("ip", &["route", verb, "10.4.0.0/14", "dev", "lo"]));

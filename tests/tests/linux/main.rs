@@ -46,6 +46,7 @@ fn ready(kubectl: &Kubectl, pod: &str) {
 
 /// Gives the test mounts of its own, without the v2 hierarchy of hybrid cgroups: `crun` refuses to run with it.
 fn own_mounts_for_crun() {
+    naru_test_needs::programs(&["crun"]);
     own_mounts(MsFlags::MS_PRIVATE);
     // crun creates plain directories there instead, which are removed with this tmpfs.
     if umount("/sys/fs/cgroup/unified").is_ok() {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use naru_tests::{
     Kubectl, eventually,
     linux::{LinuxCluster, get, image, leaves_nothing, run},
-    write_guest,
+    rounds, write_guest,
 };
 use rand::Rng as _;
 use serde_json::{Value, json};
@@ -195,7 +195,7 @@ async fn probes_and_hooks_reach_the_other_kind(kubectl: &Kubectl) {
 
 #[tokio::test]
 async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_a_reboot() {
-    const KILLS: usize = 50;
+    let kills = rounds(50);
     let mut linux = LinuxCluster::start().await;
     linux.cluster.import_samples(&["hello"]);
     let create = |kubectl: &Kubectl, name: &str| {
@@ -208,7 +208,7 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
     let before = in_pod(&linux.cluster.kubectl(), "steady", started);
 
     // One pod is being made and one removed each time. `naru up` has the agent in its process.
-    for round in 0..KILLS {
+    for round in 0..kills {
         let kubectl = linux.cluster.kubectl();
         if let Some(old) = round.checked_sub(3) {
             kubectl.run(&["delete", "pod", &format!("pod-{old}"), "--grace-period=1", "--wait=false"]).ok();
@@ -220,7 +220,7 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
         linux.cluster.kill();
         linux.cluster.up();
     }
-    let mut names: BTreeSet<_> = (KILLS - 3..KILLS).map(|round| format!("pod-{round}")).collect();
+    let mut names: BTreeSet<_> = (kills - 3..kills).map(|round| format!("pod-{round}")).collect();
     names.insert("steady".to_owned());
     all_respond(&linux.cluster.kubectl(), &names).await;
     assert_eq!(in_pod(&linux.cluster.kubectl(), "steady", started), before);

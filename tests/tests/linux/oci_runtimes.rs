@@ -30,6 +30,7 @@ async fn crun_runs_the_pods_of_its_class() {
 
 #[tokio::test]
 async fn runsc_runs_the_pods_of_its_class() {
+    naru_tests::needs_tools(&["gvisor/runsc"]);
     let path = format!("{}:{}", tool("gvisor").display(), std::env::var("PATH").expect("it is set"));
     let options = Options { env: vec![("PATH", path.leak())], ..Options::default() };
     let runtime = Runtime::by_class("runsc", options).await;
@@ -40,6 +41,7 @@ async fn runsc_runs_the_pods_of_its_class() {
 
 #[tokio::test]
 async fn youki_runs_pods_where_the_node_is_set_up_for_it() {
+    naru_tests::needs_tools(&["youki/bin/youki"]);
     let program = tool("youki/bin/youki");
     let linux = LinuxCluster::start_with(&["--oci-runtime", &program.to_string_lossy()], |_| ()).await;
     Runtime { linux, name: "youki", class: None }.runs_pods().await;

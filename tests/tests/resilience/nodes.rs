@@ -14,7 +14,8 @@ use std::{
 };
 
 use naru_tests::{
-    ANY_DISK, Echo, Kubectl, checkout, eventually, https::tls_secret, linux, naru_binary, sample, signal, web,
+    ANY_DISK, Echo, Kubectl, eventually, https::tls_secret, linux, naru_binary, prepared, rounds, sample,
+    signal, web,
 };
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -35,7 +36,7 @@ impl SplitCluster {
     }
 
     fn start_in(network: &str, nodes: &[&'static str], server_args: &[&str]) -> Self {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let dir = tempfile::Builder::new().prefix("naru-parts-").tempdir().unwrap();
         let data = dir.path().join("server");
         let args = ["server", "--network", network, "--listen", "127.0.0.1:0", "--data-dir", text(&data)];
@@ -49,6 +50,7 @@ impl SplitCluster {
     }
 
     fn start_node(&mut self, name: &'static str) {
+        prepared::restore_modules(&self.dir.path().join(name));
         let kubeconfig = self.kubeconfig();
         // The data directory is relative to that of `spawn`.
         let args = ["node", "--kubeconfig", text(&kubeconfig), "--name", name, "--data-dir", name];
@@ -507,9 +509,7 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     let mut cluster = SplitCluster::start_in("host", &["amber"], &[]);
     let kubectl = cluster.kubectl();
     cluster.wait_for_nodes(1).await;
-    let images = cluster.dir.path().join("images");
-    linux::run(text(&checkout("samples/build-linux.sh")), &[text(&images)]);
-    cluster.import_file(&images.join("nginx.tar"), "nginx:v1");
+    cluster.import_file(&prepared::linux_image("nginx"), "nginx:v1");
     // The server exits even if this test fails.
     let command = ["--", "timeout", "300", "nginx", "-g", "daemon off;"];
     kubectl.run(&[&["create", "deployment", "web", "--image=nginx:v1"][..], &command].concat()).ok();
@@ -558,7 +558,7 @@ async fn kill_the_agent_while_linux_pods_come_and_go(cluster: &mut SplitCluster)
             &script,
         ])
         .ok();
-    for _ in 0..17 {
+    for _ in 0..rounds(17) {
         kubectl.run(&["delete", "pods", "-l", "app=churn", "--grace-period=1", "--wait=false"]).ok();
         tokio::time::sleep(Duration::from_millis(rand::random_range(0..1200))).await;
         cluster.kill_node("amber");

@@ -14,7 +14,7 @@ use std::{
 use futures::future::join_all;
 use k8s_cri::v1::{self as cri, runtime_service_client::RuntimeServiceClient};
 use naru_oci_fallback::ImageStore;
-use naru_tests::{eventually, naru_binary, sample, signal};
+use naru_tests::{eventually, naru_binary, rounds, sample, signal};
 use rand::Rng as _;
 use rustix::process::Signal;
 use tonic::{Status, transport::Channel};
@@ -29,10 +29,10 @@ type Client = RuntimeServiceClient<Channel>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn linux_containers_survive_a_runtime_that_is_killed_at_any_moment() {
-    let Some(mut node) = Node::start().await else { return };
+    let mut node = Node::start().await;
     let mut lives: Vec<_> = (0..3).map(|index| Life::new(&node, index)).collect();
     let (mut survivors, mut rng) = (0, rand::rng());
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds(ROUNDS) {
         let lifetime = Duration::from_millis(rng.random_range(20..1500));
         let client = node.client().await;
         let end = async {
@@ -57,7 +57,7 @@ async fn linux_containers_survive_a_runtime_that_is_killed_at_any_moment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
-    let Some(mut node) = Node::start().await else { return };
+    let mut node = Node::start().await;
     let life = Life::new(&node, 0);
     let mut client = node.client().await;
     let (sandbox, sleeper) = run_sleeper(&mut client, &life).await;
@@ -108,7 +108,7 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_of_the_host_all_that_is_left_is_removed() {
-    let Some(mut node) = Node::start().await else { return };
+    let mut node = Node::start().await;
     let life = Life::new(&node, 0);
     let mut client = node.client().await;
     run_sleeper(&mut client, &life).await;
@@ -127,7 +127,7 @@ async fn after_a_restart_of_the_host_all_that_is_left_is_removed() {
 /// An agent that is killed leaves its calls running, and the next one removes the pod meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
-    let Some(node) = Node::start().await else { return };
+    let node = Node::start().await;
     let (mut creator, mut remover) = (node.client().await, node.client().await);
     let mut overtaken = 0;
     for index in 0..20 {
@@ -148,7 +148,7 @@ async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_keeps_its_limits_when_its_earlier_sandbox_is_removed() {
-    let Some(node) = Node::start().await else { return };
+    let node = Node::start().await;
     let mut life = Life::new(&node, 0);
     let mut client = node.client().await;
     let earlier = run_sandbox(&mut client, &life).await.unwrap();
@@ -261,13 +261,10 @@ struct Node {
 }
 
 impl Node {
-    /// `None` without root.
-    async fn start() -> Option<Self> {
+    async fn start() -> Self {
         static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: this test needs root");
-            return None;
-        }
+        naru_test_needs::root();
+        naru_test_needs::programs(&["runc", "busybox"]);
         let dir = tempfile::tempdir().unwrap().keep();
         let images = ImageStore::open(&dir.join("data/images")).unwrap();
         images.import_archive(&make_image(&dir), None).unwrap();
@@ -277,7 +274,7 @@ impl Node {
         let cgroup = format!("/naru-test-{}-{number}", std::process::id()).into();
         let network = start_network().await;
         let runtime = start_runtime(&dir, &network);
-        Some(Self { dir, cgroup, number, network, runtime })
+        Self { dir, cgroup, number, network, runtime }
     }
 
     fn start_runtime(&mut self) {

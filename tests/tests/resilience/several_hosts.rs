@@ -15,11 +15,11 @@ use std::{
 use naru_tests::{
     CommandOutput, DEADLINE, Kubectl,
     api::{Api, Frames, JSON, names},
-    checkout, eventually, eventually_within,
+    eventually, eventually_within,
     hosts::{Host, Network},
     linux,
     members::{CONFIG_MAPS, NAMES, config_map, create, leader, leader_among, members, three_members},
-    naru_binary, web,
+    naru_binary, prepared, web,
 };
 use serde_json::{Value, json};
 
@@ -227,6 +227,7 @@ fn network_of(host: &Host) -> String {
 
 #[tokio::test]
 async fn a_host_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes() {
+    naru_test_needs::programs(&["faketime"]);
     let mut network = Network::start();
     let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     amber.serve(&[]).await;
@@ -312,10 +313,7 @@ fn import_images(member: &Host) {
 
 /// Imports an image of `samples/build-linux.sh` as `NAME:v1`.
 fn import_linux_image(member: &Host, name: &str) {
-    let images = member.dir().join("images");
-    let script = checkout("samples/build-linux.sh");
-    linux::run(&script.to_string_lossy(), &[&images.to_string_lossy(), name]);
-    member.import(&images.join(format!("{name}.tar")), &format!("{name}:v1"));
+    member.import(&prepared::linux_image(name), &format!("{name}:v1"));
 }
 
 /// A wasm and a Linux server on a node, each with a Service of its own.
@@ -594,6 +592,7 @@ fn given_out(addresses: &Path) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn network_plugins_connect_the_pods_where_they_are_configured() {
+    naru_test_needs::file("/usr/lib/cni/bridge");
     let mut network = Network::start();
     let mut amber = network.host("amber");
     let addresses = amber.dir().join("addresses");

@@ -18,6 +18,7 @@ use std::{
 
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use naru_store::{Change, Draft, Key, Op, Precondition, Scope, Snapshot, Store, StoreError};
+use naru_tests::rounds;
 use rand::Rng as _;
 
 const WRITERS: usize = 16;
@@ -36,7 +37,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
     let mut expected = Expected::default();
     let (mut round, mut checkpoints) = (0, 0);
     // Some kills have to come after a checkpoint, which a slow disk reaches late.
-    while round < ROUNDS || checkpoints < 2 {
+    while round < rounds(ROUNDS) || checkpoints < 2 {
         assert!(round < 10 * ROUNDS, "no checkpoint was made while the store was killed");
         let mut child = Writer::start(dir.path(), None);
         let lifetime = Duration::from_millis(rng.random_range(20..400));

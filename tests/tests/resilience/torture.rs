@@ -18,6 +18,7 @@ use naru_tests::{
     eventually,
     history::{Event, EventKind, History, Object, Operation, Request, Response, Revision},
     hosts::{Host, Network},
+    is_soak,
     members::leader,
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -41,7 +42,8 @@ const FREE_DISK: &str = r#"rm "$1/server/ballast""#;
 
 #[tokio::test]
 async fn members_respond_like_one_server_whatever_happens_to_them() {
-    let length = Duration::from_secs(setting("NARU_TORTURE_SECONDS").unwrap_or(300));
+    let length =
+        Duration::from_secs(setting("NARU_TORTURE_SECONDS").unwrap_or(if is_soak() { 300 } else { 60 }));
     let seed = setting("NARU_TORTURE_SEED").unwrap_or_else(rand::random);
     println!("NARU_TORTURE_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);

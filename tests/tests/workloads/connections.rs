@@ -254,6 +254,7 @@ fn kubectl_exec_returns_output_and_exit_code() {
 
 #[test]
 fn exec_works_with_the_python_and_javascript_clients() {
+    naru_tests::needs_tools(&["javascript/.version"]);
     let cluster = with_commands();
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();

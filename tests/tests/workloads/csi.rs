@@ -2,8 +2,6 @@
 //!
 //! The driver mounts directories, so these tests need root. Each has mounts of its own.
 
-use crate::guest;
-
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, chown},
@@ -11,15 +9,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use guest::guest;
 use naru_tests::{
     Cluster, Kubectl,
     csi_driver::{Abilities, DRIVER, Fault, KEY, TestDriver},
     eventually,
     linux::{LinuxCluster, image, own_mounts},
+    rounds,
 };
 use nix::mount::MsFlags;
 use rand::Rng as _;
+
+use crate::guest::guest;
 
 /// The driver, whose sidecars are Naru's, and its classes `dirs` and `later`, which waits for a pod.
 fn class(attaches: bool) -> String {
@@ -350,9 +350,8 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
     assert_eq!(storage.driver.volumes(), [""; 0]);
 }
 
-/// How often the cluster is killed, and for how long at most.
+/// How often `make soak` kills the cluster.
 const KILLS: usize = 20;
-const LONGEST: Duration = Duration::from_secs(50);
 
 #[tokio::test]
 async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed() {
@@ -361,8 +360,8 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
     storage.becomes("pvc/kept", ".status.phase", "Bound").await;
     let kept = storage.files("kept").join("precious");
     fs::write(&kept, "data").expect("a file");
-    let (started, mut round) = (Instant::now(), 0);
-    while round < KILLS && started.elapsed() < LONGEST {
+    let kills = rounds(KILLS);
+    for round in 0..kills {
         // Each volume is created and mounted, expanded, and deleted, over four rounds.
         let own_claim = format!("persistentVolumeClaim: {{claimName: data-{round}}}");
         let new = [claim(&format!("data-{round}"), ""), pod(&format!("pod-{round}"), &own_claim, "")];
@@ -381,11 +380,9 @@ async fn no_volume_of_a_driver_is_lost_or_left_over_when_its_cluster_is_killed()
         }
         storage.cluster.kill();
         storage.cluster.up();
-        round += 1;
     }
-    println!("killed {round} times in {:?}", started.elapsed());
 
-    for number in round - 3..round {
+    for number in kills - 3..kills {
         storage.is_ready(&format!("pod-{number}"));
     }
     let names = |kind: &str, path: &str| {

@@ -12,7 +12,7 @@ use naru_tests::{
     https::{HttpsServer, tls_secret},
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
-use rustls::{ClientConfig, HandshakeKind, RootCertStore, pki_types::PrivateKeyDer};
+use rustls::{HandshakeKind, RootCertStore, pki_types::PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -53,7 +53,7 @@ impl Client {
     fn new(trusted: &CertificateAuthority, own: Option<&Identity>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(trusted.0.der().clone()).unwrap();
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = naru_trust::tls_builder().with_root_certificates(roots);
         let config = match own {
             None => builder.with_no_client_auth(),
             Some(own) => {

@@ -1,10 +1,7 @@
 //! Invalid wasm files and malicious guests: each is reported with its reason and does not affect others.
 
-use crate::guest;
-
 use std::{convert::Infallible, time::Instant};
 
-use guest::guest;
 use http::{Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -13,6 +10,8 @@ use hyper_util::{
 };
 use naru_tests::{Cluster, Options, api::Api, bench::children, eventually, write_guest};
 use tokio::net::TcpListener;
+
+use crate::guest::guest;
 
 fn pod(name: &str, image: &str) -> String {
     format!(

@@ -1,6 +1,6 @@
 //! The main job: kubectl applies a Deployment of a WASI service, and an HTTP client gets its response.
 
-use naru_tests::{Cluster, eventually};
+use naru_tests::{Cluster, Options, eventually};
 
 const HELLO: &str = include_str!("../../../samples/manifests/hello.yaml");
 const SHOP: &str = include_str!("../../../samples/manifests/shop.yaml");
@@ -16,7 +16,8 @@ async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployment_of_a_wasi_service_responds_on_its_cluster_ip_and_node_port() {
-    let cluster = Cluster::start();
+    // The test of the cold path: other clusters reuse compiled modules.
+    let cluster = Cluster::start_with(Options { is_cold: true, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello", "hello-p3"]);
     kubectl.apply(HELLO);

@@ -1,12 +1,11 @@
 //! Mounted files and directories that change while a pod runs, and the limit of open files per pod.
 
-use crate::guest;
-
 use std::fs;
 
-use guest::guest;
 use naru_tests::{Cluster, Kubectl, bench::children, eventually};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+use crate::guest::guest;
 
 fn cluster() -> (Cluster, Kubectl) {
     let cluster = Cluster::start();

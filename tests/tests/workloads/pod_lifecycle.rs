@@ -1,13 +1,12 @@
 //! The lifecycle of pods: init containers, probes, hooks, restarts, volumes and evictions.
 
-use crate::guest;
-
-use guest::guest;
 use naru_tests::{Cluster, Kubectl, eventually};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
+
+use crate::guest::guest;
 
 const RESTARTS: &str = ".status.containerStatuses[0].restartCount";
 

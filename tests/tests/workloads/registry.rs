@@ -6,7 +6,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, checkout, eventually, sample};
+use naru_tests::{Cluster, eventually, prepared, sample};
 use oci_client::{
     Client, Reference,
     client::{ClientConfig, ClientProtocol, Config, ImageLayer},
@@ -46,7 +46,7 @@ impl Registry {
 
     /// Pushes a wasm file as a CNCF wasm artifact.
     async fn push(&self, name: &str, wasm: Vec<u8>) -> String {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = naru_trust::crypto_provider().install_default();
         let image = format!("{}/{name}", self.address);
         let reference: Reference = image.parse().unwrap();
         let client = Client::new(ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() });
@@ -74,6 +74,7 @@ fn pod(name: &str, image: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wasm_artifact_is_pulled_from_a_registry_and_a_missing_one_is_reported() {
+    naru_test_needs::programs(&["docker-registry"]);
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     let registry = Registry::start(cluster.temp_dir());
@@ -97,10 +98,11 @@ async fn a_wasm_artifact_is_pulled_from_a_registry_and_a_missing_one_is_reported
 
 #[test]
 fn a_container_image_goes_from_an_archive_to_the_cluster_and_through_a_registry() {
+    naru_test_needs::programs(&["busybox"]);
+    naru_test_needs::programs(&["docker-registry"]);
     let cluster = Cluster::start();
     let dir = cluster.temp_dir();
-    let built = Command::new(checkout("samples/build-linux.sh")).arg(dir).stdout(Stdio::null()).status();
-    assert!(built.unwrap().success(), "this test needs the package busybox-static");
+    std::fs::copy(prepared::linux_image("busybox"), dir.join("busybox.tar")).unwrap();
     let file = |name: &str| dir.join(name).display().to_string();
     let naru = |args: &[&str]| cluster.naru(&[&["image"], args].concat()).ok();
     let digests = || {

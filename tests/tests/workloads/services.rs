@@ -127,7 +127,7 @@ async fn session_affinity_keeps_a_client_on_one_pod() {
     let get = |path: &str| kubectl.run(&["get", "svc", "sticky", "-o", &format!("jsonpath={path}")]).ok();
     assert_eq!(get("{.spec.sessionAffinityConfig.clientIP.timeoutSeconds}"), "10800");
     let url = format!("http://{}/", get("{.spec.clusterIP}"));
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = naru_trust::crypto_provider().install_default();
     let client_at = |address: &str| {
         let address: std::net::IpAddr = address.parse().unwrap();
         reqwest::Client::builder().local_address(address).pool_max_idle_per_host(0).build().unwrap()
@@ -224,7 +224,7 @@ async fn request_until(done: CancellationToken, client: reqwest::Client, url: St
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_loses_no_request() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = naru_trust::crypto_provider().install_default();
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);

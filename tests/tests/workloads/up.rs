@@ -9,7 +9,8 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Kubectl, Options, bench::children, eventually, naru_binary, raw_client::Target, signal,
+    Cluster, Kubectl, Options, bench::children, eventually, linux::SmallDisk, naru_binary,
+    raw_client::Target, signal,
 };
 
 #[test]
@@ -282,37 +283,12 @@ async fn a_damaged_store_is_reported_in_a_sentence_and_left_alone() {
     assert_eq!(cluster.kubectl().run(&["get", "cm", "-o", "name"]).ok().matches("/large-").count(), 80);
 }
 
-/// A file system of a few MiB in memory; unmounted when dropped.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(path: &Path, mib: u32) -> Self {
-        let disk = Self(path.into());
-        let size = format!("size={mib}m");
-        disk.as_root(&["mount", "-t", "tmpfs", "-o", &format!("{size},mode=0777"), "tmpfs"]);
-        disk
-    }
-
-    /// Runs a command on the mount point, by sudo where the test is not root.
-    fn as_root(&self, command: &[&str]) {
-        let sudo: &[&str] = if rustix::process::geteuid().is_root() { &[] } else { &["sudo", "-n"] };
-        let words = [sudo, command].concat();
-        let status = Command::new(words[0]).args(&words[1..]).arg(&self.0).status().unwrap();
-        assert!(status.success(), "{command:?} needs root");
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        self.as_root(&["umount", "--lazy"]);
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_writes_with_a_status_until_there_is_space_again() {
+    naru_test_needs::root();
     let mut cluster = Cluster::prepare(Options::default());
     let data_dir = cluster.data_dir();
-    let _disk = SmallDisk::mount(&data_dir, 48);
+    let _disk = SmallDisk::mount(&data_dir, "size=48m");
     cluster.up();
     let kubectl = cluster.kubectl();
     kubectl.run(&["create", "configmap", "kept", "--from-literal=a=b"]).ok();
@@ -367,8 +343,9 @@ async fn a_full_disk_stops_writes_with_a_status_until_there_is_space_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_filled_its_disk_goes_on_when_objects_are_deleted() {
+    naru_test_needs::root();
     let mut cluster = Cluster::prepare(Options::default());
-    let _disk = SmallDisk::mount(&cluster.data_dir(), 96);
+    let _disk = SmallDisk::mount(&cluster.data_dir(), "size=96m");
     cluster.up();
     let kubectl = cluster.kubectl();
     for round in 0..2 {

@@ -1,22 +1,22 @@
 //! Claims and volumes, with stock kubectl.
 
-use crate::guest;
-
 use std::{
     path::Path,
     time::{Duration, Instant},
 };
 
-use guest::guest;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Api, api::Patch};
 use naru_tests::{
     Cluster, Kubectl, Options, checkout, eventually,
     linux::{LinuxCluster, image, own_mounts},
+    rounds,
 };
 use nix::mount::{MsFlags, mount, umount};
 use rand::Rng as _;
 use serde_json::json;
+
+use crate::guest::guest;
 
 /// A class whose volumes are created by hand, and a volume on each of two nodes.
 fn disks(nodes: &[&str]) -> String {
@@ -395,6 +395,7 @@ spec:
 
 #[tokio::test]
 async fn a_postgres_database_keeps_its_data_across_pods_crashes_and_reboots() {
+    naru_test_needs::file("/usr/lib/postgresql");
     let mut linux = LinuxCluster::start().await;
     linux.push(&["postgres"]);
     let kubectl = linux.cluster.kubectl();
@@ -427,9 +428,8 @@ async fn a_postgres_database_keeps_its_data_across_pods_crashes_and_reboots() {
     assert_ne!(query(&kubectl, started).await, before, "a reboot ends them");
 }
 
-/// How often the cluster is killed, and for how long at most.
+/// How often `make soak` kills the cluster.
 const KILLS: usize = 50;
-const LONGEST: Duration = Duration::from_secs(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_volume_is_lost_or_left_over_when_the_cluster_is_killed() {
@@ -438,8 +438,7 @@ async fn no_volume_is_lost_or_left_over_when_the_cluster_is_killed() {
         "{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: now}, provisioner: naru.dev/directory,
           volumeBindingMode: Immediate, allowVolumeExpansion: true}",
     );
-    let (started, mut round) = (Instant::now(), 0);
-    while round < KILLS && started.elapsed() < LONGEST {
+    for round in 0..rounds(KILLS) {
         let client = cluster.client().await;
         let moment = Instant::now() + Duration::from_millis(rand::rng().random_range(0..400));
         let claims = Api::<PersistentVolumeClaim>::default_namespaced(client);
@@ -463,9 +462,7 @@ async fn no_volume_is_lost_or_left_over_when_the_cluster_is_killed() {
         let _ = tokio::time::timeout_at(moment.into(), write).await;
         cluster.kill();
         cluster.up();
-        round += 1;
     }
-    println!("killed {round} times in {:?}", started.elapsed());
 
     let kubectl = cluster.kubectl();
     let fields = |object: &str, path: &str| -> Vec<String> {

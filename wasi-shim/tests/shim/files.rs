@@ -180,7 +180,7 @@ async fn guests_open_no_fifos_and_devices() {
         fs::hard_link(volume.join("null"), volume.join("hard")).unwrap();
         names.extend(["null", "loop", "hard"]);
     } else {
-        eprintln!("without devices, which only root can make");
+        naru_test_needs::skip_checks("root");
     }
     let mounts = vec![mount(&volume, "/data", false)];
     let (service02, _) = node.start(node.guest("service02").await, |spec| spec.mounts = mounts.clone()).await;

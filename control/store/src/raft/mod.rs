@@ -19,6 +19,8 @@ mod codec;
 mod command;
 mod dead_leader;
 mod directory;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod handover;
 mod leadership;
 mod log;

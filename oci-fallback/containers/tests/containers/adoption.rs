@@ -50,7 +50,7 @@ fn start_creator(dir: &Path) -> Child {
 #[tokio::test]
 async fn a_creator_can_be_killed_at_any_moment() {
     for moment in (0..500).step_by(25) {
-        let Some(World { containers, dir }) = World::open().await else { return };
+        let World { containers, dir } = World::open().await;
         drop(containers);
         let mut creator = start_creator(&dir);
         tokio::time::sleep(Duration::from_millis(moment)).await;
@@ -61,7 +61,7 @@ async fn a_creator_can_be_killed_at_any_moment() {
             let status = container.status().await.unwrap();
             match status.state {
                 ContainerState::Created | ContainerState::Running => {
-                    assert!(container.stop(Duration::ZERO).await.is_ok())
+                    assert!(container.stop(Duration::ZERO).await.is_ok());
                 }
                 ContainerState::Exited(exit) => {
                     panic!("{} ended after {moment} ms: {exit:?}", container.id())
@@ -74,7 +74,7 @@ async fn a_creator_can_be_killed_at_any_moment() {
 
 #[tokio::test]
 async fn containers_survive_their_creator() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let World { containers, dir } = world;
     drop(containers); // Only one process can use the directory at a time.
     let mut creator = start_creator(&dir);
@@ -124,7 +124,7 @@ async fn containers_survive_their_creator() {
 
 #[tokio::test]
 async fn a_signal_finds_a_container_exited_before_its_monitor_does() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let (container, process, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::STOP);
     send(process, Signal::KILL);
@@ -140,12 +140,12 @@ async fn a_signal_finds_a_container_exited_before_its_monitor_does() {
 
 #[tokio::test]
 async fn waiting_goes_on_until_a_killed_monitor_has_lost_its_lock() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let (container, process, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::KILL);
     // Prolongs the window in which the monitor's socket is closed but its lock is still held.
     let lock = fs::File::open(world.dir.join("state/containers/sleeper/lock")).unwrap();
-    lock.lock();
+    lock.lock().unwrap();
     let mut waiting = std::pin::pin!(container.wait());
     let early = tokio::time::timeout(Duration::from_millis(300), &mut waiting).await;
     assert!(early.is_err(), "{early:?}");
@@ -157,7 +157,7 @@ async fn waiting_goes_on_until_a_killed_monitor_has_lost_its_lock() {
 
 #[tokio::test]
 async fn a_stuck_monitor_does_not_keep_its_container() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let (container, _, monitor) = start_sleeper(&world).await;
     send(monitor, Signal::STOP);
     assert!(container.stop(Duration::ZERO).await.unwrap().is_lost);

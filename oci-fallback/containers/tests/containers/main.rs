@@ -18,7 +18,7 @@ const LIMIT: usize = 1 << 16;
 
 #[tokio::test]
 async fn a_container_exits_with_its_code_and_its_log() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let container = world
         .containers
         .create(world.script("one", "echo out; echo err >&2; printf half; exit 7"))
@@ -43,7 +43,7 @@ async fn a_container_exits_with_its_code_and_its_log() {
 
 #[tokio::test]
 async fn what_cannot_run_is_told_and_leaves_nothing() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut missing = world.script("a", "");
     missing.args = vec!["/bin/missing".into()];
     let error = world.containers.create(missing).await.unwrap_err().to_string();
@@ -63,7 +63,7 @@ async fn what_cannot_run_is_told_and_leaves_nothing() {
 
 #[tokio::test]
 async fn processes_run_beside_the_first_one() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "sleep 1000");
     spec.env = vec![("COLOR".into(), "red".into())];
     let container = world.run(spec).await;
@@ -103,7 +103,7 @@ async fn processes_run_beside_the_first_one() {
 
 #[tokio::test]
 async fn terminals_have_a_size_and_carry_both_ways() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "read line; stty size; echo got $line; read line");
     (spec.terminal, spec.stdin) = (true, Stdin::Open);
     let container = world.run(spec).await;
@@ -135,7 +135,7 @@ async fn terminals_have_a_size_and_carry_both_ways() {
 
 #[tokio::test]
 async fn input_ends_with_the_first_user_who_attached() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "cat; echo end >&2");
     spec.stdin = Stdin::Once;
     let container = world.run(spec).await;
@@ -159,7 +159,7 @@ async fn input_ends_with_the_first_user_who_attached() {
 
 #[tokio::test]
 async fn too_much_memory_is_told_from_other_exits() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "tail /dev/zero");
     spec.resources.memory_limit = Some(16 << 20);
     let exit = world.run(spec).await.wait().await.unwrap();
@@ -171,7 +171,7 @@ async fn too_much_memory_is_told_from_other_exits() {
 
 #[tokio::test]
 async fn stopping_signals_first_and_kills_then() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let deaf =
         world.run(world.script("deaf", "trap '' TERM; echo ready; while true; do sleep 1; done")).await;
     let mut spec = world.script("polite", "trap 'exit 5' QUIT; echo ready; while true; do sleep 0.1; done");
@@ -190,7 +190,7 @@ async fn stopping_signals_first_and_kills_then() {
 
 #[tokio::test]
 async fn an_ordinary_container_is_confined() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     fs::write(world.dir.join("hosts"), "127.0.0.1 localhost\n").unwrap();
     let script = "id -u; id -G; hostname; cat /etc/hosts; grep -c . /proc/sys/kernel/core_pattern
         echo x > /etc/hosts || echo hosts are read-only
@@ -240,7 +240,7 @@ async fn an_ordinary_container_is_confined() {
 
 #[tokio::test]
 async fn limits_change_while_a_container_runs() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "head -c 3000000 /dev/zero > /file; echo ready; sleep 1000");
     spec.resources =
         Resources { memory_limit: Some(64 << 20), cpu_shares: Some(512), ..Resources::default() };
@@ -265,7 +265,7 @@ async fn limits_change_while_a_container_runs() {
 
 #[tokio::test]
 async fn logs_are_rotated() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "cat");
     spec.stdin = Stdin::Open;
     let container = world.run(spec).await;
@@ -285,7 +285,7 @@ async fn logs_are_rotated() {
 
 #[tokio::test]
 async fn containers_share_namespaces_without_one_another() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let spec = NamespacesSpec {
         name: "pod".into(),
         network: true,
@@ -326,7 +326,7 @@ async fn containers_share_namespaces_without_one_another() {
 
 #[tokio::test]
 async fn the_first_process_of_shared_pids_shows_nothing_of_the_host() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let spec = NamespacesSpec { name: "pod".into(), pid: true, ..NamespacesSpec::default() };
     let namespaces = world.containers.create_namespaces(spec).await.unwrap();
     // Inspects the other processes as users of `kubectl debug` can, and leaves an orphan behind.
@@ -355,7 +355,7 @@ async fn the_first_process_of_shared_pids_shows_nothing_of_the_host() {
 
 #[tokio::test]
 async fn directories_are_measured_and_removed_however_deep_a_container_nests_them() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     // Directories nested too deeply for any path, and for recursion on a thread's stack.
     let script = "path=$(yes d | head -n 1900 | tr '\\n' /); mkdir top
         for step in $(seq 11); do mkdir -p new/$path && mv top new/$path && mv new top || exit 1; done";
@@ -369,7 +369,7 @@ async fn directories_are_measured_and_removed_however_deep_a_container_nests_the
 
 #[tokio::test]
 async fn a_container_among_all_processes_takes_its_own_along() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "sleep 4244 & exit 4");
     (spec.pid, spec.network, spec.ipc, spec.uts) =
         (Namespace::Host, Namespace::Host, Namespace::Host, Namespace::Host);
@@ -380,7 +380,7 @@ async fn a_container_among_all_processes_takes_its_own_along() {
 
 #[tokio::test]
 async fn hostile_containers_harm_themselves() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     // A fork bomb. The init process does not fork again, because a shell exits if a fork fails.
     let mut spec = world.script("forks", "bomb() { bomb | bomb & }; (bomb) & exec sleep 4245");
     spec.resources.pids_limit = Some(30);
@@ -403,7 +403,7 @@ async fn hostile_containers_harm_themselves() {
 
 #[tokio::test]
 async fn a_user_who_does_not_read_holds_a_container_up_only_for_a_while() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     let mut spec = world.script("one", "read line; yes | head -c 1000000; exit 3");
     spec.stdin = Stdin::Open;
     let container = world.run(spec).await;
@@ -422,7 +422,7 @@ async fn crun_does_the_same() {
     let program = dir.path().join("crun");
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let Some(world) = World::open_with(|settings| settings.oci_runtime = Some(program)).await else { return };
+    let world = World::open_with(|settings| settings.oci_runtime = Some(program)).await;
 
     let mut spec = world.script("one", "echo hello; read line; exit 3");
     (spec.terminal, spec.stdin) = (true, Stdin::Open);
@@ -445,7 +445,7 @@ async fn crun_does_the_same() {
 
 #[tokio::test]
 async fn a_container_that_has_frozen_one_of_its_processes_can_be_stopped() {
-    let Some(world) = World::open().await else { return };
+    let world = World::open().await;
     // The first line is for version 1 of cgroups, the second for version 2.
     let script = "cd /sys/fs/cgroup; sleep 1000 &
         { cd freezer && mkdir sub && echo $! > sub/cgroup.procs && echo FROZEN > sub/freezer.state; } ||

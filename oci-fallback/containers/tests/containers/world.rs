@@ -29,22 +29,19 @@ fn cgroup(dir: &Path) -> PathBuf {
 }
 
 impl World {
-    /// `None` without root: Linux containers need it.
-    pub async fn open() -> Option<Self> {
+    pub async fn open() -> Self {
         Self::open_with(|_| ()).await
     }
 
-    pub async fn open_with(change: impl FnOnce(&mut Settings)) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: this test needs root");
-            return None;
-        }
+    pub async fn open_with(change: impl FnOnce(&mut Settings)) -> Self {
+        naru_test_needs::root();
+        naru_test_needs::programs(&["runc", "busybox"]);
         let dir = tempfile::tempdir().unwrap().keep();
         make_image(&dir);
         let mut settings = settings(&dir);
         change(&mut settings);
         let containers = Containers::open(settings).await.unwrap();
-        Some(Self { containers, dir })
+        Self { containers, dir }
     }
 
     /// A container that runs a shell script.

@@ -26,6 +26,7 @@ fn check(store: &ImageStore, image: &Image, names: &[&str]) {
 
 #[test]
 fn archives_of_every_kind_are_imported_under_their_names() {
+    naru_test_needs::programs(&["skopeo"]);
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     write_layout(&dir.path().join("layout"), &layers());
@@ -94,6 +95,7 @@ fn layers_are_compared_with_their_diff_ids_also_if_they_stay_packed() {
 
 #[test]
 fn what_is_saved_is_read_by_others_and_by_us() {
+    naru_test_needs::programs(&["skopeo"]);
     let dir = tempfile::tempdir().unwrap();
     let store = store(&dir.path().join("store"));
     let image = import_layers(&store, "web:v1", &layers()).unwrap();

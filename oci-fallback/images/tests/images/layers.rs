@@ -117,6 +117,7 @@ fn upper_layers_remove_and_replace_what_lower_ones_have() {
 
 #[tokio::test]
 async fn an_image_of_buildah_has_the_files_that_buildah_shows() {
+    naru_test_needs::programs(&["buildah"]);
     let (registry, dir) = (Registry::start(false), tempfile::tempdir().unwrap());
     let store = store(&dir.path().join("store"));
     if !is_able_to_unpack(&store) {

@@ -39,6 +39,7 @@ impl Registry {
 
     /// `http` is added to the settings of the server: `, tls: {…}`.
     pub fn start_with(with_password: bool, http: &str) -> Self {
+        naru_test_needs::programs(&["docker-registry"]);
         let dir = tempfile::tempdir().unwrap();
         let passwords = dir.path().join("htpasswd");
         fs::write(&passwords, HTPASSWD).unwrap();
@@ -111,7 +112,7 @@ impl Drop for Registry {
 }
 
 pub fn client() -> Client {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = naru_trust::crypto_provider().install_default();
     let config = ClientConfig { protocol: ClientProtocol::Http, ..ClientConfig::default() };
     Client::try_from(config).unwrap()
 }
@@ -120,9 +121,12 @@ pub fn store(dir: &Path) -> ImageStore {
     ImageStore::open(dir).unwrap()
 }
 
-/// Whether layers can be unpacked here. Tests that need it do nothing without.
+/// Whether layers can be unpacked here. If not, the test is reported as partly skipped.
 pub fn is_able_to_unpack(store: &ImageStore) -> bool {
-    store.unpack_obstacle().inspect(|obstacle| eprintln!("skipped: {obstacle}")).is_none()
+    store
+        .unpack_obstacle()
+        .inspect(|obstacle| naru_test_needs::skip_checks(&format!("to unpack layers ({obstacle})")))
+        .is_none()
 }
 
 pub fn wasm_of(image: &Image) -> Vec<u8> {

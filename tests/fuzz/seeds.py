@@ -1,0 +1,105 @@
+#!/usr/bin/env python3
+"""Writes valid inputs for each fuzz target, from which the fuzzer starts. usage: seeds.py CORPUS_DIR"""
+
+import gzip
+import io
+import json
+import re
+import struct
+import sys
+import tarfile
+import zlib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def cel():
+    """The expressions of the unit tests."""
+    for file in sorted((ROOT / "control/cel/src").glob("*.rs")):
+        tests = file.read_text().partition("#[test]")[2]
+        yield from (text.encode() for text in re.findall(r'"([^"\n]*[(=][^"\n]*)"', tests))
+
+
+def yaml():
+    yield from (file.read_bytes() for file in sorted((ROOT / "samples/manifests").glob("*.yaml")))
+    yield b"a: &x {b: [0x1f, 0o7, 1e3, 1_0, ~, yes, !!binary aGk=]}\nc: {<<: *x}\n? d\n: |\n  e\nf: !!float '1'\n"
+
+
+def protobuf():
+    def field(number, value):
+        return bytes([number << 3 | 2, len(value)]) + value
+
+    metadata = field(1, field(1, b"web") + field(8, b"\x08\x01") + field(11, field(1, b"a") + field(2, b"b")))
+    for kind in [b"v1 Pod", b"v1 Service", b"v1 Secret", b"apps/v1 Deployment", b"apiextensions.k8s.io/v1 CustomResourceDefinition"]:
+        version, name = kind.split()
+        yield b"k8s\0" + field(1, field(1, version) + field(2, name)) + field(2, metadata + field(2, field(2, field(1, b"c"))))
+
+
+def spdy():
+    def control(kind, payload):
+        return struct.pack(">HHI", 0x8003, kind, len(payload)) + payload
+
+    for level in 0, 6:  # Level 0 leaves the headers open to mutation.
+        deflate = zlib.compressobj(level)
+        block = deflate.compress(b"\0\0\0\1\0\0\0\x0astreamtype\0\0\0\5stdin") + deflate.flush(zlib.Z_SYNC_FLUSH)
+        opened = control(1, struct.pack(">IIH", 1, 0, 0) + block) + struct.pack(">II", 1, 2) + b"hi"
+        yield opened + control(6, struct.pack(">I", 1)) + control(3, struct.pack(">II", 1, 5))
+
+
+def proxy_protocol():
+    yield b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n"
+    yield b"PROXY TCP6 ::1 ::2 1 2\r\n"
+    yield b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c" + bytes(12)
+
+
+def raft_message():
+    def sized(value):
+        return struct.pack("<I", len(value)) + value
+
+    vote = b'{"leader_id":{"term":1,"node_id":1},"committed":true}'
+    key, value = sized(b"configmaps/default/a"), sized(b'{"metadata":{"name":"a","labels":{"b":"c"}}}')
+    command = struct.pack("<II", 1, 1) + key + b"\0\2" + struct.pack("<I", 13) + value
+    yield bytes(16) + b"\0" + sized(b"[%s,null,null]" % vote) + b"\1\0\0\0" + bytes(24) + b"\1" + command
+    yield bytes(16) + b"\1" + sized(b'{"vote":%s,"last_log_id":null}' % vote)
+    yield bytes(16) + b"\3" + command
+    yield bytes(16) + b"\5" + sized(b'{"Remove":"amber"}')
+    yield struct.pack("<QIBI", 1, 1, 0, 1) + bytes(16) + key + value
+
+
+def registry_response():
+    digest, platform = "sha256:" + "a" * 64, {"os": "linux", "architecture": "amd64"}
+
+    def blob(media_type):
+        return {"mediaType": "application/" + media_type, "digest": digest, "size": 1}
+
+    config = {**platform, "config": {"Cmd": ["a"], "WorkingDir": "/b"}, "rootfs": {"diff_ids": [digest]}}
+    spin = {"triggers": [{"trigger_type": "http"}], "components": [{"id": "a", "source": {"digest": digest}}]}
+    image = blob("vnd.oci.image.config.v1+json")
+    for manifest in [
+        {"config": image, "layers": [blob("vnd.oci.image.layer.v1.tar+gzip")]},
+        {"config": blob("vnd.wasm.config.v0+json"), "layers": [blob("wasm")]},
+        {"config": image, "layers": [blob("wasm"), blob("vnd.fermyon.spin.application.v1+config")]},
+        {"manifests": [{**image, "platform": platform}]},
+        {"errors": [{"code": "DENIED", "message": "no"}]},
+    ]:
+        yield "\n".join(map(json.dumps, [manifest, config, spin])).encode()
+
+
+def layer():
+    yield b"#5|a;0|a/b||text;2|c|a;1|d|c/b;0|a/.wh.e;0|a/.wh..wh..opq;6|f;L|x||long/name;0|g"
+    yield b"#2|up|..;0|up/canary||x;1|h|../canary;2|l|../canary;0|l||x"
+    yield b"#x|p||12 path=a/b\n25 SCHILY.xattr.user.a=b\n13 mtime=1.5\n;0|q"
+    output = io.BytesIO()
+    with tarfile.open(fileobj=output, mode="w", format=tarfile.GNU_FORMAT) as archive:
+        archive.addfile(tarfile.TarInfo("a/b"))
+    plain = output.getvalue()[:1536]
+    yield from [plain, gzip.compress(plain, mtime=0)]
+    yield b"\x28\xb5\x2f\xfd\0\x10" + struct.pack("<I", len(plain) << 3 | 1)[:3] + plain  # zstd, one raw block
+
+
+for target in cel, layer, protobuf, proxy_protocol, raft_message, registry_response, spdy, yaml:
+    directory = Path(sys.argv[1], target.__name__)
+    directory.mkdir(parents=True, exist_ok=True)
+    for number, seed in enumerate(target()):
+        (directory / f"seed-{number}").write_bytes(seed)

@@ -1,0 +1,39 @@
+#!/usr/bin/env bash
+# Runs the fuzz targets of tests/fuzz. Corpora, logs and failing inputs are kept in build/fuzz.
+# usage: fuzz.sh SECONDS [TARGET...]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+seconds=${1:?seconds for each target}
+shift
+tools/setup.sh fuzz
+export PATH=${NARU_TOOLS:?}/cargo-fuzz/bin:$PATH CARGO_TARGET_DIR=${CARGO_TARGET_DIR:?}/fuzz
+out=$PWD/build/fuzz
+
+cp Cargo.lock tests/fuzz/ # The versions that Naru ships.
+# The parsers are safe Rust, and sanitizers need a nightly compiler.
+cargo fuzz build --fuzz-dir tests/fuzz --dev --sanitizer none
+python3 tests/fuzz/seeds.py "$out/corpus"
+binaries=$CARGO_TARGET_DIR/$(rustc -vV | sed -n 's/^host: //p')/debug
+
+# Unpacking layers needs root, and looks for ways out of its directory: the rest of the root file system is read-only for it.
+confined() {
+  mkdir -p "$out/tmp"
+  # shellcheck disable=SC2016,SC2046
+  TMPDIR=$out/tmp unshare --mount $([ "$(id -u)" = 0 ] || echo --map-root-user) sh -c \
+    'mount --bind "$0" "$0" && mount -t tmpfs tmpfs "$0/tmp" && mount -o remount,bind,ro / && exec "$@"' "$out" "$@"
+}
+
+status=0
+for target in ${*:-$(cargo fuzz list --fuzz-dir tests/fuzz)}; do
+  echo "fuzzing $target for $seconds s"
+  command=("$binaries/$target" "$out/corpus/$target" -max_total_time="$seconds" -timeout=25 -artifact_prefix="$out/$target-")
+  [ "$target" != layer ] || command=(confined "${command[@]}")
+  if "${command[@]}" >"$out/$target.log" 2>&1; then
+    grep DONE "$out/$target.log"
+  else
+    grep -v '^#' "$out/$target.log" | tail -n 20
+    echo "$target failed. To repeat it: $binaries/$target FILE"
+    status=1
+  fi
+done
+exit $status

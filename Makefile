@@ -56,17 +56,17 @@ dist: setup samples ## a release for every Linux since 2020, as dist/naru-VERSIO
 	@packaging/dist.sh $(SAMPLES)/hello.wasm dist $(BIN)
 
 test: ## the gate: all that CI runs
-	@tools/gate.sh lint deny samples tools clients test-binaries nextest doctests schemathesis packaging
+	@tools/gate.sh lint deny samples clients tools test-binaries nextest doctests schemathesis packaging
 
 unit: ## unit tests; choose some with TESTS='test(NAME)'
 	@TESTS='not package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples clients test-binaries nextest
 
 e2e: ## end-to-end tests, with the real binary and real clients; choose some with TESTS='test(NAME)'
-	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples tools clients test-binaries nextest
+	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples clients tools test-binaries nextest
 
 soak: ## the end-to-end tests at their full lengths, on an optimised binary
 	@NARU=$(CARGO_TARGET_DIR)/release/naru NARU_SOAK=1 NEXTEST_PROFILE=soak TESTS='package(naru-tests)' \
-	  tools/gate.sh release samples tools clients test-binaries nextest schemathesis
+	  tools/gate.sh release samples clients tools test-binaries nextest schemathesis
 
 test-binaries: setup
 	@tools/rustc-test.sh

@@ -1,6 +1,6 @@
 //! Panics on request, with which tests check that a process survives them.
 //!
-//! In a process that was started with `NARU_PANICS=FOLDER`, a task panics when a file with its name appears in that
+//! In a process that was started with `NARU_PANICS=DIR`, a task panics when a file with its name appears in that
 //! directory. Without the variable, which is read once, this module does nothing.
 
 use std::{convert::Infallible, env, fs, path::PathBuf, sync::OnceLock, time::Duration};

@@ -352,7 +352,7 @@ mod tests {
             r#"apiserver_request_total{component="apiserver",code="404",dry_run="",group="",resource="pods",scope="resource",subresource="",verb="GET",version="v1"} 1"#,
             r#"apiserver_request_total{component="apiserver",code="201",dry_run="",group="",resource="",scope="",subresource="",verb="POST",version=""} 1"#,
             r#"apiserver_storage_objects{resource="pods"} 0"#,
-            r#"naru_task_failures_total{part="scheduler"} 2"#,
+            r#"naru_task_failures_total{task="scheduler"} 2"#,
             "# TYPE apiserver_request_duration_seconds histogram",
         ] {
             assert!(page.lines().any(|of| of == line), "{line} in {page}");

@@ -270,7 +270,7 @@ pub(super) async fn metrics(context: &Context) -> Response<Body> {
     let of_runtime = context.node.runtime.task_failures().await.unwrap_or_default();
     for (process, failures) in [("agent", context.node.supervisor.failures()), ("runtime", of_runtime)] {
         for (task, count) in failures {
-            let _ = writeln!(output, "{name}{{part=\"{task}\",process=\"{process}\"}} {count}");
+            let _ = writeln!(output, "{name}{{task=\"{task}\",process=\"{process}\"}} {count}");
         }
     }
     claims(&mut output, &context.storage.volumes.space().await);

@@ -65,8 +65,8 @@ async fn names_that_are_not_there_are_not_found() {
         let error = store(dir.path()).pull(&registry.name(name), PullAuth::Anonymous).await.unwrap_err();
         assert!(matches!(&error, PullError::NotFound(found) if *found == registry.name(name)), "{error}");
     }
-    let error = store(dir.path()).pull("UPPER case", PullAuth::Anonymous).await.unwrap_err();
-    assert_eq!(error.to_string(), "couldn't parse image name \"UPPER case\": invalid reference format");
+    let error = store(dir.path()).pull("two words", PullAuth::Anonymous).await.unwrap_err();
+    assert_eq!(error.to_string(), "couldn't parse image name \"two words\": invalid reference format");
 }
 
 #[tokio::test]

@@ -40,9 +40,9 @@ pub fn linux_image(name: &str) -> PathBuf {
 
 /// Links the modules that earlier tests have compiled into the cache of the node with this data directory.
 pub fn restore_modules(node_dir: &Path) {
-if std::env::var_os("NEXTEST").is_none() {
-return; // Benchmarks must not depend on what ran before them.
-}
+    if std::env::var_os("NEXTEST").is_none() {
+        return; // Benchmarks must not depend on what ran before them.
+    }
     let cache = node_dir.join("runtime/modules");
     fs::create_dir_all(&cache).expect("the data directory is writable");
     let modules = fs::read_dir(root().join("modules")).into_iter().flatten().flatten();

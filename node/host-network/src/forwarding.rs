@@ -28,9 +28,14 @@ pub async fn remove(range: IpNet) {
     }
 }
 
-/// Matches packets from pods, and packets to pods. The interface keeps out those with a forged source address.
-fn rules(range: IpNet) -> [String; 2] {
-    [format!("-s {range} -i naru+ -j ACCEPT"), format!("-d {range} -j ACCEPT")]
+/// Matches packets to the cluster, packets from this host's pods, and replies from pods on other hosts to clients of a node
+/// port. A source address alone is not enough, because outsiders can forge it.
+fn rules(range: IpNet) -> [String; 3] {
+    [
+        format!("-d {range} -j ACCEPT"),
+        format!("-s {range} -i naru+ -j ACCEPT"),
+        format!("-s {range} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
+    ]
 }
 
 async fn ensure(range: IpNet, rule: &str) -> io::Result<()> {

@@ -13,7 +13,7 @@ TESTS ?= all()
 NEXTEST = NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV)
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist test unit e2e soak torture fuzz bench lint fmt \
-  deny clean test-binaries nextest doctests schemathesis packaging
+  deny clean guests test-binaries nextest doctests schemathesis packaging
 
 help: ## this list
 	@grep -hE '^[a-z0-9]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
@@ -26,6 +26,9 @@ build: setup ## the naru binary, for development
 
 samples: ## the sample services, as WebAssembly
 	@samples/build-all.sh $(SAMPLES)
+
+guests:
+	@samples/build-all.sh $(SAMPLES) --guests
 
 tools: ## kubectl (two versions) and helm, for demo and tests
 	@tools/kubectl.sh $(NARU_TOOLS)
@@ -56,17 +59,17 @@ dist: setup samples ## a release for every Linux since 2020, as dist/naru-VERSIO
 	@packaging/dist.sh $(SAMPLES)/hello.wasm dist $(BIN)
 
 test: ## the gate: all that CI runs
-	@tools/gate.sh lint deny samples clients tools test-binaries nextest doctests schemathesis packaging
+	@tools/gate.sh lint deny samples guests clients tools test-binaries nextest doctests schemathesis packaging
 
 unit: ## unit tests; choose some with TESTS='test(NAME)'
-	@TESTS='not package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples clients test-binaries nextest
+	@TESTS='not package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples guests clients test-binaries nextest
 
 e2e: ## end-to-end tests, with the real binary and real clients; choose some with TESTS='test(NAME)'
-	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples clients tools test-binaries nextest
+	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples guests clients tools test-binaries nextest
 
 soak: ## the end-to-end tests at their full lengths, on an optimised binary
 	@NARU=$(CARGO_TARGET_DIR)/release/naru NARU_SOAK=1 NEXTEST_PROFILE=soak TESTS='package(naru-tests)' \
-	  tools/gate.sh release samples clients tools test-binaries nextest schemathesis
+	  tools/gate.sh release samples guests clients tools test-binaries nextest schemathesis
 
 test-binaries: setup
 	@tools/rustc-test.sh

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds every sample into the directory given (default: build/samples at the top of the checkout).
+# With --guests after the directory, builds the guests of the tests instead.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd -P)
 out=${1:-$here/../build/samples}
@@ -8,13 +9,21 @@ mkdir -p "$out"
 build() { # name, crate directory, flag of build-wasm.sh (or nothing)
   local file=$out/$1.wasm
   # Nothing to do when no source is newer than the result.
-  if [ -s "$file" ] && [ -z "$(find "$here/$2" "$here/Cargo.lock" "$here/build-wasm.sh" -newer "$file" -type f -not -path '*/target/*' -print -quit)" ]; then
+  if [ -s "$file" ] && [ -z "$(find "$here/$2" "$here/Cargo.lock" "$here/../wasi-shim/tests/guests/Cargo.lock" "$here/build-wasm.sh" -newer "$file" -type f -not -path '*/target/*' -print -quit)" ]; then
     return
   fi
   echo "building sample $1"
   "$here/build-wasm.sh" "$here/$2" ${3:-} -o "$file.new" >"$out/$1.log" 2>&1 || { tail -30 "$out/$1.log" >&2; exit 1; }
   mv "$file.new" "$file"
 }
+
+if [ "${2:-}" = --guests ]; then
+  for guest in "$here"/../wasi-shim/tests/guests/*/Cargo.toml; do
+    name=$(basename "$(dirname "$guest")")
+    build "guest-$name" "../wasi-shim/tests/guests/$name" --component
+  done
+  exit
+fi
 
 build hello hello --http
 build hello-p3 hello-p3 --http

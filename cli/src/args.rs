@@ -488,6 +488,9 @@ pub struct RuntimeArgs {
     /// The free space that nodes leave on the disk, as in `naru node`. Unused images are removed before there is less.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
     pub eviction_hard: DiskThreshold,
+    /// The time in which a registry must send 64 KiB of a layer before the download is tried again.
+    #[arg(long, env = "NARU_IMAGE_PULL_PROGRESS_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    pub image_pull_progress_timeout: Duration,
     /// Serve a Kubernetes kubelet whose node has this IPv4 address. Pods can then have Linux containers, too, and network plugins
     /// connect them. Needs root.
     #[arg(long, value_name = "ADDR", conflicts_with = "host_address")]
@@ -746,5 +749,13 @@ mod tests {
         };
         assert!(check("1").is_ok());
         assert_eq!(check("2").expect_err("refused").kind(), ErrorKind::ArgumentConflict);
+    }
+
+    /// End-to-end tests shorten these timeouts, and would not notice other defaults.
+    #[test]
+    fn timeouts_have_their_documented_defaults() {
+        let defaults = |command| flags_of(["naru", command].map(OsString::from));
+        assert_eq!(defaults("server")["request-timeout"], "1m0s");
+        assert_eq!(defaults("runtime")["image-pull-progress-timeout"], "30s");
     }
 }

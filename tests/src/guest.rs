@@ -7,7 +7,7 @@ pub fn sample(name: &str) -> PathBuf {
     let dir =
         std::env::var_os("NARU_SAMPLES").map_or_else(|| crate::checkout("build/samples"), PathBuf::from);
     let file = dir.join(format!("{name}.wasm"));
-    assert!(file.exists(), "{} is missing: run `make samples`", file.display());
+    assert!(file.exists(), "{} is missing: run `make samples guests`", file.display());
     file
 }
 
@@ -16,4 +16,9 @@ pub fn write_guest(dir: &Path, name: &str, bytes: &[u8]) -> PathBuf {
     let file = dir.join(name);
     std::fs::write(&file, bytes).expect("the temp dir is writable");
     file
+}
+
+/// A built guest of `wasi-shim/tests/guests`.
+pub fn guest(name: &str) -> PathBuf {
+    sample(&format!("guest-{name}"))
 }

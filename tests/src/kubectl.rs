@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::eventually;
+use crate::{eventually, reader};
 
 /// kubectl of one version, pointed at one cluster.
 #[derive(Debug, Clone)]
@@ -78,6 +78,8 @@ impl Kubectl {
             .args(args)
             .env("KUBECONFIG", &self.kubeconfig)
             .env("HOME", &self.home)
+            // Saves a quarter of the CPU time of a short command.
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "256MiB"), ("GOMAXPROCS", "1")])
             .env_remove("KUBE_EDITOR");
         command
     }
@@ -112,7 +114,24 @@ impl Kubectl {
 
     /// A field of a pod: `pod_field("web", ".status.podIP")`.
     pub fn pod_field(&self, pod: &str, path: &str) -> String {
-        self.run(&["get", "pod", pod, "-o", &format!("jsonpath={{{path}}}")]).ok()
+        self.field(&format!("pod/{pod}"), path)
+    }
+
+    /// A field of an object that must exist: `field("service/web", ".spec.clusterIP")`.
+    #[track_caller]
+    pub fn field(&self, object: &str, path: &str) -> String {
+        self.try_field(object, path).expect("the object can be read")
+    }
+
+    /// A field of an object. Common kinds are read through the API client, without starting kubectl.
+    pub fn try_field(&self, object: &str, path: &str) -> Result<String, String> {
+        if let Some(url) = reader::url_of(object)
+            && let Some(text) = reader::select(&reader::get(&self.kubeconfig, &url)?, path)
+        {
+            return Ok(text);
+        }
+        let output = self.run(&["get", object, "-o", &format!("jsonpath={{{path}}}")]);
+        if output.code == 0 { Ok(output.stdout) } else { Err(output.stderr) }
     }
 
     /// Waits until a field of a pod is `expected`.
@@ -126,9 +145,12 @@ impl Kubectl {
 
     /// The events of a pod, a line each: `REASON: MESSAGE`.
     pub fn events(&self, pod: &str) -> String {
-        let selector = format!("involvedObject.name={pod}");
-        let path = "jsonpath={range .items[*]}{.reason}: {.message}{\"\\n\"}{end}";
-        self.run(&["get", "events", "--field-selector", &selector, "-o", path]).ok()
+        let url = format!("/api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3D{pod}");
+        let list = reader::get(&self.kubeconfig, &url).expect("events can be listed");
+        let line = |event: &serde_json::Value| {
+            ["reason", "message"].map(|key| event[key].as_str().unwrap_or_default()).join(": ") + "\n"
+        };
+        list["items"].as_array().into_iter().flatten().map(line).collect()
     }
 
     /// Waits until an event of the pod says `text`.

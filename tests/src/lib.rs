@@ -20,12 +20,13 @@ pub mod load_client;
 pub mod members;
 pub mod prepared;
 pub mod raw_client;
+mod reader;
 pub mod reviews;
 mod wait;
 
 pub use cluster::{ANY_DISK, Cluster, Options, signal};
 pub use echo::Echo;
-pub use guest::{sample, write_guest};
+pub use guest::{guest, sample, write_guest};
 pub use kubectl::{CommandOutput, Kubectl, needs_tools, tool};
 pub use wait::{DEADLINE, eventually, eventually_within};
 

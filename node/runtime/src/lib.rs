@@ -35,8 +35,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cri_images::CriImages;
+use cri_pods::CriPods;
+use data_plane::DataPlaneService;
 use ipnet::Ipv4Net;
 use k8s_cri::v1::{image_service_server::ImageServiceServer, runtime_service_server::RuntimeServiceServer};
+use linux::{Linux, NodeAddress, PodPlugins};
 use naru_cni::Plugins;
 use naru_files::{guest_files, memory_dir};
 use naru_gateway::Gateways;
@@ -45,24 +49,20 @@ use naru_model::{
     loopback::{Block, ipv6_range},
 };
 use naru_network::{Family, Network};
-use naru_oci_fallback::{ImageStore, PullError};
+use naru_oci_fallback::{ImageStore, Limits, PullError};
 use naru_protocol::dataplane::{
     InfoRequest, data_plane_client::DataPlaneClient, data_plane_server::DataPlaneServer,
 };
 use naru_wasi_shim::{Descriptors, Engine, EngineSettings};
+use pods::Pods;
+use process::{Lock, Socket};
+use streaming_server::StreamingServer;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
-
-use cri_images::CriImages;
-use cri_pods::CriPods;
-use data_plane::DataPlaneService;
-use linux::{Linux, NodeAddress, PodPlugins};
-use pods::Pods;
-pub use process::until_exit;
-use process::{Lock, Socket};
-use streaming_server::StreamingServer;
 use wasm::Wasm;
+
+pub use process::until_exit;
 
 /// The grace period of containers that still run when the process shuts down.
 const LAST_GRACE: Duration = Duration::from_secs(2);
@@ -108,6 +108,8 @@ pub struct RuntimeSettings {
     pub network_plugins: Option<Plugins>,
     /// With less free disk space, the agent evicts pods. Unused images are removed first.
     pub disk_threshold: DiskThreshold,
+    /// The limits of the image store.
+    pub image_limits: Limits,
 }
 
 impl RuntimeSettings {
@@ -125,6 +127,7 @@ impl RuntimeSettings {
             load_balancer_range: None,
             network_plugins: None,
             disk_threshold: DiskThreshold::default(),
+            image_limits: Limits::default(),
         }
     }
 }
@@ -225,8 +228,8 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
         harden: settings.harden_guests,
     };
     let engine = tokio::task::spawn_blocking(move || Engine::new(engine_settings));
-    let images_dir = images_dir.to_owned();
-    let images = tokio::task::spawn_blocking(move || ImageStore::open(&images_dir));
+    let (images_dir, limits) = (images_dir.to_owned(), settings.image_limits.clone());
+    let images = tokio::task::spawn_blocking(move || ImageStore::open_with_limits(&images_dir, limits));
     let engine =
         engine.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(RuntimeError::Engine)?;
     let images = images.await.unwrap_or_else(|error| Err(PullError::Io(io::Error::other(error))));

@@ -26,6 +26,7 @@ use crate::{
     pull, push,
     record::{Record, StoreDirs, sync_dir},
     reference::{candidates, digest_of, is_same_repository, parse},
+    settings::Limits,
     unpack,
 };
 
@@ -80,8 +81,13 @@ impl ImageStore {
     /// Opens the store in the directory `dir` and removes what a crash left half done. Registries are configured in
     /// `certs.d` in that directory or in `/etc/naru`.
     pub fn open(dir: &Path) -> Result<Self, PullError> {
+        Self::open_with_limits(dir, Limits::default())
+    }
+
+    /// Like [`Self::open`], with other limits than the default ones.
+    pub fn open_with_limits(dir: &Path, limits: Limits) -> Result<Self, PullError> {
         let registries = vec![dir.join("certs.d"), PathBuf::from("/etc/naru/certs.d")];
-        Self::open_with(dir, Settings { registries, ..Settings::default() })
+        Self::open_with(dir, Settings { registries, limits, ..Settings::default() })
     }
 
     pub fn open_with(dir: &Path, settings: Settings) -> Result<Self, PullError> {

@@ -41,9 +41,7 @@ fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
                 visit(&path, text, found);
             } else if path.ends_with("sealed") {
                 // This file names the keys that everything else was encrypted with.
-            } else if std::fs::read(&path)
-                .is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text))
-            {
+            } else if std::fs::read(&path).is_ok_and(|bytes| memchr::memmem::find(&bytes, text).is_some()) {
                 found.push(path);
             }
         }

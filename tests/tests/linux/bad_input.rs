@@ -17,7 +17,7 @@ use std::{
 };
 
 use naru_tests::{
-    Kubectl, eventually, eventually_within,
+    Kubectl, Options, eventually, eventually_within, is_soak,
     linux::{LinuxCluster, SlowRegistry, SmallDisk, get, image, run},
 };
 
@@ -137,7 +137,9 @@ async fn waits(kubectl: &Kubectl, pod: &str, reasons: &[&str], text: &str) {
 
 #[tokio::test]
 async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
-    let linux = LinuxCluster::start().await;
+    let timeout = if is_soak() { "30s" } else { "10s" };
+    let options = Options { env: vec![("NARU_IMAGE_PULL_PROGRESS_TIMEOUT", timeout)], ..Options::default() };
+    let linux = LinuxCluster::start_as(options, |_| ()).await;
     let kubectl = linux.cluster.kubectl();
     let images = Images::new(&linux);
     // The slow pull continues during all that follows, and has begun with the layer that all other images need.
@@ -186,7 +188,11 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
 
     eventually_within(BACK_OFF, "the slow pull is given up", async || {
         let events = kubectl.events("slow");
-        if events.contains("less than 65536 bytes arrived in 30s") { Ok(()) } else { Err(events) }
+        if events.contains(&format!("less than 65536 bytes arrived in {timeout}")) {
+            Ok(())
+        } else {
+            Err(events)
+        }
     })
     .await;
     kubectl.eventually_event("slow", "ErrImagePull").await;

@@ -15,7 +15,7 @@ use oci_client::{
 use rustix::fs::XattrFlags;
 use serde_json::{Value, json};
 
-use crate::{create_pod, field, in_pod, start_pod};
+use crate::{create_pod, in_pod, start_pod};
 
 /// The manifest or index that the registry has for the image `name`.
 fn manifest(name: &str) -> String {
@@ -272,7 +272,7 @@ async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_st
     let kubectl = linux.cluster.kubectl();
     let has_images = async |expected: &[&str]| {
         eventually(&format!("the node has the images {expected:?}"), async || {
-            let names = field(&kubectl, "node/naru", ".status.images[*].names[*]");
+            let names = kubectl.field("node/naru", ".status.images[*].names[*]");
             let all = ["running", "older", "old", "recent"].into_iter();
             if all.filter(|name| names.contains(&image(name))).eq(expected.iter().copied()) {
                 Ok(())

@@ -10,7 +10,7 @@ use naru_tests::{
 use nix::mount::MsFlags;
 use serde_json::{Value, json};
 
-use crate::{create_pod, field, in_pod, ready};
+use crate::{create_pod, in_pod, ready};
 
 #[tokio::test]
 async fn a_stock_kubelet_runs_both_kinds_of_containers() {
@@ -26,7 +26,7 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     for name in ["shop-front", "worker"] {
         cluster.naru(&["image", "push", &format!("{name}:v1"), &image(name)]).ok();
     }
-    let name_server = field(&kubectl, "node/naru", ".status.addresses[0].address");
+    let name_server = kubectl.field("node/naru", ".status.addresses[0].address");
     let mut kubelet = Kubelet::join(cluster, &name_server).await;
     create_pods(&kubectl);
 

@@ -2,8 +2,6 @@
 
 mod bad_input;
 mod cri;
-#[path = "../../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
 mod images;
 mod kubelet;
 mod mixtures;
@@ -35,10 +33,6 @@ use nix::{
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-fn field(kubectl: &Kubectl, object: &str, path: &str) -> String {
-    kubectl.run(&["get", object, "-o", &format!("jsonpath={{{path}}}")]).ok()
-}
 
 fn ready(kubectl: &Kubectl, pod: &str) {
     kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{pod}"), "--timeout=60s"]).ok();
@@ -94,17 +88,17 @@ async fn nginx_runs_as_a_deployment_and_kubectl_works_on_it() {
     kubectl.run(&["expose", "deployment", "web", "--port=80", "--type=NodePort"]).ok();
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
 
-    let address = field(&kubectl, "service/web", ".spec.clusterIP");
+    let address = kubectl.field("service/web", ".spec.clusterIP");
     eventually("the Service responds", async || {
         let response = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}/")]);
         if response.contains("Welcome to nginx!") { Ok(()) } else { Err(response) }
     })
     .await;
-    let port = field(&kubectl, "service/web", ".spec.ports[0].nodePort");
-    let node = field(&kubectl, "node/naru", ".status.addresses[0].address");
+    let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
+    let node = kubectl.field("node/naru", ".status.addresses[0].address");
     assert!(get(&format!("http://{node}:{port}/")).contains("Welcome to nginx!"));
 
-    let pod = field(&kubectl, "pods", ".items[0].metadata.name");
+    let pod = kubectl.field("pods", ".items[0].metadata.name");
     let exec = |script: &str| kubectl.run(&["exec", &pod, "--", "sh", "-c", script]);
     // Names, Services and the pod's own name, from inside.
     assert!(exec("wget -qO- http://web.default.svc.cluster.local/").ok().contains("Welcome to nginx!"));
@@ -174,7 +168,7 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     assert_eq!(shell("cat /data/file").ok(), "made by Linux\n");
     assert_ne!(shell("touch /data/file").code, 0, "the mount is read-only");
     assert!(shell("wget -qO- http://localhost:8080/").ok().contains("Hello from WebAssembly"));
-    let address = field(&kubectl, "pod/mixed", ".status.podIP");
+    let address = kubectl.field("pod/mixed", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
     assert_eq!(shell("printf 'PING\\r\\n' | nc -w 1 127.0.0.1 6379").ok(), "+PONG\r\n");
     eventually("WebAssembly reaches the Linux server", async || {
@@ -215,7 +209,7 @@ async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_
         if response.stdout.contains("made by Linux") { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
-    let address = field(&kubectl, "pod/mixed", ".status.podIP");
+    let address = kubectl.field("pod/mixed", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("made by Linux"));
 
     // A wasm-only pod does not listen on the host's localhost, even if its image's kind was unknown when the pod
@@ -244,7 +238,7 @@ async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_host_has_its_por
     kubectl.run(&["run", "web", &format!("--image={}", image("hello")), "--port=8080"]).ok();
     ready(&kubectl, "web");
     assert_eq!(linux.leftovers(), before);
-    let address = field(&kubectl, "pod/web", ".status.podIP");
+    let address = kubectl.field("pod/web", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
 
     for (pod, taken) in [("four", "0.0.0.0:8081"), ("six", "[::]:8082")] {
@@ -261,7 +255,7 @@ async fn a_wasm_pod_from_a_registry_has_a_namespace_only_if_the_host_has_its_por
         ready(&kubectl, pod);
         for address in [
             kubectl.pod_field(pod, ".status.podIP"),
-            field(&kubectl, &format!("service/{pod}"), ".spec.clusterIP"),
+            kubectl.field(&format!("service/{pod}"), ".spec.clusterIP"),
         ] {
             assert!(get(&format!("http://{address}:{port}/")).contains("Hello from WebAssembly"));
         }
@@ -291,7 +285,7 @@ async fn kubectl_debug_brings_a_linux_shell_into_a_running_wasm_pod() {
         if log.stdout.contains("Hello from WebAssembly") { Ok(()) } else { Err(log.stderr) }
     })
     .await;
-    let address = field(&kubectl, "pod/web", ".status.podIP");
+    let address = kubectl.field("pod/web", ".status.podIP");
     assert!(get(&format!("http://{address}:8080/")).contains("Hello from WebAssembly"));
 }
 
@@ -424,7 +418,7 @@ async fn root_where_it_is_forbidden_and_missing_programs_are_reported_as_in_kube
     let kubectl = linux.cluster.kubectl();
     kubectl.apply(&REFUSED.replace("BUSYBOX", &image("busybox")));
     eventually("the pod is refused", async || {
-        let state = field(&kubectl, "pod/root", ".status.containerStatuses[0].state.waiting");
+        let state = kubectl.field("pod/root", ".status.containerStatuses[0].state.waiting");
         let expected =
             state.contains("CreateContainerConfigError") && state.contains("image will run as root");
         if expected { Ok(()) } else { Err(state) }
@@ -493,14 +487,14 @@ endpoints: [{addresses: [127.0.0.1]}]
 async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     let mut linux = LinuxCluster::start().await;
     let kubectl = linux.cluster.kubectl();
-    let node = field(&kubectl, "node/naru", ".status.addresses[0].address");
+    let node = kubectl.field("node/naru", ".status.addresses[0].address");
     let objects = SERVICES.replace("BUSYBOX", &image("busybox")).replace("NGINX", &image("nginx"));
     kubectl.apply(&objects.replace("NODE", &node));
     ready(&kubectl, "server");
     ready(&kubectl, "client");
     let shell = |pod: &str, script: &str| kubectl.run(&["exec", pod, "--", "sh", "-c", script]);
     let log = || kubectl.run(&["logs", "server", "-c", "web"]).ok();
-    let address = |pod: &str| field(&kubectl, &format!("pod/{pod}"), ".status.podIP");
+    let address = |pod: &str| kubectl.field(&format!("pod/{pod}"), ".status.podIP");
     eventually("the Service responds", async || {
         let response = shell("client", "wget -qO- http://web/client");
         if response.stderr.contains("404") { Ok(()) } else { Err(response.stderr) }
@@ -509,7 +503,7 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
     assert!(log().contains(&format!("{} - - ", address("client"))), "{}", log());
 
     // For connections from the node's own programs, and from a pod to itself, the server sees the node's address.
-    let port = field(&kubectl, "service/web", ".spec.ports[0].nodePort");
+    let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
     for url in [format!("http://{node}:{port}/"), format!("http://127.0.0.1:{port}/")] {
         assert!(get(&url).contains("Welcome to nginx!"));
     }
@@ -523,13 +517,13 @@ async fn services_show_servers_their_clients_and_outlive_the_runtime() {
         assert!(response.stderr.contains("Connection refused"), "{refused}: {}", response.stderr);
     }
     // The node's name server, as an endpoint over UDP.
-    let names = field(&kubectl, "service/names", ".spec.clusterIP");
-    let port = field(&kubectl, "service/names", ".spec.ports[0].nodePort");
+    let names = kubectl.field("service/names", ".spec.clusterIP");
+    let port = kubectl.field("service/names", ".spec.ports[0].nodePort");
     for server in [format!("{names}:5353"), format!("{node}:{port}")] {
         let response = shell("client", &format!("nslookup web.default.svc.cluster.local {server}"));
         assert!(response.stdout.contains("Name:\tweb.default.svc.cluster.local"), "{response:?}");
     }
-    let web = field(&kubectl, "service/web", ".spec.clusterIP");
+    let web = kubectl.field("service/web", ".spec.clusterIP");
     for (query, expected) in [
         ("-type=SRV _http._tcp.web.default.svc.cluster.local", " 80 web.default.svc.cluster.local"),
         (&web, "name = web.default.svc.cluster.local"),
@@ -606,9 +600,9 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     ready(&kubectl, "wasm");
     let shell = |script: &str| kubectl.run(&["exec", "linux", "--", "sh", "-c", script]);
     let [redis, hello] =
-        ["linux", "wasm"].map(|name| field(&kubectl, &format!("service/{name}"), ".spec.clusterIPs[1]"));
+        ["linux", "wasm"].map(|name| kubectl.field(&format!("service/{name}"), ".spec.clusterIPs[1]"));
     let [redis_pod, hello_pod] =
-        ["linux", "wasm"].map(|name| field(&kubectl, &format!("pod/{name}"), ".status.podIPs[1].ip"));
+        ["linux", "wasm"].map(|name| kubectl.field(&format!("pod/{name}"), ".status.podIPs[1].ip"));
     assert!(redis.contains(':') && hello_pod.contains(':'), "{redis} {hello_pod}");
 
     eventually("the Service responds", async || {
@@ -624,20 +618,20 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     };
     assert!(client(&redis_pod).contains(&format!(" addr=[{redis_pod}]:")), "{}", client(&redis_pod));
     // A pod that reaches itself through a Service is shown as the node.
-    let node = field(&kubectl, "node/naru", ".status.addresses[1].address");
+    let node = kubectl.field("node/naru", ".status.addresses[1].address");
     assert!(client(&redis).contains(&format!(" addr=[{node}]:")), "{}", client(&redis));
     let names = shell("nslookup linux.default.svc.cluster.local").stdout;
     assert!(names.contains(&redis), "{names}");
 
     // An IPv6-only Service is reachable from everywhere.
-    assert_eq!(field(&kubectl, "service/six", ".spec.ipFamilyPolicy"), "SingleStack");
-    let six = field(&kubectl, "service/six", ".spec.clusterIPs[*]");
+    assert_eq!(kubectl.field("service/six", ".spec.ipFamilyPolicy"), "SingleStack");
+    let six = kubectl.field("service/six", ".spec.clusterIPs[*]");
     assert!(get(&format!("http://[{six}]/")).contains("Hello from WebAssembly"));
     assert!(shell("wget -qO- http://six/").ok().contains("Hello from WebAssembly"));
     let names = shell("nslookup six.default.svc.cluster.local").stdout;
     assert!(names.contains(&six) && !names.contains("Address: 10."), "{names}");
     ready(&kubectl, "front");
-    let front = field(&kubectl, "pod/front", ".status.podIP");
+    let front = kubectl.field("pod/front", ".status.podIP");
     let response = get(&format!("http://{front}:8080/"));
     assert!(response.contains("Hello from WebAssembly"), "{response}");
 }
@@ -663,7 +657,7 @@ async fn the_host_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
         ("WebAssembly", 8080, "pod/wasm", ".status.podIPs[*].ip"),
     ];
     for (name, port, object, path) in servers {
-        let addresses = field(&kubectl, object, path);
+        let addresses = kubectl.field(object, path);
         let (four, six) = addresses.split_once(' ').expect("two addresses");
         for (family, server) in [(4, format!("{four}:{port}")), (6, format!("[{six}]:{port}"))] {
             let front = format!("to-{}-{family}", name.to_lowercase());
@@ -735,9 +729,9 @@ async fn services_and_host_ports_carry_sctp_between_linux_pods() {
     kubectl.apply(&SCTP.replace("BUSYBOX", &image("busybox")));
     ready(&kubectl, "server");
     ready(&kubectl, "client");
-    let service = field(&kubectl, "service/sctp", ".spec.clusterIP");
-    let node = field(&kubectl, "node/naru", ".status.addresses[0].address");
-    let client_address = field(&kubectl, "pod/client", ".status.podIP");
+    let service = kubectl.field("service/sctp", ".spec.clusterIP");
+    let node = kubectl.field("node/naru", ".status.addresses[0].address");
+    let client_address = kubectl.field("pod/client", ".status.podIP");
     let (server, client) = (sctp_socket("sleep 100100"), sctp_socket("sleep 100200"));
     let mut from = 1024;
     for (address, port) in [(service, 5001), (node, 5002)] {

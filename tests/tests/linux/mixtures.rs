@@ -3,14 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use naru_tests::{
-    Kubectl, eventually,
+    Kubectl, eventually, guest,
     linux::{LinuxCluster, get, image, leaves_nothing, run},
     rounds, write_guest,
 };
 use rand::Rng as _;
 use serde_json::{Value, json};
 
-use crate::{create_pod, field, guest::guest, in_pod, ready, start_pod, with};
+use crate::{create_pod, in_pod, ready, start_pod, with};
 
 fn shell(name: &str, script: &str) -> Value {
     json!({"name": name, "image": image("busybox"), "command": ["sh", "-c", script]})
@@ -236,7 +236,7 @@ async fn pods_outlive_an_agent_that_is_killed_at_any_moment_and_come_back_after_
 /// Waits until there are just these pods, and in each the Linux container reaches the guest.
 async fn all_respond(kubectl: &Kubectl, names: &BTreeSet<String>) {
     eventually("the deleted pods are gone", async || {
-        let found = field(kubectl, "pods", ".items[*].metadata.name");
+        let found = kubectl.field("pods", ".items[*].metadata.name");
         if found.split(' ').eq(names) { Ok(()) } else { Err(found) }
     })
     .await;

@@ -15,7 +15,7 @@ use naru_tests::{
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::{create_pod, field, in_pod, own_mounts_for_crun, ready};
+use crate::{create_pod, in_pod, own_mounts_for_crun, ready};
 
 #[tokio::test]
 async fn runc_runs_pods_by_default() {
@@ -125,8 +125,7 @@ impl Runtime {
             .await;
         }
         assert!(
-            get(&format!("http://{}/", field(&kubectl, "service/mixed", ".spec.clusterIP")))
-                .contains("nginx")
+            get(&format!("http://{}/", kubectl.field("service/mixed", ".spec.clusterIP"))).contains("nginx")
         );
         assert_eq!(in_pod(&kubectl, "mixed", "hostname"), "mixed\n");
         eventually("the log has the request", async || {

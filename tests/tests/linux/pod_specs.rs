@@ -14,7 +14,7 @@ use naru_tests::{
 use nix::mount::MsFlags;
 use serde_json::json;
 
-use crate::{create_pod, field, in_pod, own_mounts_for_crun, start_pod};
+use crate::{create_pod, in_pod, own_mounts_for_crun, start_pod};
 
 /// The resolv.conf of a host with systemd-resolved.
 const RESOLV_CONF: &str = "nameserver 127.0.0.53\nsearch corp.example\noptions edns0\n";
@@ -59,7 +59,7 @@ fn use_local_resolver(cluster: &Cluster) {
 }
 
 fn dns_policies_act(kubectl: &Kubectl) {
-    let node = field(kubectl, "node/naru", ".status.addresses[0].address");
+    let node = kubectl.field("node/naru", ".status.addresses[0].address");
     let own = json!({"nameservers": ["192.0.2.53"], "searches": ["own.example"], "options": [{"name": "ndots", "value": "2"}]});
     for (name, spec, expected) in [
         (
@@ -87,7 +87,7 @@ fn dns_policies_act(kubectl: &Kubectl) {
     }
     // `ping` prints the address that it has found. No route leads there.
     let resolve = |pod, name| in_pod(kubectl, pod, &format!("ping -4 -c 1 -W 1 {name} 2>&1 | head -1"));
-    let api = field(kubectl, "service/kubernetes", ".spec.clusterIP");
+    let api = kubectl.field("service/kubernetes", ".spec.clusterIP");
     for (pod, name, address) in [
         ("added", "kubernetes", &*api),
         ("beside-host", "kubernetes", &*api),
@@ -132,7 +132,7 @@ async fn guests_query_the_name_servers_of_their_pod(cluster: &Cluster) {
     cluster.import_samples(&["hello", "shop-front"]);
     kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose"]).ok();
     run("ip", &["address", "add", "172.30.0.53", "dev", "lo"]);
-    let back = field(&kubectl, "service/back", ".spec.clusterIP").parse().expect("an address");
+    let back = kubectl.field("service/back", ".spec.clusterIP").parse().expect("an address");
     serve_own_names("172.30.0.53", back);
     // No route leads to the first server.
     let own =

@@ -9,7 +9,7 @@ async fn the_cluster_survives_panics_in_its_tasks() {
     cluster.import_samples(&["hello"]);
     kubectl.apply(&web(1));
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
-    let ip = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let ip = kubectl.field("svc/web", ".spec.clusterIP");
     let responds = async || {
         let response = cluster.http().get(format!("http://{ip}/")).send().await;
         response

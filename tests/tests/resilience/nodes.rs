@@ -158,7 +158,7 @@ async fn killing_the_agent_stops_no_request_and_restarts_no_container() {
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     // An accepted pod stays, even if a new agent would reject it.
     kubectl.run(&["label", "node", "amber", "disk-"]).ok();
-    let ip = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let ip = kubectl.field("svc/web", ".spec.clusterIP");
     let (client, url) = (new_client().build().unwrap(), format!("http://{ip}/"));
     eventually("the service responds", async || get(&client, &url).await).await;
     let before = pods(&kubectl);
@@ -246,7 +246,7 @@ async fn a_runtime_that_dies_is_started_again_by_its_node() {
     cluster.import("hello");
     kubectl.apply(&web(3));
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
-    let ip = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let ip = kubectl.field("svc/web", ".spec.clusterIP");
     let (client, url) = (new_client().build().unwrap(), format!("http://{ip}/"));
     let uids =
         || kubectl.run(&["get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].metadata.uid}"]).ok();
@@ -515,7 +515,7 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     kubectl.run(&[&["create", "deployment", "web", "--image=nginx:v1"][..], &command].concat()).ok();
     kubectl.run(&["expose", "deployment", "web", "--port=80"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
-    let address = kubectl.run(&["get", "svc", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("svc/web", ".spec.clusterIP");
     let responses = async || {
         let response = kubectl.run(&["exec", "deploy/web", "--", "wget", "-qO-", "http://web/"]);
         if response.stdout.contains("Welcome to nginx!") { Ok(()) } else { Err(response.stderr) }

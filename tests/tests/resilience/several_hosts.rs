@@ -266,7 +266,7 @@ async fn a_host_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes() {
 
     birch.start(&as_node);
     nodes_are_ready(&kubectl, 1).await;
-    assert_eq!(kubectl.run(&["get", "node/birch", "-o", "jsonpath={.status.allocatable.pods}"]).ok(), "2046");
+    assert_eq!(kubectl.field("node/birch", ".status.allocatable.pods"), "2046");
 
     birch.join_as_member(&url, &for_members).await;
     for arguments in [&as_node, &as_member] {

@@ -66,7 +66,7 @@ async fn a_service_under_load_gets_more_pods() {
     let kubectl = cluster.kubectl();
     kubectl.apply(HELLO);
     kubectl.run(&["wait", "--for=condition=Available", "deployment/hello", "--timeout=60s"]).ok();
-    let address = kubectl.run(&["get", "service", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("service/hello", ".spec.clusterIP");
     let (client, url) = (cluster.http(), format!("http://{address}:8080/"));
     let load = tokio::spawn(async move {
         loop {
@@ -78,7 +78,7 @@ async fn a_service_under_load_gets_more_pods() {
     let cells = eventually("the load shows, and pods are added", async || {
         let table = kubectl.run(&["get", "hpa", "hello", "--no-headers"]).ok();
         let cells: Vec<String> = table.split_whitespace().map(str::to_owned).collect();
-        let replicas = kubectl.run(&["get", "deployment", "hello", "-o", "jsonpath={.spec.replicas}"]).ok();
+        let replicas = kubectl.field("deployment/hello", ".spec.replicas");
         if replicas == "3" && cells[3] != "<unknown>/50%" { Ok(cells) } else { Err(table) }
     })
     .await;

@@ -12,14 +12,12 @@ use std::{
 use naru_tests::{
     Cluster, Kubectl,
     csi_driver::{Abilities, DRIVER, Fault, KEY, TestDriver},
-    eventually,
+    eventually, guest,
     linux::{LinuxCluster, image, own_mounts},
     rounds,
 };
 use nix::mount::MsFlags;
 use rand::Rng as _;
-
-use crate::guest::guest;
 
 /// The driver, whose sidecars are Naru's, and its classes `dirs` and `later`, which waits for a pod.
 fn class(attaches: bool) -> String {
@@ -124,6 +122,9 @@ impl Storage {
     }
 
     fn field(&self, object: &str, path: &str) -> String {
+        if !object.contains(' ') {
+            return self.kubectl.try_field(object, path).unwrap_or_default();
+        }
         let path = format!("jsonpath={{{path}}}");
         let words: Vec<&str> = ["get"].into_iter().chain(object.split(' ')).chain(["-o", &path]).collect();
         self.kubectl.run(&words).stdout

@@ -157,7 +157,7 @@ fn an_eviction_deletes_only_the_named_pod() {
     cluster.import_samples(&["hello"]);
     kubectl.apply(&[lone_pod("one", "app: web"), lone_pod("two", "app: web")].concat());
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "--timeout=60s"]).ok();
-    let uid = |name: &str| kubectl.run(&["get", "pod", name, "-o", "jsonpath={.metadata.uid}"]).ok();
+    let uid = |name: &str| kubectl.pod_field(name, ".metadata.uid");
     let evict = |pod: &str, name: &str, options: &str| {
         let eviction = format!(
             r#"{{"apiVersion":"policy/v1","kind":"Eviction","metadata":{{"name":"{name}"}},"deleteOptions":{{{options}}}}}"#

@@ -219,8 +219,9 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
         Ok(())
     })
     .await;
-    let counts = count(500).await;
-    assert!((counts["blue"] - 9000).abs() <= 10, "{counts:?}");
+    let each: u16 = if naru_tests::is_soak() { 500 } else { 100 };
+    let counts = count(each.into()).await;
+    assert!((counts["blue"] - 18 * i32::from(each)).abs() <= 10, "{counts:?}");
     for (blue, green, only) in [(0, 10, "green"), (90, 0, "blue"), (0, 1, "green")] {
         let weight = |index: u32, weight: u32| {
             format!(

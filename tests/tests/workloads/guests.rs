@@ -8,10 +8,8 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use naru_tests::{Cluster, Options, api::Api, bench::children, eventually, write_guest};
+use naru_tests::{Cluster, Options, api::Api, bench::children, eventually, guest, write_guest};
 use tokio::net::TcpListener;
-
-use crate::guest::guest;
 
 fn pod(name: &str, image: &str) -> String {
     format!(
@@ -187,7 +185,7 @@ async fn a_guest_calls_the_kubernetes_api_as_client_libraries_do() {
     kubectl.apply(&pod("caller", "service:v1"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/caller", "--timeout=60s"]).ok();
     let caller = format!("http://{}:8080", kubectl.pod_field("caller", ".status.podIP"));
-    let address = kubectl.run(&["get", "svc", "kubernetes", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("svc/kubernetes", ".spec.clusterIP");
     for host in ["kubernetes.default.svc", "kubernetes.default.svc.cluster.local:443", &address] {
         let url = format!("{caller}/get-tls/{host}");
         let response = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
@@ -262,7 +260,7 @@ async fn an_endless_loop_respects_its_cpu_limit_and_can_be_deleted() {
 /// with kept instances.
 fn engines(args: &[&str]) -> usize {
     let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-    let cluster = Cluster::start_with(Options { args, ..Options::default() });
+    let cluster = Cluster::start_with(Options { is_cold: true, args, ..Options::default() });
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
     for (name, annotations) in

@@ -26,10 +26,6 @@ spec:
     )
 }
 
-fn field(kubectl: &Kubectl, object: &str, path: &str) -> String {
-    kubectl.run(&["get", object, "-o", &format!("jsonpath={{{path}}}")]).ok()
-}
-
 fn wait(kubectl: &Kubectl, what: &str, object: &str) {
     kubectl.run(&["wait", what, object, "--timeout=60s"]).ok();
 }
@@ -60,10 +56,10 @@ fn indexes_of_a_job_succeed_or_fail_separately() {
     kubectl.apply(&job("shards", "[exit, $(JOB_COMPLETION_INDEX)]", fields));
     wait(&kubectl, "--for=condition=Failed", "job/shards");
     let path = ".status.completedIndexes} {.status.failedIndexes} {.status.succeeded} {.status.failed";
-    assert_eq!(field(&kubectl, "job/shards", path), "0 1,2 1 2");
+    assert_eq!(kubectl.field("job/shards", path), "0 1,2 1 2");
     let reason = ".status.conditions[?(@.type=='Failed')].reason";
-    assert_eq!(field(&kubectl, "job/shards", reason), "FailedIndexes");
-    let hosts = field(&kubectl, "pods", ".items[*].spec.hostname");
+    assert_eq!(kubectl.field("job/shards", reason), "FailedIndexes");
+    let hosts = kubectl.field("pods", ".items[*].spec.hostname");
     assert!(["shards-0", "shards-1", "shards-2"].iter().all(|host| hosts.contains(host)), "{hosts}");
 }
 
@@ -91,7 +87,7 @@ async fn a_cron_job_starts_jobs_on_schedule_and_by_hand() {
     let create = ["create", "cronjob", "tidy", "--image=worker:v1", "--schedule=@every 1s", "--", "worker"];
     kubectl.run(&create).ok();
     eventually("a job of the schedule has succeeded", async || {
-        let time = field(&kubectl, "cronjob/tidy", ".status.lastSuccessfulTime");
+        let time = kubectl.field("cronjob/tidy", ".status.lastSuccessfulTime");
         if time.is_empty() { Err(kubectl.events("tidy")) } else { Ok(()) }
     })
     .await;

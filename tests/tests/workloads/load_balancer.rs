@@ -6,7 +6,7 @@ use naru_tests::{Cluster, Kubectl, Options, eventually, hosts::Network, web};
 
 /// The address of the Service `web`; "" without one.
 fn address(kubectl: &Kubectl) -> String {
-    kubectl.run(&["get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[*].ip}"]).ok()
+    kubectl.field("service/web", ".status.loadBalancer.ingress[*].ip")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

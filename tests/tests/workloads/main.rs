@@ -6,8 +6,6 @@ mod csi;
 mod evictions;
 mod gateway;
 mod gateway_tls;
-#[path = "../../../wasi-shim/tests/shim/guest.rs"]
-mod guest;
 mod guests;
 mod images;
 mod ingress;

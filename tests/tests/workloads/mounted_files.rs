@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use naru_tests::{Cluster, Kubectl, bench::children, eventually};
+use naru_tests::{Cluster, Kubectl, bench::children, eventually, guest};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-
-use crate::guest::guest;
 
 fn cluster() -> (Cluster, Kubectl) {
     let cluster = Cluster::start();

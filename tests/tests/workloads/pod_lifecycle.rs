@@ -1,12 +1,10 @@
 //! The lifecycle of pods: init containers, probes, hooks, restarts, volumes and evictions.
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Cluster, Kubectl, eventually, guest};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
-
-use crate::guest::guest;
 
 const RESTARTS: &str = ".status.containerStatuses[0].restartCount";
 

@@ -124,7 +124,7 @@ async fn a_deployment_without_the_annotation_stays_at_zero() {
     let kubectl = cluster.kubectl();
     kubectl.apply(&web(1));
     kubectl.run(&["wait", "--for=condition=Available", "deployment/web", "--timeout=60s"]).ok();
-    let address = kubectl.run(&["get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("service/web", ".spec.clusterIP");
     let (http, url) = (cluster.http(), format!("http://{address}/"));
     eventually("the Service responds", async || http.get(&url).send().await).await;
     kubectl.run(&["scale", "deployment/web", "--replicas=0"]).ok();
@@ -165,7 +165,7 @@ async fn an_autoscaler_follows_the_requests_of_a_linux_deployment() {
          {apiVersion: apps/v1, kind: Deployment, name: web}, minReplicas: 1, maxReplicas: 3, metrics: [{type: Pods, pods: \
          {metric: {name: requests_per_second}, target: {type: AverageValue, averageValue: 100m}}}]}}",
     );
-    let address = kubectl.run(&["get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("service/web", ".spec.clusterIP");
     let (http, url) = (linux.cluster.http(), format!("http://{address}/"));
     eventually("requests lead to three pods", async || {
         for _ in 0..10 {

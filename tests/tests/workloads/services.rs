@@ -81,8 +81,8 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
     cluster.import_samples(&["hello", "shop-front"]);
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "pod/three", "--timeout=60s"]).ok();
-    assert_eq!(kubectl.run(&["get", "svc", "pods", "-o", "jsonpath={.spec.clusterIP}"]).ok(), "None");
-    let ip = |pod: &str| kubectl.run(&["get", "pod", pod, "-o", "jsonpath={.status.podIP}"]).ok();
+    assert_eq!(kubectl.field("svc/pods", ".spec.clusterIP"), "None");
+    let ip = |pod: &str| kubectl.pod_field(pod, ".status.podIP");
     let dashed = format!("{}.pods.default.svc.cluster.local:8080", ip("three").replace('.', "-"));
     let questions = [
         ("ask-first", "first.pods:8080", &["one"][..]),
@@ -169,7 +169,7 @@ async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
     cluster.import_samples(&["hello"]);
     kubectl.apply(PODS);
     // The cluster's block of loopback addresses has free space between its own range and the nodes.
-    let first = kubectl.run(&["get", "svc", "kubernetes", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let first = kubectl.field("svc/kubernetes", ".spec.clusterIP");
     let block = first.strip_suffix(".0.1").expect("the first address of a range");
     let address = format!("{block}.128.9");
     let service = |name: &str, address: &str| {

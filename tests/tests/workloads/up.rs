@@ -62,7 +62,7 @@ async fn several_nodes_run_on_one_host_and_share_the_pods() {
     assert_eq!(homes.len(), 3, "{homes:?}");
 
     // A pod on any node is reached through the service.
-    let ip = kubectl.run(&["get", "svc", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let ip = kubectl.field("svc/hello", ".spec.clusterIP");
     let mut seen = std::collections::BTreeSet::new();
     eventually("every pod responds through the service", async || {
         let response =
@@ -80,7 +80,7 @@ async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
     cluster.import_samples(&["hello", "hello-p3"]);
     kubectl.apply(include_str!("../../../samples/manifests/hello.yaml"));
     kubectl.run(&["rollout", "status", "deployment/hello", "--timeout=60s"]).ok();
-    let ip = kubectl.run(&["get", "svc", "hello", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let ip = kubectl.field("svc/hello", ".spec.clusterIP");
     let pods = |path: &str| {
         let path = format!("jsonpath={{range .items[*]}}{{{path}}} {{end}}");
         kubectl.run(&["get", "pods", "-l", "app=hello", "-o", &path]).ok()

@@ -8,15 +8,13 @@ use std::{
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Api, api::Patch};
 use naru_tests::{
-    Cluster, Kubectl, Options, checkout, eventually,
+    Cluster, Kubectl, Options, checkout, eventually, guest,
     linux::{LinuxCluster, image, own_mounts},
     rounds,
 };
 use nix::mount::{MsFlags, mount, umount};
 use rand::Rng as _;
 use serde_json::json;
-
-use crate::guest::guest;
 
 /// A class whose volumes are created by hand, and a volume on each of two nodes.
 fn disks(nodes: &[&str]) -> String {
@@ -84,13 +82,9 @@ spec:
     )
 }
 
-fn field(kubectl: &Kubectl, object: &str, path: &str) -> String {
-    kubectl.run(&["get", object, "-o", &format!("jsonpath={{{path}}}")]).ok()
-}
-
 async fn eventually_is(kubectl: &Kubectl, object: &str, path: &str, expected: &str) {
     eventually(&format!("{path} of {object} is {expected}"), async || {
-        let value = field(kubectl, object, path);
+        let value = kubectl.field(object, path);
         if value == expected { Ok(()) } else { Err(value) }
     })
     .await;
@@ -144,7 +138,7 @@ async fn a_claim_that_waits_has_an_event_with_the_reason() {
     ] {
         kubectl.apply(&claim(name, spec));
         kubectl.eventually_event(name, event).await;
-        assert_eq!(field(&kubectl, &format!("pvc/{name}"), ".status.phase"), "Pending");
+        assert_eq!(kubectl.field(&format!("pvc/{name}"), ".status.phase"), "Pending");
     }
     // The missing volume is created, and the claim is bound.
     kubectl.run(&["delete", "pvc", "none"]).ok();
@@ -199,7 +193,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     mount_disk(&path.join("busy"), "1m");
     kubectl.run(&["delete", "pvc", "first", "--timeout=60s"]).ok();
     kubectl.eventually_event("disk", "VolumeFailedRecycle: Recycle failed").await;
-    assert_eq!(field(&kubectl, "pv/disk", ".status.phase"), "Failed");
+    assert_eq!(kubectl.field("pv/disk", ".status.phase"), "Failed");
     umount(&path.join("busy")).expect("unmounted");
     kubectl.apply(&claim("second", "storageClassName: ''"));
     eventually_is(&kubectl, "pvc/second", ".status.phase", "Bound").await;
@@ -317,9 +311,9 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
     kubectl.run(&["patch", "pvc", "data-files-0", "-p", larger]).ok();
     eventually_is(&kubectl, "pvc/data-files-0", ".status.capacity.storage", "2Mi").await;
-    let volume = field(&kubectl, "pvc/data-files-0", ".spec.volumeName");
-    assert_eq!(field(&kubectl, &format!("pv/{volume}"), ".spec.capacity.storage"), "2Mi");
-    let dir = std::path::PathBuf::from(field(&kubectl, &format!("pv/{volume}"), ".spec.local.path"));
+    let volume = kubectl.field("pvc/data-files-0", ".spec.volumeName");
+    assert_eq!(kubectl.field(&format!("pv/{volume}"), ".spec.capacity.storage"), "2Mi");
+    let dir = std::path::PathBuf::from(kubectl.field(&format!("pv/{volume}"), ".spec.local.path"));
     assert!(dir.join("kept").exists());
 
     // Nothing is left once the claim is deleted.

@@ -132,7 +132,7 @@ async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
 
     let ports = format!("selector: {{app: web}}, ports: [{{port: {port}, targetPort: 8080}}]");
     apply_service(&kubectl, "external", &format!("externalIPs: [{}], {ports}", birch.address));
-    let address = kubectl.run(&["get", "service/external", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address = kubectl.field("service/external", ".spec.clusterIP");
     for node in [&amber, &birch] {
         responds(node, &format!("{address}:{port}")).await;
     }

@@ -1,0 +1,47 @@
+//! Reads objects through the API client, for tests that only observe them. Starting kubectl takes 130 ms of CPU time.
+
+use std::path::Path;
+
+use jsonpath_rust::JsonPath as _;
+use serde_json::Value;
+
+/// The URL path of `pod/web` and the like, in the namespace `default`. `None` for kinds that tests seldom read.
+pub(crate) fn url_of(object: &str) -> Option<String> {
+    let (kind, name) = object.split_once('/')?;
+    let collection = match kind {
+        "pod" => "api/v1/namespaces/default/pods",
+        "service" | "svc" => "api/v1/namespaces/default/services",
+        "pvc" => "api/v1/namespaces/default/persistentvolumeclaims",
+        "pv" => "api/v1/persistentvolumes",
+        "node" => "api/v1/nodes",
+        "deployment" | "deploy" => "apis/apps/v1/namespaces/default/deployments",
+        "job" => "apis/batch/v1/namespaces/default/jobs",
+        _ => return None,
+    };
+    Some(format!("/{collection}/{name}"))
+}
+
+/// Sends a GET request. It blocks like kubectl, on a thread that inherits the test's network namespace.
+pub(crate) fn get(kubeconfig: &Path, url: &str) -> Result<Value, String> {
+    let request = async {
+        let mut config = crate::cluster::client_config(kubeconfig).await;
+        config.proxy_url = None;
+        let request = http::Request::get(url).body(Vec::new()).expect("a valid URL");
+        kube::Client::try_from(config)?.request(request).await
+    };
+    let send = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(request).map_err(|error| format!("GET {url}: {error}"))
+    };
+    std::thread::scope(|scope| scope.spawn(send).join().expect("the request does not panic"))
+}
+
+/// The values at a JSONPath such as `.status.phase`, as kubectl prints them. `None` for paths in kubectl's own dialect.
+pub(crate) fn select(object: &Value, path: &str) -> Option<String> {
+    if path.contains(['\\', '{']) {
+        return None;
+    }
+    let values = object.query(&format!("${path}")).ok()?;
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    Some(values.into_iter().map(text).collect::<Vec<_>>().join(" "))
+}

@@ -3,13 +3,13 @@
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export NARU_TOOLS ?= $(HOME)/.cache/naru/tools
 SAMPLES := $(CURDIR)/build/samples
-NARU ?= $(CARGO_TARGET_DIR)/debug/naru
+NARU := $(CARGO_TARGET_DIR)/debug/naru
 
 # Development builds use the C library's allocator: that of the release takes a minute to build. They always select the whole
 # workspace with its tests or examples: otherwise cargo would choose other features, and build most crates again.
 DEV := --locked --no-default-features --workspace
 # A filterset of nextest, such as 'test(rollout)'.
-TESTS ?= all()
+TESTS := all()
 NEXTEST = NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV)
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist test unit e2e soak torture fuzz bench lint fmt \
@@ -58,18 +58,18 @@ uninstall: ## removes what `make install` has installed, from ~/.local or PREFIX
 dist: setup samples ## a release for every Linux since 2020, as dist/naru-VERSION-ARCH-linux.tar.gz
 	@packaging/dist.sh $(SAMPLES)/hello.wasm dist $(BIN)
 
-test: ## the gate: all that CI runs
+test: ## the gate: lint, dependency checks and all tests
 	@tools/gate.sh lint deny samples guests clients tools test-binaries nextest doctests schemathesis packaging
 
 unit: ## unit tests; choose some with TESTS='test(NAME)'
-	@TESTS='not package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples guests clients test-binaries nextest
+	@tools/gate.sh TESTS='not package(naru-tests) & ($(TESTS))' samples guests clients test-binaries nextest
 
 e2e: ## end-to-end tests, with the real binary and real clients; choose some with TESTS='test(NAME)'
-	@TESTS='package(naru-tests) & ($(TESTS))' MAKEFLAGS= tools/gate.sh samples guests clients tools test-binaries nextest
+	@tools/gate.sh TESTS='package(naru-tests) & ($(TESTS))' samples guests clients tools test-binaries nextest
 
 soak: ## the end-to-end tests at their full lengths, on an optimised binary
-	@NARU=$(CARGO_TARGET_DIR)/release/naru NARU_SOAK=1 NEXTEST_PROFILE=soak TESTS='package(naru-tests)' \
-	  tools/gate.sh release samples guests clients tools test-binaries nextest schemathesis
+	@NARU_SOAK=1 NEXTEST_PROFILE=soak tools/gate.sh NARU=$(CARGO_TARGET_DIR)/release/naru TESTS='package(naru-tests) & ($(TESTS))' \
+	  release samples guests clients tools test-binaries nextest schemathesis
 
 test-binaries: setup
 	@tools/rustc-test.sh

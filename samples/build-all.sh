@@ -8,13 +8,19 @@ mkdir -p "$out"
 
 build() { # name, crate directory, flag of build-wasm.sh (or nothing)
   local file=$out/$1.wasm
-  # Nothing to do when no source is newer than the result.
-  if [ -s "$file" ] && [ -z "$(find "$here/$2" "$here/Cargo.lock" "$here/../wasi-shim/tests/guests/Cargo.lock" "$here/build-wasm.sh" -newer "$file" -type f -not -path '*/target/*' -print -quit)" ]; then
+  # Nothing to do unless the sources, their workspace or the compiler have changed.
+  local inputs
+  inputs=$(cd "$here" && {
+    rustc -V
+    find "$2" Cargo.* ../wasi-shim/tests/guests/Cargo.* build-*.sh -type f -not -path '*/target/*' -exec sha256sum {} +
+  } | sort | sha256sum)
+  if [ -s "$file" ] && [ "$(cat "$out/$1.inputs" 2>/dev/null)" = "$inputs" ]; then
     return
   fi
   echo "building sample $1"
   "$here/build-wasm.sh" "$here/$2" ${3:-} -o "$file.new" >"$out/$1.log" 2>&1 || { tail -30 "$out/$1.log" >&2; exit 1; }
   mv "$file.new" "$file"
+  echo "$inputs" >"$out/$1.inputs"
 }
 
 if [ "${2:-}" = --guests ]; then

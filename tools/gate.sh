@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs targets of the Makefile in turn. Ends with the time of each, and with the tests that were skipped and why.
-# usage: gate.sh TARGET...
+# usage: gate.sh [VARIABLE=VALUE...] TARGET...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 reports=$PWD/build/reports
@@ -8,10 +8,16 @@ rm -rf "$reports" "${CARGO_TARGET_DIR:?}/tmp/prepared"
 mkdir -p "$reports"
 export NARU_SKIPPED=$reports/skipped.tsv
 
+variables=()
+while [[ $1 = *=* ]]; do
+  variables+=("$1")
+  shift
+done
+
 status=0
 for target in "$@"; do
   began=$SECONDS
-  make --no-print-directory "$target" || status=$?
+  make --no-print-directory "${variables[@]}" "$target" || status=$?
   printf '%-16s %5d s\n' "$target" $((SECONDS - began)) >>"$reports/phases.txt"
   [ $status = 0 ] || break
 done

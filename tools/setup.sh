@@ -87,7 +87,7 @@ if [ ${#missing[@]} -gt 0 ]; then
   fi
 fi
 case ${1:-build} in
-  test) cargo nextest --version >/dev/null 2>&1 || cargo install --locked cargo-nextest ;;
+  test) cargo nextest --version >/dev/null 2>&1 || cargo install --locked --version 0.9.143 cargo-nextest ;;
   deny)
     # Pinned, and kept with the other tools: building it takes minutes, running it seconds.
     version=0.19.0

@@ -78,7 +78,7 @@ pub enum Command {
     },
     /// Run a WebAssembly file or an image, print its address and follow its log. Ctrl-C removes it again.
     ///
-    /// Uses the cluster that kubectl would use, or else starts a temporary one.
+    /// Uses kubectl's cluster if that is Naru. Otherwise uses the one in ~/.naru, and starts it if necessary.
     Run(RunArgs),
     /// Print the kubeconfig of this host's cluster.
     Kubeconfig(KubeconfigArgs),
@@ -525,7 +525,7 @@ pub enum SnapshotCommand {
     Save {
         /// The file to write. An existing one is replaced when the new one is complete.
         file: PathBuf,
-        /// The kubeconfig of the cluster [default: the one that kubectl uses, then ~/.naru/kubeconfig].
+        /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
     },
@@ -561,7 +561,7 @@ pub enum MemberCommand {
 
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// The kubeconfig of the cluster [default: the one that kubectl uses, then ~/.naru/kubeconfig].
+    /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE", global = true)]
     pub kubeconfig: Option<PathBuf>,
     #[command(subcommand)]
@@ -595,7 +595,7 @@ pub enum TokenCommand {
 
 #[derive(Debug, Args)]
 pub struct ImageArgs {
-    /// The kubeconfig of the cluster [default: the one that kubectl uses, then ~/.naru/kubeconfig].
+    /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE", global = true)]
     pub kubeconfig: Option<PathBuf>,
     #[command(subcommand)]
@@ -675,7 +675,7 @@ pub struct RunArgs {
     /// Run the file again whenever it changes.
     #[arg(long)]
     pub watch: bool,
-    /// The kubeconfig of the cluster [default: the one that kubectl uses, then ~/.naru/kubeconfig].
+    /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// The program's arguments.

@@ -38,6 +38,8 @@ impl fmt::Display for NotRunning {
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of the version request to a cluster that is probably not Naru.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The common names of the CAs of kubeadm (also kind, Docker Desktop and EKS), minikube, k3s and RKE2.
+const OTHER_CA_NAMES: [&str; 4] = ["kubernetes", "minikubeCA", "k3s-server-ca", "rke2-server-ca"];
 
 /// Connects to the cluster of the file `kubeconfig`.
 pub async fn client(kubeconfig: &Path) -> anyhow::Result<kube::Client> {
@@ -86,34 +88,57 @@ impl Cluster {
     }
 }
 
-/// The first of `KUBECONFIG` and `~/.kube/config` that names a Naru cluster. `own` is `~/.naru/kubeconfig`.
-async fn kubeconfig_of_kubectl(own: &Path) -> anyhow::Result<Option<(PathBuf, Kubeconfig)>> {
+/// The Kubernetes distribution behind a kubeconfig's current context.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Distribution {
+    Naru,
+    /// Another one, or there is no current context.
+    Other,
+    /// The kubeconfig is broken, or its server does not say. It may be Naru.
+    Unknown,
+}
+
+/// The first of `KUBECONFIG` and `~/.kube/config` whose distribution is not `skipped`. `own` is `~/.naru/kubeconfig`.
+async fn kubeconfig_of_kubectl(
+    own: &Path,
+    skipped: &[Distribution],
+) -> anyhow::Result<Option<(PathBuf, Kubeconfig)>> {
     let mut candidates = Vec::new();
     if let Some(files) = std::env::var_os("KUBECONFIG").filter(|value| !value.is_empty()).map(PathBuf::from) {
         if files == own {
             return Ok(None);
         }
         // KUBECONFIG may be a list of files.
-        candidates.push((files, Kubeconfig::read().context("cannot read the kubeconfig of KUBECONFIG")?));
+        let kubeconfig = Kubeconfig::read().context("cannot read the kubeconfig of KUBECONFIG")?;
+        candidates.push((files, Ok(kubeconfig)));
     }
     if let Some(file) = own.parent().and_then(Path::parent).map(|home| home.join(".kube/config"))
         && candidates.iter().all(|(named, _)| *named != file)
-        && let Ok(kubeconfig) = read(&file)
+        && file.exists()
     {
+        let kubeconfig = read(&file);
         candidates.push((file, kubeconfig));
     }
     for (file, kubeconfig) in candidates {
-        if is_naru(kubeconfig.clone()).await {
-            return Ok(Some((file, kubeconfig)));
+        let distribution = match &kubeconfig {
+            Ok(kubeconfig) => distribution(kubeconfig.clone()).await,
+            Err(_) => Distribution::Unknown,
+        };
+        if !skipped.contains(&distribution) {
+            return Ok(Some((file, kubeconfig?)));
         }
-        eprintln!("naru: skipping {}: its current context is not a Naru cluster", file.display());
+        let reason =
+            if distribution == Distribution::Other { "is not a Naru cluster" } else { "cannot be reached" };
+        eprintln!("naru: skipping {}: its current context {reason}", file.display());
     }
     Ok(None)
 }
 
-/// Whether the current context is a Naru cluster. One that is down is recognised by its CA, so that a command meant for it
-/// never goes to another cluster.
-async fn is_naru(mut kubeconfig: Kubeconfig) -> bool {
+/// Recognises a cluster by the name of its CA, which also works while it is down, or else by its version.
+async fn distribution(mut kubeconfig: Kubeconfig) -> Distribution {
+    if kubeconfig.current_context.as_deref().is_none_or(str::is_empty) {
+        return Distribution::Other;
+    }
     // The credential plugin of another cluster may open a browser or wait for input.
     for user in kubeconfig.auth_infos.iter_mut().filter_map(|user| user.auth_info.as_mut()) {
         (user.exec, user.auth_provider) = (None, None);
@@ -121,18 +146,29 @@ async fn is_naru(mut kubeconfig: Kubeconfig) -> bool {
     let Ok(mut config) =
         kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await
     else {
-        return false;
+        return Distribution::Unknown;
     };
-    let has_our_name =
-        |der: &Vec<u8>| der.windows(CA_COMMON_NAME.len()).any(|bytes| bytes == CA_COMMON_NAME.as_bytes());
-    if config.root_cert.iter().flatten().any(has_our_name) {
-        return true;
+    let has_ca = |name: &str| {
+        config
+            .root_cert
+            .iter()
+            .flatten()
+            .any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
+    };
+    if has_ca(CA_COMMON_NAME) {
+        return Distribution::Naru;
+    }
+    if OTHER_CA_NAMES.into_iter().any(has_ca) {
+        return Distribution::Other;
     }
     // Naru may be behind a load balancer with another certificate.
     config.proxy_url = None;
-    let Ok(client) = kube::Client::try_from(config) else { return false };
-    let version = tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await;
-    matches!(version, Ok(Ok(version)) if version.git_version.contains("naru"))
+    let Ok(client) = kube::Client::try_from(config) else { return Distribution::Unknown };
+    match tokio::time::timeout(PROBE_TIMEOUT, client.apiserver_version()).await {
+        Ok(Ok(version)) if version.git_version.contains("naru") => Distribution::Naru,
+        Ok(Ok(_)) => Distribution::Other,
+        _ => Distribution::Unknown,
+    }
 }
 
 /// Connects to the cluster of `--kubeconfig`, else to the first Naru cluster of `KUBECONFIG`, `~/.kube/config` and
@@ -141,11 +177,21 @@ async fn is_naru(mut kubeconfig: Kubeconfig) -> bool {
 /// # Errors
 /// [`NotRunning`] if a command could start a cluster instead. Also fails if `--kubeconfig` names a cluster that is not Naru.
 pub async fn running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
+    find(kubeconfig, &[Distribution::Other]).await
+}
+
+/// Like [`running`], but also skips clusters that cannot be identified. Only for commands that leave nothing behind: others
+/// must not act on one cluster because the intended one is down.
+pub async fn any_running(kubeconfig: Option<&Path>) -> anyhow::Result<Cluster> {
+    find(kubeconfig, &[Distribution::Other, Distribution::Unknown]).await
+}
+
+async fn find(kubeconfig: Option<&Path>, skipped: &[Distribution]) -> anyhow::Result<Cluster> {
     let own = default_data_dir().map(|dir| dir.join("kubeconfig")).unwrap_or_default();
     let named = match kubeconfig {
         Some(file) if file == own => None,
         Some(file) => Some((file.to_owned(), read(file)?)),
-        None => kubeconfig_of_kubectl(&own).await?,
+        None => kubeconfig_of_kubectl(&own, skipped).await?,
     };
     let is_own = named.is_none();
     let (file, config) = match named {
@@ -252,7 +298,11 @@ mod tests {
         let identity = pki.issue_node("amber").unwrap();
         let file = dir.path().join("kubeconfig");
         std::fs::write(&file, pki.kubeconfig(&url, "system:node:amber", &identity)).unwrap();
-        assert!(is_naru(read(&file).unwrap()).await, "it must not be skipped for another cluster");
+        assert_eq!(
+            distribution(read(&file).unwrap()).await,
+            Distribution::Naru,
+            "it must not be skipped for another cluster"
+        );
         let refused = running(Some(&file)).await.err().expect("nobody is there").to_string();
         let expected = format!("the server {url} of the kubeconfig {} does not respond: ", file.display());
         assert!(refused.starts_with(&expected) && refused.contains("start it"), "{refused}");

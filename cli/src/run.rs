@@ -65,20 +65,20 @@ pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Check the file first: a bad one needs no cluster.
     let mut source = Source::of(&args)?;
     let shutdown = signals::shutdown_token()?;
-    match cluster::running(args.kubeconfig.as_deref()).await {
+    match cluster::any_running(args.kubeconfig.as_deref()).await {
         Ok(cluster) => run_in(cluster.client, &args, &mut source, &shutdown).await,
         Err(error) if error.is::<NotRunning>() => run_in_new_cluster(&args, &mut source, &shutdown).await,
         Err(error) => Err(error),
     }
 }
 
-/// Runs the program in a temporary cluster.
+/// Runs the program in the cluster of `~/.naru`, which runs only as long as the program.
 async fn run_in_new_cluster(
     args: &RunArgs,
     source: &mut Source,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<ExitCode> {
-    eprintln!("naru: no cluster is running; starting a temporary one");
+    eprintln!("naru: no cluster is running; starting the one in ~/.naru for this command");
     let up = UpArgs::on_free_port();
     // A token of its own: after Ctrl-C, the cluster must run until the program's objects are removed.
     let stop = CancellationToken::new();

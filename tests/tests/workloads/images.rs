@@ -178,6 +178,11 @@ fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
     check();
     server.join().unwrap();
     check();
+    // A cluster that is down and unknown may be Naru, so a command that deletes does not go to another one.
+    let mut remove = Command::new(naru_binary());
+    remove.args(["image", "rm", "hi"]).env("HOME", home.path()).env_remove("KUBECONFIG");
+    let stderr = String::from_utf8(remove.output().unwrap().stderr).unwrap();
+    assert!(stderr.contains(".kube/config does not respond"), "{stderr}");
     std::fs::write(kubeconfig, "{apiVersion: v1, kind: Config}").unwrap();
     check();
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -116,7 +116,7 @@ impl DataPlaneFeed {
                     Ok(event) => self.on_slice(event).await,
                     Err(error) => tracing::warn!(%error, "the endpoint watch broke off and will be resumed"),
                 },
-                Ok(()) = self.agents.changed() => self.on_agents().await,
+                Ok(()) = self.agents.changed() => self.resend_external_services().await,
                 updates = self.policies.changed() => self.update_policies(updates).await,
                 Some(request) = self.drain_requests.recv() => {
                     let pod = self.pending_drains.add(request);
@@ -152,24 +152,35 @@ impl DataPlaneFeed {
         self.services.is_complete() && self.slices.is_complete() && self.agents.borrow().is_some()
     }
 
-    /// Converts a Service, without the external addresses at which it would take the port of a node agent. It would receive
-    /// every tenant's `logs` and `exec` requests there.
+    /// Whether a node agent or an API server listens on this TCP address. A Service there would receive every tenant's `logs`
+    /// and `exec` requests, or cut this node off so that it never learns of the Service's deletion.
+    fn is_reserved(&self, address: SocketAddr) -> bool {
+        let is_in = |slice: &wire::EndpointSlice| {
+            let mut hosts = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+            slice.ports.iter().any(|port| port.port == u32::from(address.port()))
+                && hosts.any(|host| host.parse() == Ok(address.ip()))
+        };
+        self.agents.borrow().as_ref().is_some_and(|agents| agents.contains(&address))
+            || self.reset.api_address.parse() == Ok(address)
+            || self.slices.objects().get(&api_slice()).is_some_and(is_in)
+    }
+
+    /// Converts a Service, without the external addresses at which one of its ports is reserved.
     fn to_wire(&self, service: &Service) -> wire::Service {
         let mut service = service_to_wire(service);
-        let agents = self.agents.borrow();
-        let Some(agents) = &*agents else { return service };
-        let takes_agent_port = |address: IpAddr| {
+
+        let has_reserved_port = |address: IpAddr| {
             let mut ports = service.ports.iter().filter(|port| port.protocol == "TCP");
-            ports.any(|port| agents.contains(&(address.to_canonical(), port.port as u16).into()))
+            ports.any(|port| self.is_reserved((address.to_canonical(), port.port as u16).into()))
         };
         for addresses in [&mut service.external_ips, &mut service.load_balancer_ips] {
-            addresses.retain(|address| !address.parse().is_ok_and(takes_agent_port));
+            addresses.retain(|address| !address.parse().is_ok_and(has_reserved_port));
         }
         service
     }
 
-    /// Sends the Services with external addresses again, after an agent's address has changed.
-    async fn on_agents(&mut self) {
+    /// Sends the Services with external addresses again, after a reserved address has changed.
+    async fn resend_external_services(&mut self) {
         let is_external = |service: wire::Service| {
             !service.external_ips.is_empty() || !service.load_balancer_ips.is_empty()
         };
@@ -259,6 +270,9 @@ impl DataPlaneFeed {
         if changes.is_empty() && !is_list {
             return;
         }
+        if changes.iter().any(|(key, _)| *key == api_slice()) {
+            self.resend_external_services().await;
+        }
         let update = |(key, _): &(Key, _)| match self.slices.objects().get(key) {
             Some(slice) => Update::UpsertSlice(slice.clone()),
             None => Update::DeleteSlice(wire::SliceKey { namespace: key.0.clone(), name: key.1.clone() }),
@@ -345,6 +359,11 @@ pub fn reset_of(settings: &AgentSettings) -> wire::Reset {
         api_ca_certs: settings.api.root_cert.clone().unwrap_or_default(),
         api_address: api.host().map(|host| format!("{host}:{port}")).unwrap_or_default(),
     }
+}
+
+/// The key of the EndpointSlice that lists the API servers.
+fn api_slice() -> Key {
+    ("default".into(), "kubernetes".into())
 }
 
 fn service_key(key: &Key) -> wire::ServiceKey {

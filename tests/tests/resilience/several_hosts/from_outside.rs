@@ -130,6 +130,8 @@ async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
     })
     .await;
 
+    let on_api_port = "selector: {app: web}, ports: [{port: 6443, targetPort: 8080}]";
+    apply_service(&kubectl, "api", &format!("externalIPs: [{}], {on_api_port}", amber.address));
     let ports = format!("selector: {{app: web}}, ports: [{{port: {port}, targetPort: 8080}}]");
     apply_service(&kubectl, "external", &format!("externalIPs: [{}], {ports}", birch.address));
     let address = kubectl.field("service/external", ".spec.clusterIP");
@@ -137,4 +139,5 @@ async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
         responds(node, &format!("{address}:{port}")).await;
     }
     assert_eq!(kubectl.run(&["get", "--raw", "/api/v1/nodes/birch/proxy/healthz"]).ok().trim(), "ok");
+    birch.run("curl", &["-sSk", "--max-time", "10", &format!("{url}/healthz")]).ok();
 }

@@ -312,7 +312,7 @@ impl UpArgs {
     }
 }
 
-/// The addresses of a cluster's pods and services.
+/// The network mode, which decides what addresses a cluster's pods and Services get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum NetworkMode {
     Loopback,
@@ -334,7 +334,7 @@ fn name(text: &str) -> Result<String, String> {
     is_valid.then(|| text.to_owned()).ok_or_else(|| "must be lower-case letters, digits, '-' and '.'".into())
 }
 
-/// The values of `--node-cidr-mask-size`.
+/// The allowed values of `--node-cidr-mask-size`.
 pub const MASK_SIZES: std::ops::RangeInclusive<i64> = 16..=28;
 
 #[derive(Debug, Args)]
@@ -346,11 +346,11 @@ pub struct ServerArgs {
     /// hosts could reach it, else 127.0.0.1:6443].
     #[arg(long, value_name = "ADDR:PORT")]
     pub listen: Option<SocketAddr>,
-    /// How pods are reached, on all nodes: as in `naru up`. Decided when the cluster is created [default: host as root, else
+    /// The network mode of all nodes, as in `naru up`. Fixed when the cluster is created [default: host as root, else
     /// loopback].
     #[arg(long, value_name = "MODE")]
     pub network: Option<NetworkMode>,
-    /// Become a member of the control plane of this server, such as https://10.0.0.1:6443.
+    /// Join the control plane of the server at this URL, such as https://10.0.0.1:6443.
     #[arg(long, value_name = "URL")]
     pub join: Option<String>,
     /// A token for members, from `naru token create --for member`. Only needed until this server has joined.
@@ -369,8 +369,8 @@ pub struct ServerArgs {
     /// Seconds without a heartbeat after which a node counts as lost [default: 50].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub node_monitor_grace_period: Option<u64>,
-    /// The prefix length of each new node's range of pod addresses. 21 is for 96 nodes with 2,046 pods each; each bit more
-    /// doubles the nodes and halves the pods [default: the last choice, else 21].
+    /// The prefix length of each new node's pod CIDR. 21 allows 96 nodes with 2,046 pods each; each extra bit doubles
+    /// the nodes and halves the pods [default: the previous setting, else 21].
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u8).range(MASK_SIZES))]
     pub node_cidr_mask_size: Option<u8>,
     #[command(flatten, next_help_heading = "Authentication")]
@@ -485,10 +485,11 @@ pub struct RuntimeArgs {
     /// requires it].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_instances: Option<u32>,
-    /// The free space that nodes leave on the disk, as in `naru node`. Unused images are removed before there is less.
+    /// The disk space that nodes keep free, as in `naru node`. Unused images are removed before free space falls below
+    /// it.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
     pub eviction_hard: DiskThreshold,
-    /// The time in which a registry must send 64 KiB of a layer before the download is tried again.
+    /// Retry a layer's download if the registry sends less than 64 KiB within this time.
     #[arg(long, env = "NARU_IMAGE_PULL_PROGRESS_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub image_pull_progress_timeout: Duration,
     /// Serve a Kubernetes kubelet whose node has this IPv4 address. Pods can then have Linux containers, too, and network plugins
@@ -511,7 +512,7 @@ pub struct RuntimeArgs {
     /// The node's address in network mode `host`.
     #[arg(long, hide = true, value_name = "ADDR")]
     pub host_address: Option<Ipv4Addr>,
-    /// The addresses of load balancers in network mode `host`.
+    /// The CIDR for load balancer IPs in network mode `host`.
     #[arg(long, hide = true, value_name = "CIDR")]
     pub load_balancer_range: Option<Ipv4Net>,
     /// The data directory of the agent that uses this runtime.
@@ -521,7 +522,8 @@ pub struct RuntimeArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save all objects, keys and images of a running cluster. Whoever can read the file owns the cluster.
+    /// Save all objects, keys and images of a running cluster. Anyone who can read the file has full access to the
+    /// cluster.
     Save {
         /// The file to write. An existing one is replaced when the new one is complete.
         file: PathBuf,
@@ -656,7 +658,7 @@ pub enum ImageCommand {
 /// Credentials for a registry.
 #[derive(Debug, Args)]
 pub struct Login {
-    /// The user at the registry [default: as `docker login` stored it in ~/.docker/config.json].
+    /// The registry user name [default: the one that `docker login` stored in ~/.docker/config.json].
     #[arg(long, value_name = "USER", requires = "password_stdin")]
     pub username: Option<String>,
     /// Read the user's password from standard input.
@@ -751,7 +753,7 @@ mod tests {
         assert_eq!(check("2").expect_err("refused").kind(), ErrorKind::ArgumentConflict);
     }
 
-    /// End-to-end tests shorten these timeouts, and would not notice other defaults.
+    /// End-to-end tests shorten these timeouts, so they would not notice a changed default.
     #[test]
     fn timeouts_have_their_documented_defaults() {
         let defaults = |command| flags_of(["naru", command].map(OsString::from));

@@ -136,7 +136,7 @@ pub struct RuntimeSpec {
     pub oci_runtime: Option<PathBuf>,
     /// The node's address in network mode `host`.
     pub host_address: Option<Ipv4Addr>,
-    /// The addresses of load balancers, if they are not those of the cluster's block.
+    /// The CIDR for load balancer IPs, if they do not come from the cluster's address block.
     pub load_balancer_range: Option<Ipv4Net>,
     /// Network plugins, which may connect the node's pods.
     pub network_plugins: Option<Plugins>,

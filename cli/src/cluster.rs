@@ -18,7 +18,7 @@ use naru_access::auth::pki::CA_COMMON_NAME;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
 
-/// `~/.naru`.
+/// The default data directory, `~/.naru`.
 pub fn default_data_dir() -> anyhow::Result<PathBuf> {
     let home = std::env::var_os("HOME").context("HOME is not set; choose a directory with --data-dir")?;
     Ok(PathBuf::from(home).join(".naru"))

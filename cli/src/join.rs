@@ -68,7 +68,7 @@ impl Invitation {
     }
 }
 
-/// Says in plain words that a connection broke. Other errors stay as they are.
+/// Replaces a broken pipe, connection reset or unexpected EOF by a readable message. Other errors are unchanged.
 pub fn explain_break(error: impl Into<anyhow::Error>) -> anyhow::Error {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let error = error.into();

@@ -22,7 +22,7 @@ impl LogText {
         Self { time: Vec::new(), is_at_time: true, position: (None, 0), known: None }
     }
 
-    /// Prepares for a new connection. Returns the time from which the log has to be read.
+    /// Prepares for a reconnect. Returns the timestamp from which to request the log.
     pub fn resume(&mut self) -> Option<Timestamp> {
         let known = *self.known.get_or_insert(self.position);
         *self = Self { known: Some(known), ..Self::new() };
@@ -59,7 +59,7 @@ impl LogText {
         }
     }
 
-    /// How many of the last `length` bytes are new.
+    /// How many of the last `length` bytes were not already received before a reconnect.
     fn new_bytes(&mut self, length: usize) -> usize {
         let Some((time, count)) = self.known else { return length };
         let new = match self.position.0.cmp(&time) {

@@ -25,7 +25,7 @@ pub const BLOCK_FILE: &str = "loopback-block";
 /// The reservation is a socket in the kernel's abstract namespace, so it is always released when the process exits.
 pub struct Claim {
     pub block: Block,
-    /// The addresses for Services of the type `LoadBalancer`, in the block or not.
+    /// The CIDR for Services of type `LoadBalancer`; it may lie outside the address block.
     pub load_balancer_range: Ipv4Net,
     _socket: UnixListener,
 }

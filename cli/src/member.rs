@@ -45,7 +45,7 @@ struct Members {
     items: Vec<MemberStatus>,
 }
 
-/// A line for each member, and one more if none of them leads.
+/// Formats the member table: one line per member, and an extra line if there is no leader.
 fn table(members: &[MemberStatus]) -> String {
     let mut lines = vec![row("NAME", "ADDRESS", "ROLE", "REACHABLE")];
     lines.extend(members.iter().map(|member| {
@@ -125,7 +125,7 @@ pub async fn join(
     Ok(std::fs::remove_file(data_dir.join(ATTEMPT_FILE))?)
 }
 
-/// The attempt of an earlier start that was interrupted, or a new one.
+/// The id of this join attempt: the one saved by an interrupted earlier start, or a new one.
 fn attempt(data_dir: &Path) -> anyhow::Result<JoinAttempt> {
     let path = data_dir.join(ATTEMPT_FILE);
     let attempt = std::fs::read_to_string(&path).map_or_else(|_| JoinAttempt::random(), JoinAttempt);
@@ -133,7 +133,7 @@ fn attempt(data_dir: &Path) -> anyhow::Result<JoinAttempt> {
     Ok(attempt)
 }
 
-/// Makes the member with its data in `data_dir` the only one.
+/// Removes all other members from the Raft membership stored in `data_dir`.
 pub async fn leave_others(data_dir: &Path, encryption: Option<&Path>) -> anyhow::Result<()> {
     let store = data_dir.join(SERVER_DIR).join("store");
     if !store.exists() {

@@ -77,7 +77,7 @@ impl NodeCertificate {
         Ok((config, Arc::new(Self { node: node.into(), url: url.into(), kubeconfig, current })))
     }
 
-    /// Renews the certificate whenever it expires soon; never returns.
+    /// Renews the certificate each time it is about to expire; never returns.
     pub async fn keep_renewed(self: Arc<Self>) {
         loop {
             let is_fresh = leaf(&*self.current())
@@ -203,7 +203,7 @@ async fn request(client: &Client, node: &str) -> anyhow::Result<Identity> {
     Ok(Identity { certificate, key })
 }
 
-/// The certificate as PEM, or why there is none. `None` while the cluster has not decided.
+/// The issued certificate as PEM, or why it was not issued. `None` while the request is pending.
 fn outcome(request: &CertificateSigningRequest) -> Option<Result<String, String>> {
     let status = request.status.as_ref()?;
     if let Some(certificate) = status.certificate.as_ref().filter(|certificate| !certificate.0.is_empty()) {

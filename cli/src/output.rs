@@ -40,7 +40,7 @@ pub fn say(line: impl Display) -> anyhow::Result<()> {
     }
 }
 
-/// An error and its causes in one line, without repetitions and final stop.
+/// Formats an error and its causes as one line, without repeated text or a trailing full stop.
 pub fn sentence(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {

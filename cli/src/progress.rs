@@ -79,7 +79,7 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-/// A size in decimal units with one digit: `78.1 kB`.
+/// Formats a size in decimal units with one decimal place: `78.1 kB`.
 pub fn human_size(bytes: u64) -> String {
     let mut size = bytes as f64;
     for unit in ["B", "kB", "MB"] {

@@ -256,7 +256,7 @@ impl Session {
         bail!("the service names {label} to {label}-{NAMES} are all taken; remove some of these services")
     }
 
-    /// Runs the program, and with `watches` every new version of it.
+    /// Runs the program. If `watches` is set, runs it again whenever its file changes.
     async fn run(&self, source: &mut Source, watches: bool) -> anyhow::Result<ExitCode> {
         loop {
             let outcome = match self.launch(source).await {
@@ -341,7 +341,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the user once if the program listens on another port than it should.
+    /// Warns the user once if the program listens on a port other than the expected one.
     async fn tell_other_port(&self, pod: &str) -> Infallible {
         loop {
             tokio::time::sleep(HINT_AFTER).await;

@@ -24,7 +24,7 @@ use crate::{
     member, node, output, signals, token,
 };
 
-/// The prefix length of a node's pod range, unless the user chooses one: 96 nodes with 2,046 pods each.
+/// The default prefix length of a node's pod CIDR: 96 nodes with 2,046 pods each.
 const DEFAULT_MASK_SIZE: u8 = 21;
 /// The file with the prefix length that the user chose. New members get a copy.
 const MASK_SIZE_FILE: &str = "node-cidr-mask-size";
@@ -103,7 +103,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     failure.map_or(Ok(()), |failure| bail!("the server cannot go on: {failure}"))
 }
 
-/// The prefix length of the pod ranges of new nodes. The user's choice is kept for later starts.
+/// The prefix length of new nodes' pod CIDRs. The user's choice is saved for later starts.
 fn settle_mask_size(data_dir: &Path, chosen: Option<u8>) -> anyhow::Result<u8> {
     let path = data_dir.join(MASK_SIZE_FILE);
     if let Some(size) = chosen {
@@ -139,7 +139,7 @@ const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOS
 /// The file in which a server keeps its [`Contact`].
 const CONTACT_FILE: &str = "contact.json";
 
-/// Where a member of the control plane serves, and how others find it.
+/// The listen address, advertised address and name of a control-plane member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Contact {
     pub listen: SocketAddr,
@@ -156,7 +156,7 @@ impl Contact {
         serde_json::from_slice(&text).ok().filter(|saved: &Self| !saved.listen.ip().is_loopback())
     }
 
-    /// Writes the file for the next start, which can do without it.
+    /// Saves the contact file for the next start, which also works without it.
     fn save(&self, data_dir: &Path) {
         let text = serde_json::to_string(self).expect("addresses and a name");
         if let Err(error) = write_file(&data_dir.join(CONTACT_FILE), &text, 0o600) {

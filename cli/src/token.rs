@@ -22,7 +22,7 @@ use crate::{
     join, node, output,
 };
 
-/// The description of tokens that a server makes at its start.
+/// The description of the join tokens that a server creates at start-up.
 const OF_SERVER: &str = "made by naru server";
 const SERVER_TTL: Duration = Duration::from_hours(24);
 /// A restarted server uses its earlier tokens again if they are valid for at least this long.
@@ -102,7 +102,7 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
     tracing::warn!(%error, "no tokens for other hosts were made; `naru token create` makes them");
 }
 
-/// The tokens of a cluster.
+/// The join tokens of a cluster.
 struct Tokens {
     secrets: Api<Secret>,
     /// The URL at which hosts join: `https://10.0.0.1:6443`.

@@ -298,7 +298,7 @@ async fn node_config(kubeconfig: &str) -> anyhow::Result<kube::Config> {
     cluster::client_config(kubeconfig).await
 }
 
-/// Waits until `nodes` nodes are Ready, by statuses written after the revision `before`.
+/// Waits until `nodes` nodes are Ready. Only statuses written after revision `before` count.
 async fn wait_until_ready(store: &Store, before: Revision, nodes: usize) {
     let scope = Scope::all("nodes");
     loop {

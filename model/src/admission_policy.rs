@@ -5,7 +5,7 @@ use k8s_openapi::api::admissionregistration::v1::{
     Variable,
 };
 
-/// The fields that both types of policy have.
+/// The fields that validating and mutating admission policies share.
 #[derive(Debug, Clone, Copy)]
 pub struct PolicyFields<'a> {
     pub constraints: Option<&'a MatchResources>,

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::{pod::Resources, quantity::Quantity};
 
-/// Amounts of cpu (in thousandths), memory, storage and other resources (in whole units).
+/// Amounts of CPU (in millicores), and of memory, storage and other resources (in whole units).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Amounts {
     pub milli_cpu: i64,
@@ -35,7 +35,7 @@ impl Amounts {
         amounts
     }
 
-    /// A node's allocatable resources, and the number of pods that it takes.
+    /// A node's allocatable resources and its pod capacity.
     pub fn of_node(node: &Node) -> (Self, i64) {
         let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
         let quantities = allocatable

@@ -36,8 +36,8 @@ pub enum ApiError {
     Unauthorized,
     #[error("{0}")]
     Forbidden(String),
-    /// The request is not allowed, for instance `pods "web" is forbidden: …`. `resource` is "" for paths that
-    /// are not a resource's, `name` for collections.
+    /// The request is forbidden, for instance `pods "web" is forbidden: …`. `resource` is "" for non-resource paths,
+    /// and `name` is "" for collections.
     #[error("{}", forbidden(.resource, .name, .message))]
     Refused { resource: String, name: String, message: String, causes: Vec<StatusCause> },
     #[error("the server does not allow this method on the requested resource")]
@@ -81,7 +81,7 @@ pub enum ApiError {
     /// The server's deadline for writes passed.
     #[error("Timeout: request did not complete within requested timeout - context deadline exceeded")]
     WriteOutOfTime,
-    /// A bug or a failed disk of ours. The cause goes to the log; the client learns that it is not to blame.
+    /// A server bug or a disk failure. The cause is logged; the client is told that the error is internal.
     #[error("Internal error occurred: {0}")]
     Internal(String),
 }

@@ -11,7 +11,7 @@ use crate::validation::network::parse_cidr;
 pub struct Cidr(Ipv4Net);
 
 impl Cidr {
-    /// The address `offset` after the first one of the range.
+    /// The address at `offset` from the start of the range.
     pub fn nth(&self, offset: u32) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.0.addr()).wrapping_add(offset))
     }
@@ -44,7 +44,7 @@ impl FromStr for Cidr {
 /// The address ranges and names that are the same on all members.
 #[derive(Debug, Clone)]
 pub struct ClusterSettings {
-    /// The range of Service addresses; the first one belongs to the Service `kubernetes`.
+    /// The Service CIDR. Its first address belongs to the Service `kubernetes`.
     pub service_cidr: Cidr,
     /// Whether Services can have an IPv6 address, too (see [`crate::loopback::ipv6`]).
     pub has_ipv6: bool,

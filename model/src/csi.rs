@@ -11,27 +11,28 @@ use k8s_openapi::api::storage::v1::CSIDriver;
 
 use crate::{duration, storage::annotation};
 
-/// On a CSIDriver: the duties that Naru takes over, such as `provisioner,resizer`, or `all`.
+/// The CSIDriver annotation that lists the sidecars Naru replaces, such as `provisioner,resizer`, or `all`.
 pub const SIDECARS: &str = "naru.dev/csi-sidecars";
 /// On a CSINode: the drivers whose controller service is available on the node, each with its capabilities, as JSON.
 pub const CONTROLLERS: &str = "naru.dev/csi-controllers";
 
-/// On a CSIDriver: the nodes whose controller service may get secrets, such as `amber,birch`, or `all`.
+/// The CSIDriver annotation that lists the nodes whose controller service may receive secrets, such as `amber,birch`,
+/// or `all`.
 pub const TRUSTED_NODES: &str = "naru.dev/csi-trusted-nodes";
 /// On a CSIDriver: the timeout for each call, such as `30s`.
 pub const TIMEOUT: &str = "naru.dev/csi-timeout";
-/// The kubelet's limit for a call.
+/// The kubelet's timeout for CSI calls.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
 
-/// The time limit for a call to a driver, if it has this CSIDriver object.
+/// The timeout for calls to a CSI driver, given its CSIDriver object.
 pub fn timeout(driver: Option<&CSIDriver>) -> Duration {
     let text = driver.and_then(|driver| annotation(&driver.metadata, TIMEOUT));
     let timeout = text.and_then(|text| Duration::try_from(duration::parse_go(text).ok()?).ok());
     timeout.unwrap_or(DEFAULT_TIMEOUT).clamp(TIMEOUTS.0, TIMEOUTS.1)
 }
 
-/// A sidecar's job for a driver.
+/// The role of a CSI sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
     /// Creates and deletes volumes, and reports free space.

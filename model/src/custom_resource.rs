@@ -2,10 +2,10 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 
-/// The finalizer that keeps a definition until its objects are gone.
+/// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// Whether the definition's condition of this type is true.
+/// Whether the CRD's condition of this type is true.
 pub fn is_true(definition: &CustomResourceDefinition, condition: &str) -> bool {
     let conditions = definition.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions.into_iter().flatten().any(|of| of.type_ == condition && of.status == "True")

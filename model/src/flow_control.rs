@@ -12,9 +12,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-/// The name of the level without limits, and of its FlowSchema.
+/// The name of the unlimited priority level and of its FlowSchema.
 pub const EXEMPT: &str = "exempt";
-/// The name of the level and the FlowSchema for requests that match no other.
+/// The name of the priority level and FlowSchema for requests that match no other FlowSchema.
 pub const CATCH_ALL: &str = "catch-all";
 /// The annotation for objects that the server may update to newer defaults. Users can turn it off.
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
@@ -60,7 +60,7 @@ struct Schema {
     name: &'static str,
     level: &'static str,
     precedence: i32,
-    /// How requests are grouped into flows; `None` for a single flow.
+    /// The flow distinguisher method; `None` for a single flow.
     by: Option<&'static str>,
     who: &'static [Who],
     rules: &'static [Rule],

@@ -22,9 +22,9 @@ use serde_json::{Number, Value};
 pub use error::{DecodeError, ErrorLocation, Problem};
 pub use writer::to_vec;
 
-/// Levels of nested lists and maps that are accepted, as in serde_json.
+/// The maximum nesting depth of lists and maps, as in serde_json.
 const MAX_DEPTH: usize = 127;
-/// Unknown fields that are reported per object: there may be hundreds of thousands, each with a long path.
+/// The maximum number of unknown fields reported per object. There may be hundreds of thousands, each with a long path.
 const MAX_TOLD: usize = 1000;
 
 /// Parses an object. Unknown fields are ignored. `null` stands for the zero value (`""`, `0`, `[]`, `{}`) of
@@ -80,7 +80,7 @@ pub fn to_go_text<T: serde::Serialize + ?Sized>(value: &T) -> String {
 struct Reader<'de, 'u> {
     text: &'de str,
     at: usize,
-    /// The path to the current value, one step for each list and map around it.
+    /// The path to the current value, with one segment per enclosing list or map.
     steps: Vec<Step<'de>>,
     unknown: &'u mut dyn FnMut(String),
     told: usize,
@@ -246,7 +246,7 @@ impl<'de, 'u> Reader<'de, 'u> {
     }
 }
 
-/// A fallback: [`Reader::explain`] normally replaces it with a precise error.
+/// A generic syntax error. [`Reader::explain`] normally replaces it with a precise one.
 #[cold]
 fn malformed() -> DecodeError {
     DecodeError::custom("malformed JSON")

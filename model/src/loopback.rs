@@ -9,10 +9,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 
-/// One cluster's share of the addresses. Block 0 is left to the system.
+/// The IPv4 address block of one cluster. Block 0 is left to the system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Block {
-    /// The first byte of its addresses.
+    /// The first octet of the block's addresses.
     network: u8,
     number: u8,
 }
@@ -68,7 +68,7 @@ impl Block {
         Ipv4Net::new_assert(Ipv4Addr::new(self.network, self.number * 4, 128, 0), 18)
     }
 
-    /// The first /16: all addresses but those of pods.
+    /// The block's first /16, which holds all its non-pod addresses.
     pub fn without_pods(self) -> Ipv4Net {
         Ipv4Net::new_assert(self.range().network(), 16)
     }
@@ -79,7 +79,7 @@ impl Block {
         (high < 64).then(|| Ipv4Addr::new(self.network, self.number * 4, 255 - high, low + 1))
     }
 
-    /// The three /16 of pod addresses, from which each node gets a range.
+    /// The three /16 networks from which each node's pod CIDR is allocated.
     pub fn pod_pool(self) -> [Ipv4Net; 3] {
         [1, 2, 3]
             .map(|part| Ipv4Net::new_assert(Ipv4Addr::new(self.network, self.number * 4 + part, 0, 0), 16))
@@ -109,7 +109,7 @@ pub fn ipv6(address: Ipv4Addr) -> Option<Ipv6Addr> {
     Some(Ipv6Addr::new(0xfd6e, 0x6172, 0x7500, 0, 0, 0, high, low))
 }
 
-/// The reverse of [`ipv6`]. An IPv4 address stays what it is.
+/// The inverse of [`ipv6`]. An IPv4 address is returned unchanged.
 pub fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     let address = match address {
         IpAddr::V4(address) => return Some(address),
@@ -124,7 +124,7 @@ pub fn ipv6_range(range: Ipv4Net) -> Option<Ipv6Net> {
     Some(Ipv6Net::new_assert(ipv6(range.network())?, 96 + range.prefix_len()))
 }
 
-/// A node's ranges for pods, of both families where it has both.
+/// A node's pod CIDRs, one for each IP family that it has.
 pub fn pod_cidrs(range: &str) -> Vec<String> {
     let second = range.parse().ok().and_then(ipv6_range);
     std::iter::once(range.to_owned()).chain(second.map(|second| second.to_string())).collect()

@@ -10,16 +10,16 @@ use crate::storage::{DIRECTORY_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTE
 /// The label that names the node of an agent-provisioned volume, so that the agent can watch its own volumes.
 pub const NODE_LABEL: &str = "naru.dev/node";
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
-/// Keeps a PersistentVolume until its files are deleted. Every provisioner uses the same one.
+/// The finalizer that keeps a PersistentVolume until its files are deleted. All provisioners use the same name.
 pub const DELETION_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
-/// The value of [`NODE_LABEL`] for a node: its name, or as much of it as a label can hold.
+/// The value of [`NODE_LABEL`] for a node: its name, truncated to the maximum label length.
 pub fn node_label(node: &str) -> &str {
     let end = node.len().min(63);
     node.get(..end).unwrap_or(node).trim_end_matches(['-', '.'])
 }
 
-/// Whether the claim's volume should come from this node's agent.
+/// Whether this node's agent should provision the claim's volume.
 pub fn is_wanted_from(node: &str, claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, PROVISIONER) == Some(DIRECTORY_PROVISIONER)
         && annotation(&claim.metadata, SELECTED_NODE) == Some(node)

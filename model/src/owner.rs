@@ -26,7 +26,7 @@ pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     controller_among(meta.owner_references.as_deref().unwrap_or_default())
 }
 
-/// As [`controller_of`], for the references alone.
+/// As [`controller_of`], for a list of owner references.
 pub fn controller_among(references: &[OwnerReference]) -> Option<&OwnerReference> {
     references.iter().find(|reference| reference.controller == Some(true))
 }

@@ -21,7 +21,7 @@ pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 pub const RUNTIME_HANDLERS: [&str; 8] =
     ["naru", "wasm", "wasmtime", "wasmedge", "spin", "wasmtime-spin-v2", "wws", "slight"];
 
-/// Handlers of RuntimeClass objects that select a program for Linux containers.
+/// The RuntimeClass handlers that select an OCI runtime for Linux containers.
 pub const OCI_RUNTIMES: [&str; 4] = ["runc", "crun", "runsc", "youki"];
 
 /// The built-in priority classes: name, value, description.
@@ -82,7 +82,7 @@ pub fn compact(pod: &mut Pod) {
     }
 }
 
-/// Whether another scheduler than the cluster's own has to place the pod.
+/// Whether the pod names a scheduler other than the built-in one.
 pub fn has_other_scheduler(pod: &Pod) -> bool {
     is_other_scheduler(pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()))
 }
@@ -129,11 +129,11 @@ pub fn node_name(pod: &Pod) -> Option<&str> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodClaim<'a> {
     pub name: Cow<'a, str>,
-    /// The volume with the claim's template, if the claim is created for this pod and deleted with it.
+    /// The generic ephemeral volume with the claim's template, if the claim comes from one.
     pub template: Option<&'a Volume>,
 }
 
-/// The claims of the pod's volumes, with those of generic ephemeral volumes.
+/// The claims of the pod's volumes, including generic ephemeral volumes.
 pub fn claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref()).into_iter().flatten();
     volumes.filter_map(|volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -307,7 +307,7 @@ fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// Stored objects were validated, so an invalid quantity never occurs; it would count as 0.
+/// Parses a quantity, or returns 0 if it is invalid, which cannot happen for validated objects.
 fn parse(quantity: &ApiQuantity) -> Quantity {
     Quantity::try_from(quantity).unwrap_or_default()
 }
@@ -361,7 +361,7 @@ pub fn qos_class(spec: &PodSpec) -> &'static str {
 /// A port that the pod uses on its node's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
-    /// "0.0.0.0", all addresses of the node, unless one is given.
+    /// The `hostIP`. Defaults to "0.0.0.0", all addresses of the node.
     pub address: String,
     pub protocol: String,
     pub port: i32,

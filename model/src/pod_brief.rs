@@ -11,8 +11,8 @@ use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{condition, pod as of, rfc3339::whole_seconds};
 
-/// The fields that controllers read of every pod of a ReplicaSet or Service whenever one of them changes. A
-/// brief takes about 190 bytes and is quick to decode; a whole pod takes about 15 kB.
+/// A pod summary: the fields that controllers read from all pods of a ReplicaSet or Service whenever one pod changes.
+/// It takes about 190 bytes and is quick to decode; a whole pod takes about 15 kB.
 ///
 /// Labels, owners and the deletion timestamp are not here: they are in the metadata of every stored object.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -48,7 +48,7 @@ pub struct PodBrief {
     pub claims: Box<[Box<str>]>,
 }
 
-/// The pod's DNS names below a headless Service; "" if not set.
+/// The pod's hostname and subdomain under a headless Service; "" if not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     pub hostname: Box<str>,
@@ -170,7 +170,7 @@ fn host(hostname: Box<str>, subdomain: Box<str>) -> Option<Box<Host>> {
     has_any.then(|| Box::new(Host { hostname, subdomain }))
 }
 
-/// The list that another pod with equal ports already uses, or else `ports`.
+/// Interns `ports`, so that pods with equal ports share one list.
 fn shared(ports: Vec<NamedPort>) -> Arc<[NamedPort]> {
     const REMEMBERED: usize = 16;
     thread_local! {

@@ -102,7 +102,7 @@ impl Quantity {
         self.nanos < 0
     }
 
-    /// Whether it has no fraction. Numbers of pods and huge pages must not have one.
+    /// Whether the quantity is an integer, as pod counts and huge pages must be.
     pub fn is_whole(self) -> bool {
         self.nanos % NANOS == 0
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::image_name;
 
-/// Credentials for one registry. Texts that are not given are empty.
+/// Credentials for one registry. Missing fields are empty strings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RegistryCredentials {
     pub registry: String,
@@ -36,7 +36,7 @@ struct Auth {
 }
 
 impl RegistryCredentials {
-    /// The credentials for the image's registry; those for the longest path if several fit.
+    /// The credentials for the image's registry. If several entries match, the longest path wins.
     pub fn find(config: &[u8], image: &str) -> Option<Self> {
         let (Config::Current { auths } | Config::Old(auths)) = serde_json::from_slice(config).ok()?;
         let name = image.split('@').next().unwrap_or_default();

@@ -11,7 +11,7 @@ pub const SECONDS: &str = "2006-01-02T15:04:05Z07:00";
 /// The Go layout of `metav1.MicroTime`.
 pub const MICROSECONDS: &str = "2006-01-02T15:04:05.000000Z07:00";
 
-/// `time` as it reads after it was written as [`SECONDS`].
+/// `time` truncated to whole seconds, as after a round trip through [`SECONDS`].
 pub fn whole_seconds(time: Timestamp) -> Option<Timestamp> {
     Timestamp::from_second(time.as_second()).ok()
 }

@@ -18,13 +18,14 @@ pub const COUNTS_REQUESTS: &str = "autoscaling.naru.dev/counts-requests";
 /// The minimum idle timeout. With less, a workload would scale up and down constantly.
 const SHORTEST: Duration = Duration::from_secs(1);
 
-/// The time that the annotation [`IDLE_TIMEOUT`] sets; `None` without a duration of at least a second, such as `30s`.
+/// The duration in the annotation [`IDLE_TIMEOUT`], such as `30s`. `None` if it is missing, invalid or under a second.
 pub fn idle_timeout(annotations: &BTreeMap<String, String>) -> Option<Duration> {
     let timeout = duration::parse_go(annotations.get(IDLE_TIMEOUT)?).ok()?;
     Duration::try_from(timeout).ok().filter(|timeout| *timeout >= SHORTEST)
 }
 
-/// A warning for the user whose annotation [`IDLE_TIMEOUT`] has no effect on an object. `has_scale`: it can have replicas.
+/// A warning if the annotation [`IDLE_TIMEOUT`] has no effect on the object. `has_scale` says whether the object can be
+/// scaled.
 pub fn warning(annotations: &BTreeMap<String, String>, has_scale: bool) -> Option<String> {
     let text = annotations.get(IDLE_TIMEOUT)?;
     if !has_scale {

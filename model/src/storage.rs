@@ -20,20 +20,20 @@ pub use matching::{best_match, is_reachable, mismatch};
 
 pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
-/// On a claim: its binding to `spec.volumeName` is complete.
+/// The claim annotation that marks its binding to `spec.volumeName` as complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or volume: the binder chose the other side, so it may undo the binding.
+/// The annotation on a claim or volume that the binder bound, rather than the user. The binder may undo such a binding.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a volume: the provisioner that created it, and deletes it.
+/// The volume annotation that names the provisioner that created it and will delete it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// On a claim: the provisioner that must create a volume for it.
+/// The claim annotation that names the provisioner that must create its volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 pub const BETA_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// On a claim: the node on which its pod will run.
+/// The claim annotation that names the node selected for its pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The provisioner of directories on nodes, which is part of the node agent.
 pub const DIRECTORY_PROVISIONER: &str = "naru.dev/directory";
-/// The provisioner of classes whose volumes are only made by hand.
+/// The provisioner name of StorageClasses without dynamic provisioning.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The annotations that make a StorageClass the default one.
 pub const IS_DEFAULT_CLASS: [&str; 2] =
@@ -53,12 +53,12 @@ pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     annotation(&volume.metadata, CLASS_ANNOTATION).or_else(field).unwrap_or_default()
 }
 
-/// Whether claims of this class are bound only when a pod needs them.
+/// Whether the class's binding mode is `WaitForFirstConsumer`.
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// Whether volumes of the class may be created for a node with these labels.
+/// Whether the class's `allowedTopologies` admit a node with these labels.
 pub fn is_allowed_in(class: &StorageClass, labels: Option<&BTreeMap<String, String>>) -> bool {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
     topologies.is_empty()

@@ -16,7 +16,7 @@ pub struct Build {
     pub compiler: String,
 }
 
-/// `v1.37.0+naru0.1.0`.
+/// The version string that Naru reports, such as `v1.37.0+naru0.1.0`.
 pub fn git_version() -> String {
     format!("v1.{MINOR}.0+naru{}", env!("CARGO_PKG_VERSION"))
 }

@@ -66,8 +66,7 @@ async fn main() {
     }
 }
 
-/// Measures each kind of request with few and with many clients, and etcd beside the requests that it is
-/// compared with.
+/// Measures each kind of request with few and with many clients, and also etcd for the comparable requests.
 async fn requests(server: &Server, is_requested: impl Fn(&str) -> bool, table: &mut Table) {
     let etcd = if is_requested(Request::CreateConfigMap.name()) { Etcd::start().await } else { None };
     for clients in [1, 16, 64] {
@@ -338,7 +337,7 @@ async fn etcd_puts(etcd: &Etcd, clients: usize) -> Load {
     Load { elapsed: started.elapsed(), latencies, cpu: cpu(etcd.pid()).saturating_sub(before) }
 }
 
-/// 10,000 pods: what they take in memory, and how long a list of them takes.
+/// Measures the memory usage and list latency of 10,000 pods.
 async fn list(server: &Server, table: &mut Table) {
     const PATH: &str = "/api/v1/namespaces/kube-public/pods";
     const JSON: &str = "application/json";
@@ -386,7 +385,7 @@ async fn list(server: &Server, table: &mut Table) {
     table.row(&["memory that they take, at rest", "", "", &memory, "", "", "≤ 2 ×"]);
 }
 
-/// The measured values of a list.
+/// The size and continue token of a list response.
 struct Taken {
     bytes: usize,
     token: Option<String>,
@@ -404,7 +403,8 @@ async fn take(connection: &mut LoadConnection, path: &str) -> Taken {
 const WATCHERS: [usize; 4] = [1, 16, 64, 100];
 const WATCHED: &str = "/api/v1/namespaces/kube-node-lease/configmaps";
 
-/// `count` connections that watch one round of ConfigMaps and hand each line to `see`, until each saw `events`.
+/// Opens `count` watches on one round's ConfigMaps, and passes each line to `see` until every watch has received
+/// `events` events.
 async fn watch(
     server: &Server,
     round: &str,
@@ -436,7 +436,7 @@ async fn watch(
     tasks
 }
 
-/// Server CPU for one event to one of the watchers: the CPU of the process while 1,000 objects are created.
+/// Measures the server's CPU time per event and watcher, while 1,000 objects are created.
 async fn watch_cost(server: &Server, watchers: usize, table: &mut Table) {
     const EVENTS: usize = 1000;
     let mut writer = server.target.connect_for_load().await;

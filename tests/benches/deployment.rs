@@ -125,7 +125,7 @@ async fn count_responding(cluster: &Cluster) -> usize {
     responding
 }
 
-/// One pod first, so that the image is on the node and compiled, as on a node that has been up for a while.
+/// Runs one pod first, so that the image is pulled and compiled, as on a node that has been up for a while.
 fn warm_up(cluster: &Cluster) {
     let kubectl = cluster.kubectl();
     kubectl.run(&["create", "deployment", "warm", "--image=hello:v1", "--port=8080"]).ok();

@@ -139,7 +139,7 @@ struct Measured {
     name: String,
     url: String,
     host: Option<String>,
-    /// The process whose CPU time counts, with its children.
+    /// The process whose CPU time is measured, including its children.
     pid: u32,
     figures: [Samples; 3],
     cpu_micros: Samples,
@@ -173,7 +173,7 @@ impl Measured {
     }
 }
 
-/// A server of another project on a port of its own.
+/// A third-party server on its own port.
 struct Server {
     address: SocketAddr,
     process: Child,

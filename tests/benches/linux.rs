@@ -287,7 +287,7 @@ impl Lives {
     }
 }
 
-/// An image of busybox that sleeps, for containerd's sandboxes and the containers of both.
+/// Pushes a busybox image that sleeps, for containerd's sandboxes and for the containers of both runtimes.
 fn push_pause_image(linux: &LinuxCluster, dir: &Path) {
     fs::create_dir_all(dir).expect("a directory");
     let script = format!(

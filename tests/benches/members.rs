@@ -178,7 +178,7 @@ async fn kill_leader(hosts: &mut [Host], number: usize) -> Duration {
     interruption
 }
 
-/// Creates a ConfigMap, in as many attempts as it takes.
+/// Creates a ConfigMap, retrying until it succeeds.
 async fn create(api: &Api, name: &str) {
     let object = config_map(name);
     loop {

@@ -129,7 +129,7 @@ impl Reply {
         self.json()
     }
 
-    /// The message of a refused request. It must have this code and reason and be a `Status`.
+    /// Asserts that the response is a `Status` with this code and reason, and returns its message.
     pub fn refused(&self, code: u16, reason: &str) -> String {
         let body = self.json();
         assert_eq!((self.status, &body["kind"]), (code, &"Status".into()), "{body}");
@@ -196,7 +196,7 @@ impl Frames {
         format!("{kind} {}", object["metadata"]["name"].as_str().unwrap_or_default())
     }
 
-    /// The next message of a watch in protobuf, without the length before it.
+    /// The next message of a protobuf watch, without its length prefix.
     pub async fn message(&mut self) -> Option<Bytes> {
         loop {
             if let Some(head) = self.buffer.first_chunk::<4>() {

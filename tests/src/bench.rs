@@ -24,7 +24,7 @@ impl Samples {
         Self(values)
     }
 
-    /// The value below which the share `q` (0 to 1) of all values lies; 0 where there is none.
+    /// The `q` quantile (0 to 1); 0 if there are no samples.
     pub fn quantile(&self, q: f64) -> f64 {
         let last = self.0.len().saturating_sub(1) as f64;
         self.0.get((last * q).round() as usize).copied().unwrap_or_default()
@@ -60,7 +60,7 @@ pub fn wrk(url: &str, host: Option<&str>, connections: usize, seconds: u64) -> [
     [value("Requests/sec:").parse().expect("a number"), millis(&value("50%")), millis(&value("99%"))]
 }
 
-/// `831.00us`, `5.30ms` or `1.02s` in milliseconds.
+/// Parses `831.00us`, `5.30ms` or `1.02s` into milliseconds.
 fn millis(text: &str) -> f64 {
     let (number, factor) = match text {
         _ if text.ends_with("us") => (&text[..text.len() - 2], 0.001),

@@ -24,7 +24,8 @@ pub struct Options {
     pub nodes: u32,
     /// More arguments for `naru up`.
     pub args: Vec<String>,
-    /// Network mode `host`, in which pods may have Linux containers. Only in a test of [`alone`](crate::alone).
+    /// Whether to use network mode `host`, which allows Linux containers. The test must run inside
+    /// [`alone`](crate::alone).
     pub is_on_host: bool,
     /// Environment variables of `naru up`.
     pub env: Vec<(&'static str, &'static str)>,
@@ -123,7 +124,7 @@ impl Cluster {
         if self.options.nodes == 1 { vec!["--kubelet-dir".into(), dir] } else { Vec::new() }
     }
 
-    /// Where the storage drivers of the only node register.
+    /// The kubelet directory of the only node, where CSI drivers register.
     pub fn kubelet_dir(&self) -> PathBuf {
         self.data_dir().join("kubelet")
     }
@@ -185,7 +186,8 @@ impl Cluster {
         self.run_client(Command::new(tool("helm")).args(args))
     }
 
-    /// A program of `tests/clients`, in Python or JavaScript by its name, with that language's client at hand.
+    /// Runs a Python or JavaScript program from `tests/clients`, depending on its name, with that language's Kubernetes
+    /// client available.
     pub fn client_program(&self, name: &str) -> CommandOutput {
         let language = if name.ends_with(".py") { "python3" } else { "node" };
         let mut command = Command::new(language);

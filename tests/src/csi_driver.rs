@@ -26,17 +26,17 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status, transport::Server};
 
 pub const DRIVER: &str = "folders.naru.test";
-/// The key and the value that the secrets of locked volumes need.
+/// The key and value that a locked volume's Secret must contain.
 pub const KEY: (&str, &str) = ("password", "open sesame");
 const ZONE: &str = "topology.naru.test/zone";
 
-/// The fault of one method.
+/// A fault to inject into one CSI method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// No response.
     Hang,
     Refuse,
-    /// Success, without doing anything.
+    /// Reports success without doing anything.
     Lie,
 }
 
@@ -54,7 +54,7 @@ impl Default for Abilities {
     }
 }
 
-/// A running driver. Its thread has the namespaces of the one that started it.
+/// A running driver. Its thread inherits the namespaces of the thread that started it.
 pub struct TestDriver {
     state: Arc<DriverState>,
     kubelet: PathBuf,

@@ -11,7 +11,7 @@ pub fn sample(name: &str) -> PathBuf {
     file
 }
 
-/// Writes bytes that shall pass for a wasm file into `dir`.
+/// Writes the bytes into `dir` as a wasm file, valid or not.
 pub fn write_guest(dir: &Path, name: &str, bytes: &[u8]) -> PathBuf {
     let file = dir.join(name);
     std::fs::write(&file, bytes).expect("the temp dir is writable");

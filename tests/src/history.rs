@@ -25,7 +25,7 @@ use std::{
 /// A `resourceVersion`. 0 is before all writes.
 pub type Revision = u64;
 
-/// The requests and events about an object that are printed with a fault.
+/// How many of an object's requests and events are printed with a violation.
 const EXCERPT: usize = 30;
 
 /// An object as a client saw it.
@@ -74,7 +74,7 @@ pub enum Response {
     AlreadyExists,
     /// The precondition did not hold.
     Conflict,
-    /// An error that promises that nothing was written.
+    /// An error that guarantees that nothing was written.
     Refused,
     /// No response, or one that leaves open whether something was written.
     Unknown,
@@ -108,7 +108,7 @@ pub struct Event {
     pub object: Object,
 }
 
-/// All that clients did and saw.
+/// All operations and watch events that the clients recorded.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub operations: Vec<Operation>,
@@ -120,13 +120,13 @@ pub struct History {
 #[derive(Debug)]
 pub struct Fault {
     reason: String,
-    /// The last requests and events about the object until then.
+    /// The object's last requests and events before the violation.
     excerpt: Vec<String>,
 }
 
 impl History {
     /// # Errors
-    /// The first fault in the order of time.
+    /// The earliest consistency violation.
     pub fn check(&self) -> Result<(), Fault> {
         let timeline = self.timeline()?;
         let mut seen = Seen::default();
@@ -151,7 +151,8 @@ impl History {
         self.check_deletions(&timeline, &places)
     }
 
-    /// Beginnings and ends in the order of time. Of those at the same time, beginnings come first: such requests overlap.
+    /// Request starts and ends in chronological order. On a tie, starts come first, so such requests count as
+    /// overlapping.
     fn moments(&self) -> Vec<(Duration, Moment)> {
         let mut moments = Vec::new();
         for (number, operation) in self.operations.iter().enumerate() {
@@ -250,7 +251,7 @@ impl History {
         self.fault(reason, &event.object.name, event.received)
     }
 
-    /// A fault that a request or event at `time` shows. The name is that of the object, or empty for a list.
+    /// Builds the violation revealed by a request or event at `time`. `name` is the object's name, or empty for a list.
     fn fault(&self, reason: String, name: &str, time: Duration) -> Fault {
         let is_about = |other: &str| name.is_empty() || other == name;
         let operations = self.operations.iter().filter(|operation| is_about(operation.request.name()));
@@ -277,7 +278,7 @@ impl History {
     }
 }
 
-/// An occurrence in the history, by the number of the operation, or of the watch and its event.
+/// A point in the history: an operation's start or end (by index), or a watch event (by watch and event index).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Moment {
     Begin(usize),
@@ -587,7 +588,7 @@ mod tests {
         History { operations, watches: vec![events.clone(), events] }
     }
 
-    /// Changes the sound history, which must then have the fault `expected`.
+    /// Mutates a valid history, and asserts that checking it reports `expected`.
     #[track_caller]
     fn is_fault(expected: &str, change: impl FnOnce(&mut History)) {
         let mut history = sound();

@@ -37,7 +37,7 @@ mount --make-rprivate / && mount --make-rshared / && mount -t proc proc /proc &&
 ip link set lo up && hostname \"$1\" && echo ready && exec 3<&0 && { cat <&3 >/dev/null & wait $!; }
 ";
 
-/// The number of lines that a failed test prints of each log.
+/// The number of lines of each log to print when a test fails.
 const LAST_LINES: usize = 80;
 
 /// Two segments, `10.0.0.0/24` and `10.0.1.0/24`. The test is a host in both (`.254`), and the router between them.
@@ -121,7 +121,7 @@ impl Network {
     }
 }
 
-/// Commands of nft. The table is added first, because one that does not exist cannot be deleted.
+/// The nft commands that remove the partition. They add the table first, because deleting a missing table fails.
 const WITHOUT_PARTITION: &str = "add table bridge partition; delete table bridge partition";
 
 fn bridge(segment: u8) -> String {
@@ -176,7 +176,7 @@ impl Host {
         self.server_is_ready().await;
     }
 
-    /// Becomes a further member, and waits until it is ready. `token` is one for members.
+    /// Joins the control plane as a member, and waits until it is ready. `token` must be a member join token.
     pub async fn join_as_member(&mut self, url: &str, token: &str) {
         self.start(&self.server_arguments(&["--join", url, "--token", token]));
         self.server_is_ready().await;
@@ -188,7 +188,7 @@ impl Host {
         owned(&[&["server", "--listen", &listen, "--data-dir", &data][..], more].concat())
     }
 
-    /// Starts a node, which is ready some time later. `token` is one for nodes.
+    /// Starts a node without waiting for it to be ready. `token` must be a node join token.
     pub fn join_as_node(&mut self, url: &str, token: &str) {
         prepared::restore_modules(&self.dir().join("node"));
         self.start(&self.node_arguments(url, token));
@@ -212,7 +212,7 @@ impl Host {
         self.dir().join(name).display().to_string()
     }
 
-    /// Starts `naru ARGUMENTS`. The first argument is the program's name from now on: `server` or `node`.
+    /// Starts `naru ARGUMENTS`. The first argument, `server` or `node`, identifies the process in later calls.
     pub fn start(&mut self, arguments: &[String]) {
         let name = &arguments[0];
         let is_running = self.programs.get(name).is_some_and(|program| program.process.is_some());

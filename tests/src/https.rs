@@ -32,7 +32,7 @@ pub fn tls_secret(name: &str, identity: &rcgen::CertifiedKey<rcgen::KeyPair>) ->
     )
 }
 
-/// A JSON Web Token, signed by ES256. `header` says by which key.
+/// A JSON Web Token signed with ES256. `header` identifies the key.
 pub fn signed_token(key: &rcgen::KeyPair, mut header: Value, claims: &Value) -> String {
     header["alg"] = "ES256".into();
     let part = |json: &Value| URL_SAFE_NO_PAD.encode(json.to_string());
@@ -115,7 +115,7 @@ impl HttpsServer {
         Self { port, certificate: identity.cert.pem() }
     }
 
-    /// The certificate as `caBundle` has it.
+    /// The certificate, encoded for `caBundle`.
     pub fn bundle(&self) -> String {
         BASE64.encode(&self.certificate)
     }

@@ -13,7 +13,8 @@ use crate::{ANY_DISK, Cluster, eventually, kubectl::tool, linux::run, naru_binar
 
 /// The node's name.
 pub const NODE: &str = "stock";
-/// The node's address. A cluster of Naru could have the same, so the runtime must not take it for one of its own.
+/// The node's address. It could also occur in a Naru cluster's range, and the runtime must not mistake it for such an
+/// address.
 const NODE_IP: &str = "10.4.0.1";
 /// The values below `/proc/sys` that a kubelet sets for the whole host.
 const SYSCTLS: [&str; 6] = [
@@ -28,7 +29,7 @@ const SYSCTLS: [&str; 6] = [
 /// A kubelet and its runtime. Dropping this stops both, and their containers.
 pub struct Kubelet {
     pub dir: PathBuf,
-    /// The name of the cgroup above all of its pods.
+    /// The parent cgroup of all of this kubelet's pods.
     pub cgroup: String,
     runtime: Child,
     kubelet: Child,

@@ -82,7 +82,7 @@ pub fn is_soak() -> bool {
     std::env::var_os("NARU_SOAK").is_some()
 }
 
-/// The number of rounds of a kill loop: ten in the gate, `full` in `make soak`.
+/// The number of rounds of a kill loop: `full` in `make soak`, otherwise ten.
 pub fn rounds(full: usize) -> usize {
     if is_soak() { full } else { 10 }
 }

@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::raw_client::Target;
 
-/// The largest content of a TLS record, in bytes. This much buffer is always free.
+/// The maximum payload of a TLS record, in bytes. The buffer always has this much free space.
 const RECORD: usize = 16 << 10;
 
 /// Enough bytes for the head of a response, and the metadata of a list.

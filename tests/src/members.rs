@@ -10,7 +10,7 @@ use crate::{
 
 /// The members of [`three_members`].
 pub const NAMES: [&str; 3] = ["amber", "birch", "cedar"];
-/// The path of the ConfigMaps with which tests try out whether requests work.
+/// The URL path of the ConfigMaps that tests use to probe the API.
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A control plane of three members.
@@ -27,7 +27,7 @@ pub async fn three_members() -> (Network, [Host; 3]) {
     (network, hosts)
 }
 
-/// The lines of `naru member ls` about members, in lower case.
+/// The member rows of `naru member ls`, in lower case.
 pub fn members(queried: &Host) -> Result<Vec<String>, String> {
     let response = queried.naru(&["member", "ls"]);
     let text = response.stdout.to_lowercase();

@@ -72,12 +72,12 @@ impl Target {
         Self { authority, tls: TlsConnector::from(Arc::new(config)), impersonated: None }
     }
 
-    /// Requests are made as `user`.
+    /// Impersonates `user` in all requests.
     pub fn acting_as(self, user: &str) -> Self {
         Self { impersonated: Some(user.to_owned()), ..self }
     }
 
-    /// `127.0.0.1:6443`.
+    /// The host and port, such as `127.0.0.1:6443`.
     pub fn authority(&self) -> &str {
         &self.authority
     }

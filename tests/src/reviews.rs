@@ -48,7 +48,7 @@ impl ReviewServer {
         json!({ "url": url, "caBundle": self.https.bundle() })
     }
 
-    /// The requests to `path` since the last call. Queries are ignored.
+    /// The requests to `path` since the last call. Query strings are ignored.
     pub fn take(&self, path: &str) -> Vec<Value> {
         let mut received = self.received.lock();
         let (these, others) = received.drain(..).partition(|(of, _)| of == path);
@@ -90,7 +90,7 @@ pub fn patch(operations: &Value) -> Value {
     json!({ "allowed": true, "patchType": "JSONPatch", "patch": BASE64.encode(operations.to_string()) })
 }
 
-/// A configuration of one webhook, named `NAME.example.com`; `fields` are its own.
+/// A webhook configuration with one webhook, `NAME.example.com`. `fields` are merged into that webhook.
 pub fn configuration(kind: &str, name: &str, client: &Value, rule: Value, fields: Value) -> String {
     let mut hook = json!({
         "name": format!("{name}.example.com"),

@@ -9,7 +9,7 @@ use naru_tasks::BackoffSchedule;
 
 /// The longest time that a test waits for a state. It is generous, because many clusters share two cores.
 pub const DEADLINE: Duration = Duration::from_mins(1);
-/// The delays between two checks. Many checks start kubectl, which takes the CPU from the cluster that they wait for.
+/// The polling back-off. Many checks start kubectl, which competes for CPU with the cluster under test.
 const POLL_BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// Polls `check` until it returns `Ok`, for at most [`DEADLINE`].

@@ -32,11 +32,11 @@ struct Outline {
     /// The offset in bytes after the last import; 0 if there is none.
     imports_end: usize,
     exports: Vec<String>,
-    /// The offsets of the hyphens between version and release candidate, in names of imports and exports.
+    /// The offsets of the hyphens that start release candidate suffixes in import and export names.
     hyphens: Vec<usize>,
 }
 
-/// The largest number of bytes before the last import for which imports are checked before compiling.
+/// Imports are checked before compiling only if they end within this many bytes of the file's start.
 const MAX_HEAD: usize = 1 << 20;
 
 /// The WebAssembly features that at least one of our engines supports (see `engine_config`).
@@ -77,7 +77,7 @@ impl Binary {
         self.outline.as_ref().map(|outline| outline.exports.as_slice())
     }
 
-    /// The key of the compiled code. It differs from the file's digest if names were changed.
+    /// The cache key of the compiled code. It differs from the file's digest if import or export names were rewritten.
     pub fn key<'a>(&self, digest: &'a str) -> Cow<'a, str> {
         let is_changed = self.outline.as_ref().is_some_and(|outline| !outline.hyphens.is_empty());
         if is_changed { format!("{digest}+").into() } else { digest.into() }

@@ -12,19 +12,19 @@ use wasmparser::{
 
 use crate::LoadError;
 
-/// Functions in all modules of a file. The largest real programs have some hundred thousand.
+/// The maximum number of functions in all modules of a file. The largest real programs have some hundred thousand.
 const MAX_FUNCTIONS: u64 = 300_000;
-/// Bytes of code in all functions.
+/// The maximum total size of all function bodies, in bytes.
 const MAX_CODE: u64 = 100 << 20;
-/// Local variables in all functions. Code is generated to set each to zero.
+/// The maximum number of locals in all functions. Each needs code to zero it.
 const MAX_LOCALS: u64 = 50_000_000;
-/// The number of blocks times the number of local variables, in one function. The compiler may need a value for each
-/// variable at the start of each block.
+/// The limit on blocks times locals in one function. The compiler may need a value for each local at the start of each
+/// block.
 const MAX_MERGES: u64 = 10_000_000;
-/// Entries of all branch tables.
+/// The maximum number of entries in all branch tables.
 const MAX_TARGETS: u64 = 10_000_000;
-/// Definitions in one instance of the whole component: instances, aliases, imports, exports and the like. The compiler
-/// needs up to a kilobyte for each.
+/// The maximum number of definitions (instances, aliases, imports, exports and so on) in one instance of the whole
+/// component. The compiler needs up to a kilobyte for each.
 const MAX_DEFINITIONS: u64 = 300_000;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -211,8 +211,8 @@ mod tests {
         check_cost(&twice, Cost { functions: 4, code: 42, locals: 4, targets: 4, ..cost });
     }
 
-    /// A component that instantiates the last of `levels` components, each of which is made from its number and that of the
-    /// one below.
+    /// A component that defines `levels` levels of components and instantiates the top one. `level` generates each from
+    /// its index and the index of the level below.
     fn nested_by(levels: usize, level: impl Fn(usize, usize) -> String) -> String {
         let first = "(component $root (component $c0 (core module $m) (core instance (instantiate $m)))";
         let levels_above: String = (1..=levels).map(|number| level(number, number - 1)).collect();

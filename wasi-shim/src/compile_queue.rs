@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// The largest file for the fast lane, in bytes. It takes one or two seconds.
+/// The largest file for the fast lane, in bytes. Such a file compiles in one or two seconds.
 const SMALL: usize = 1 << 20;
 
 /// The niceness of threads that compile large files, which leaves CPU time for small files and for guests.
@@ -30,13 +30,13 @@ struct Lane {
 #[derive(Default)]
 struct Queue {
     is_busy: bool,
-    /// Size in bytes, then arrival number.
+    /// The waiting files, ordered by size in bytes, then by arrival.
     waiting: BTreeSet<(usize, u64)>,
     last_number: u64,
 }
 
 impl CompileQueue {
-    /// Runs `compile` when it is the turn of a file with `size` bytes. Blocks the thread until then.
+    /// Queues a file of `size` bytes, blocks until its turn, and runs `compile`.
     pub fn take<T: Send>(&self, size: usize, compile: impl FnOnce() -> T + Send) -> T {
         let (lane, niceness) = if size <= SMALL { (&self.small, 0) } else { (&self.large, LARGE_NICENESS) };
         let _turn = lane.wait(size);

@@ -64,7 +64,7 @@ pub struct Limits {
     pub memory_bytes: Option<u64>,
     /// The container's weight when CPU time is scarce, as in cgroups: 1024 per requested CPU, and at least 2.
     pub cpu_shares: u64,
-    /// The CPU limit in thousandths of a CPU.
+    /// The CPU limit in millicores.
     pub cpu_limit_millis: Option<u64>,
 }
 
@@ -169,7 +169,7 @@ impl Container {
     /// Starts a container. When this returns, a wasi:http container listens on `http_ports`.
     ///
     /// # Errors
-    /// A text for the user, for example that a port is taken or a mount cannot be opened.
+    /// A user-facing message, for example that a port is taken or a mount cannot be opened.
     pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Self, String> {
         let ports = spec.http_ports.clone();
         let (stdin, input) = spec.stdin.then(Stdin::new).unzip();
@@ -203,7 +203,7 @@ impl Container {
     /// containers.
     ///
     /// # Errors
-    /// A text for the user, for example that a port is taken.
+    /// A user-facing message, for example that a port is taken.
     pub fn listen(&self, ports: &[u16]) -> Result<(), String> {
         self.state().listen(ports, listen::bind)
     }
@@ -309,7 +309,7 @@ impl Container {
     /// Changes the limits of a running container.
     ///
     /// # Errors
-    /// A text for the user if the container uses more memory than the new limit. Then no limit changes.
+    /// A user-facing message if the container uses more memory than the new limit. Then no limit changes.
     pub fn set_limits(&self, limits: Limits) -> Result<(), String> {
         let container = &self.0.0;
         let Limits { memory_bytes, cpu_shares, cpu_limit_millis } = limits;
@@ -376,8 +376,8 @@ impl ContainerState {
         Self { input: tokio::sync::Mutex::new(input), ..container }
     }
 
-    /// A second run of the module of `of` with other arguments, within the same limits. It is killed with the
-    /// container.
+    /// The state for an exec, which runs the module of `of` again with other arguments, within the same limits. It is
+    /// killed with the container.
     pub fn for_exec(of: &Self, args: Vec<String>, streams: Streams) -> Self {
         let around = &of.environment;
         let environment = Environment {
@@ -487,7 +487,7 @@ impl ContainerState {
         }
     }
 
-    /// Writes a line of the runtime to the container's log.
+    /// Writes a message from the runtime to the container's log.
     pub fn log(&self, text: &str) {
         self.environment.log.write(LogStream::Stderr, format!("naru: {text}\n").as_bytes());
     }
@@ -495,8 +495,8 @@ impl ContainerState {
 
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
-/// A source of requests: a connection, or a caller of [`Container::handle`]. A container that stops waits until all
-/// clients are gone, and with them the guests of their requests.
+/// A source of requests: a connection, or a caller of [`Container::handle`]. A stopping container waits until all
+/// clients are dropped, and thus for the guests that serve their requests.
 ///
 /// Requests hold their client and not the [`ContainerState`], because a reference count that all threads change is
 /// slower than one per connection.
@@ -506,7 +506,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Tells the pod's network, and the client's own observer, what happens to a request.
+    /// Reports a request event to the pod's network and to the client's observer.
     pub fn observe(&self, event: RequestEvent) {
         self.environment.network.observe(event);
         if let Some(observer) = &self.observer {

@@ -6,9 +6,9 @@
 
 use std::{cell::Cell, sync::OnceLock, time::Instant};
 
-/// Nanoseconds that the kernel lets a thread run at least before it switches to another.
+/// The kernel's minimum time slice for a thread, in nanoseconds.
 const SHORT: u64 = 100_000;
-/// Nanoseconds for which a reading of the thread's CPU time is precise enough as a start.
+/// How long a reading of the thread's CPU time may be reused as the start of a measurement, in nanoseconds.
 const FRESH: u64 = 1_000_000;
 
 /// Nanoseconds of wall clock time since an arbitrary start.
@@ -39,7 +39,7 @@ impl Moment {
     }
 }
 
-/// Starts to measure on this thread.
+/// Starts measuring this thread's CPU time.
 pub fn begin() -> Moment {
     let now = Moment::now();
     if now.since(LAST.get().at) >= FRESH {

@@ -37,18 +37,18 @@ use crate::{
 
 /// Epoch ticks until a guest is first checked. The first tick may be short, because the clock is already running.
 pub const FREE_TICKS: u64 = 1;
-/// CPU time in nanoseconds after the first check at which a guest's free slice ends.
+/// The length of a guest's initial free slice, in nanoseconds of CPU time after its first check.
 const FREE_NANOS: u64 = 500_000;
-/// Epoch ticks per slice in the queue.
+/// The length of a time slice granted by the queue, in epoch ticks.
 const SLICE_TICKS: u64 = 3;
 /// The number of long requests in a row after which a container's next requests start on the guest threads.
 const LONG_IN_A_ROW: u32 = 8;
-/// The period of CPU limits, as the kernel's default.
+/// The CPU quota period, equal to the kernel's default.
 const PERIOD: Duration = Duration::from_millis(100);
 /// The niceness of guest threads.
 const NICENESS: i32 = 3;
 
-/// The CPU time that the guests of a node share.
+/// Shares CPU time among the guests of a node.
 pub struct CpuScheduler {
     queue: Mutex<FairQueue<oneshot::Sender<Slot>>>,
     containers: AtomicU64,
@@ -56,7 +56,7 @@ pub struct CpuScheduler {
     threads: Option<tokio::runtime::Runtime>,
 }
 
-/// The right to compute. Returned to the queue when dropped.
+/// A permit to run on a CPU. Returned to the queue when dropped.
 struct Slot(Option<Arc<CpuScheduler>>);
 
 impl Slot {
@@ -100,7 +100,7 @@ impl CpuScheduler {
         }))
     }
 
-    /// Starts to interrupt guests of `engine`, too.
+    /// Registers `engine` for epoch interruption.
     pub fn interrupt(&self, engine: wasmtime::Engine) {
         self.ticker.interrupt(engine);
     }
@@ -239,7 +239,8 @@ impl CpuAccount {
         }
     }
 
-    /// Slices are shorter for low limits, so that one does not use the quota of many periods.
+    /// The slice length in ticks. It is shorter for low limits, so that one slice does not use the quota of many
+    /// periods.
     fn slice_ticks(&self) -> u64 {
         let Some(quota) = self.quota() else { return SLICE_TICKS };
         ((quota / 2).as_micros() as u64 / TICK.as_micros() as u64).clamp(1, SLICE_TICKS)
@@ -299,18 +300,18 @@ pub struct GuestRun {
     is_waiting: AtomicBool,
 }
 
-/// The guest was not checked yet.
+/// Marks a guest that has not been checked yet.
 const NEVER: u64 = u64::MAX;
 
 impl GuestRun {
-    /// For a guest that starts on a thread with other work.
+    /// The state for a guest that starts on an I/O thread.
     pub fn on_io_thread(account: Arc<CpuAccount>) -> Arc<Self> {
         let run = Self::new(account, false);
         run.restart();
         run
     }
 
-    /// For a guest that starts on the guest threads.
+    /// The state for a guest that starts on the guest threads.
     pub fn on_guest_thread(account: Arc<CpuAccount>) -> Arc<Self> {
         Self::new(account, true)
     }
@@ -329,7 +330,7 @@ impl GuestRun {
         })
     }
 
-    /// Resets the state for the next request of a reused instance, which starts on any thread with a free slice.
+    /// Resets the state for a reused instance's next request, which gets a new free slice and may start on any thread.
     pub fn restart(&self) {
         self.computed.store(0, Relaxed);
         self.charged.store(0, Relaxed);
@@ -384,7 +385,7 @@ impl GuestRun {
         true
     }
 
-    /// The guest has finished.
+    /// Records that the guest has finished.
     fn end(&self) {
         let long_in_a_row = &self.account.long_in_a_row;
         if !self.is_long.load(Relaxed) && long_in_a_row.load(Relaxed) > 0 {
@@ -419,8 +420,8 @@ impl GuestRun {
         self.is_waiting.store(false, Relaxed);
     }
 
-    /// Enters the queue. A slot that the guest holds is returned in the same step, so that it can only go to a guest
-    /// that has precedence.
+    /// Enqueues the guest. Any slot that it holds is released in the same step, so that it can only lose the slot to a
+    /// guest with higher priority.
     fn enqueue(&self) -> oneshot::Receiver<Slot> {
         let (sender, granted) = oneshot::channel();
         let held = self.lock_slot().take();
@@ -491,7 +492,7 @@ impl<F: ?Sized> Drop for Metered<F> {
 }
 
 thread_local! {
-    /// The time up to which the guest that is polled on this thread was charged.
+    /// The time up to which this thread's current guest has been charged.
     static UNCHARGED_SINCE: Cell<Moment> = const { Cell::new(Moment(0)) };
 }
 

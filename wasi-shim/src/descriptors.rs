@@ -22,7 +22,7 @@ const MAX_HELD: u64 = 1024;
 const SHARE: u64 = 4;
 /// The divisor for the share of all descriptors that is reserved for the runtime: for connections, logs and new pods.
 const RESERVE: u64 = 8;
-/// How long a count is reused.
+/// How long the file descriptor count is cached.
 const FRESH: Duration = Duration::from_millis(1);
 /// How long a count is reused on kernels before 6.2, on which counting takes longer.
 const FRESH_WHERE_SLOW: Duration = Duration::from_millis(100);
@@ -35,7 +35,7 @@ pub struct Descriptors {
 }
 
 impl Descriptors {
-    /// The current numbers, at most some milliseconds old.
+    /// The current file descriptor usage and limit, at most a few milliseconds old.
     pub fn now() -> Self {
         static LAST: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
         let mut last = LAST.lock();
@@ -50,7 +50,7 @@ impl Descriptors {
         Self { used, limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) }
     }
 
-    /// Whether guests get no more descriptors, because too few are free.
+    /// Whether so few descriptors are free that guests are denied new ones.
     pub fn are_short(&self) -> bool {
         self.left_for_guests() < SHARE
     }
@@ -59,7 +59,7 @@ impl Descriptors {
         (self.limit - self.limit / RESERVE).saturating_sub(self.used)
     }
 
-    /// The most descriptors that one container may hold at present.
+    /// The current file descriptor limit per container.
     fn per_container(&self) -> u64 {
         (self.left_for_guests() / SHARE).min(MAX_HELD)
     }
@@ -84,7 +84,7 @@ pub struct OpenFiles {
     is_told: AtomicBool,
 }
 
-/// Counts as an open file until the real one is open.
+/// A placeholder that counts against the limit while a file is being opened.
 pub struct FileReservation(#[allow(dead_code, reason = "it counts while it lives")] Arc<()>);
 
 impl OpenFiles {
@@ -110,7 +110,7 @@ impl OpenFiles {
         self.files.lock().push(file);
     }
 
-    /// Counts another socket. Returns false if the container holds as many as it may.
+    /// Counts another socket. Returns false if the container is at its limit.
     pub fn open_socket(&self) -> bool {
         let allowed = Descriptors::now().per_container() as usize;
         let mut files = self.files.lock();

@@ -35,8 +35,8 @@ pub struct EngineSettings {
     /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
     /// permits, up to a default. Larger numbers are reduced to that, with a warning.
     pub max_instances: Option<u32>,
-    /// Compile all guests with defences against speculative execution. Without this, guests that get a new instance
-    /// per request have none for calls through tables, and take half as long.
+    /// Whether to compile all guests with Spectre mitigations. Otherwise, guests that get a new instance per request
+    /// have none for indirect calls, and run twice as fast.
     pub harden: bool,
 }
 
@@ -52,14 +52,14 @@ pub enum LoadError {
     MissingImports { what: &'static str, imports: Vec<String> },
     #[error("the {0} exports neither _start, wasi:cli/run nor a wasi:http handler: nothing to run")]
     NothingToRun(&'static str),
-    /// One instance would take too much of the instance pool, or compiling too much time and memory.
+    /// One instance would take too much of the instance pool, or compiling would take too much time and memory.
     #[error("the WebAssembly file is too large to run here: {0}")]
     TooLarge(String),
     #[error("cannot read {path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// `a, b and c`.
+/// Joins names as `a, b and c`.
 fn listed(names: &[String]) -> String {
     match names {
         [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
@@ -70,7 +70,7 @@ fn listed(names: &[String]) -> String {
 /// Checks whether an [`Engine`] can run `wasm`, without compiling it.
 ///
 /// # Errors
-/// The first fault of the file, or all imports that this runtime does not provide.
+/// The first error in the file, or all imports that this runtime does not provide.
 pub fn check(wasm: &[u8]) -> Result<(), LoadError> {
     let binary = Binary::new(wasm.to_vec())?;
     compile_cost::check(binary.wasm())?;
@@ -105,7 +105,7 @@ struct EngineInner {
     choosing: tokio::sync::Mutex<()>,
     /// The most recently loaded modules. Locked only briefly.
     kept: Mutex<VecDeque<Arc<Module>>>,
-    /// Held while a file is compiled that no container needs yet.
+    /// Held while precompiling a file that no container needs yet.
     preparing: tokio::sync::Mutex<()>,
 }
 
@@ -115,14 +115,14 @@ struct ModuleKey {
     digest: String,
     /// For containers that use a new instance for each request.
     is_per_request: bool,
-    /// Compiled quickly, for use until the optimized code is ready.
+    /// Whether this is baseline code, used until the optimized code is ready.
     is_baseline: bool,
 }
 
 type Loading = tokio::sync::Mutex<Weak<Module>>;
 
-/// The size in bytes from which on a service starts with quickly compiled code. Smaller files take one or two seconds
-/// to optimize.
+/// The minimum file size in bytes for a service to start with baseline code. Smaller files take one or two seconds to
+/// optimize.
 const MIN_BASELINE_SIZE: u64 = 1 << 20;
 
 /// The number of modules that stay loaded without a container.
@@ -169,9 +169,9 @@ impl Engine {
     /// Loads the wasm file at `path` for a container with this `reuse`. `digest` is the SHA-256 of the file
     /// (`sha256:…`).
     ///
-    /// The module comes from memory, from the cache on disk, or from the compiler. Concurrent calls for the same file
-    /// compile it once, and a call that is dropped does not interrupt the compiler. A large service starts with
-    /// quickly compiled code, and its containers switch to the optimized code when that is ready.
+    /// The module comes from memory, from the disk cache, or from the compiler. Concurrent calls for the same file
+    /// compile it once, and dropping a call does not interrupt the compiler. A large service starts with baseline code,
+    /// and its containers switch to the optimized code when that is ready.
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
@@ -189,8 +189,8 @@ impl Engine {
         self.load_for(path, key).await
     }
 
-    /// Compiles the wasm file at `path` for containers that will start later. Does nothing if there are some already, or if
-    /// they would find the code on disk. The parameters are those of [`load`](Self::load).
+    /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
+    /// code is in the disk cache. The parameters are as for [`load`](Self::load).
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
@@ -207,7 +207,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The optimized code for a `module` that was compiled quickly.
+    /// Loads the optimized code for a baseline `module`.
     pub(crate) async fn load_optimized(
         &self,
         module: &Module,
@@ -216,7 +216,7 @@ impl Engine {
         self.load_for(module.path(), self.key(module.digest(), reuse)).await
     }
 
-    /// `module` for the standard engine, on which long computations are faster.
+    /// Loads `module` for the standard engine, on which long computations are faster.
     pub(crate) async fn load_standard(&self, module: &Module) -> Result<Arc<Module>, LoadError> {
         let key = ModuleKey { digest: module.digest().to_owned(), is_per_request: false, is_baseline: false };
         self.load_for(module.path(), key).await

@@ -13,14 +13,14 @@ use crate::{function_cache::FunctionCache, pooled_engine::EngineKind};
 
 /// Memory mappings per instance: two for its stack, four for its memory and tables.
 const MAPPINGS_PER_INSTANCE: u64 = 6;
-/// Instances of the engine for WASI 0.3. Few modules need it, but its mappings are always reserved.
+/// The pool size of the WASI 0.3 engine. Few modules need it, but its mappings are always reserved.
 const CONCURRENT_INSTANCES: u32 = 1000;
-/// Instances of the engine for single requests. Containers that need more at the same time move to the standard
-/// engine.
+/// The pool size of the per-request engine. Containers that need more concurrent instances move to the standard engine.
 const PER_REQUEST_INSTANCES: u32 = 500;
-/// Instances of the engine for quickly compiled code, which is used until the optimized code is ready.
+/// The pool size of the baseline engine, which is used until the optimized code is ready.
 const BASELINE_INSTANCES: u32 = 200;
-/// Mappings reserved for those engines, and for code, heap, threads and everything else in the process.
+/// Memory mappings reserved for the three engines above, and for code, heap, threads and everything else in the
+/// process.
 const OTHER_MAPPINGS: u64 =
     (CONCURRENT_INSTANCES + PER_REQUEST_INSTANCES + BASELINE_INSTANCES) as u64 * MAPPINGS_PER_INSTANCE + 8192;
 /// The largest pool. Each memory reserves more than 4 GiB of the 128 TiB of address space.
@@ -32,8 +32,8 @@ const DEFAULT_INSTANCES: u32 = 12_000;
 /// The smallest pool that is tried. If the kernel refuses even that, the node does not start.
 const MIN_INSTANCES: u32 = 32;
 
-/// The stack for wasm code in bytes, as in other runtimes. The other half is for host functions, which run on the
-/// same stack.
+/// The stack limit for wasm code in bytes, as in other runtimes. Host functions run on the same stack, and get its
+/// other half.
 const WASM_STACK: usize = 512 << 10;
 const STACK: usize = 1 << 20;
 
@@ -41,10 +41,11 @@ const STACK: usize = 1 << 20;
 /// shims), usually with one or two memories. Those with more take several slots.
 const MEMORIES_PER_SLOT: u32 = 2;
 const TABLES_PER_SLOT: u32 = 4;
-/// Core instances of one component. Apart from their memories and tables, they take nothing from the pool.
+/// The maximum number of core instances in one component. Only their memories and tables use the pool.
 const MAX_CORE_INSTANCES: u32 = 1000;
 
-/// The reservation per memory: the largest address plus the largest offset, plus the bytes that are accessed there.
+/// The address space reserved per memory, in bytes: the largest address, plus the largest offset, plus the size of the
+/// access.
 const MAX_REACH: u64 = (8 << 30) + (64 << 10);
 
 /// Bytes of memory that a free slot keeps from its last instance. Clearing them is faster than returning them to the
@@ -163,12 +164,11 @@ fn config(kind: EngineKind, instances: u32) -> Config {
     config
 }
 
-/// Makes compiled code compare each address with the size of the memory, so that no guard pages are needed.
+/// Enables explicit bounds checks on every memory access, so that no guard pages are needed.
 ///
-/// wasmtime offers this only without defences against speculative execution, in which a processor may read beyond the
-/// memory before the comparison is done. The furthest it can reach with a 32-bit address and a 32-bit offset is
-/// within the memory's own reservation, which contains only zeros. For this reason, 64-bit memories and
-/// garbage-collected types are disabled.
+/// wasmtime offers this only without Spectre mitigations, so a processor may speculatively read out of bounds. With a
+/// 32-bit address and a 32-bit offset, such a read stays within the memory's own reservation, which contains only
+/// zeros. For this reason, 64-bit memories and garbage-collected types are disabled.
 fn check_every_access(config: &mut Config) {
     config
         .signals_based_traps(false)

@@ -57,7 +57,7 @@ impl EpochTicker {
         self.engines.lock().push(engine);
     }
 
-    /// A guest starts to run on this thread.
+    /// Records that a guest starts running on this thread.
     pub fn enter(&self) {
         self.own().fetch_add(1, SeqCst);
         if self.asleep.load(SeqCst) {

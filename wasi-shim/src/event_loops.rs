@@ -32,7 +32,7 @@ struct EventLoop {
     _stop: oneshot::Sender<()>,
 }
 
-/// Counts a connection of an event loop.
+/// A guard that counts one connection towards an event loop's load.
 struct Counted(Arc<AtomicUsize>);
 
 impl Drop for Counted {
@@ -52,7 +52,7 @@ pub fn own() -> usize {
 }
 
 impl EventLoops {
-    /// Serves a connection on the event loop that has the fewest.
+    /// Serves a connection on the event loop with the fewest connections.
     ///
     /// # Errors
     /// The system refuses threads or file descriptors. The connection is then closed.

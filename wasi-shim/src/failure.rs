@@ -44,7 +44,7 @@ impl Termination {
     }
 }
 
-/// The cause comes first, because statuses are often cut after a few lines.
+/// Formats an error with its cause first, because status messages are often truncated after a few lines.
 fn describe(error: &Error) -> String {
     let cause = error.root_cause().to_string();
     match error.downcast_ref::<WasmBacktrace>() {

@@ -18,7 +18,7 @@ const MIN_SHARES: u64 = SHARES_PER_CPU / 100;
 const CREDIT: u64 = 20_000_000;
 /// CPU time in nanoseconds below which a request is short.
 const SHORT: u64 = 20_000_000;
-/// CPU time in nanoseconds from which on guests no longer wait longer the more they have used.
+/// The cap on how much of a guest's used CPU time counts against its queue position, in nanoseconds.
 const LONGEST: u64 = 100_000_000;
 
 /// A container's weight.
@@ -48,8 +48,8 @@ struct Container<G> {
     virtual_time: u64,
     /// CPU time in nanoseconds.
     computed: u64,
-    /// The key is the container's `computed` at the guest's arrival plus the guest's own CPU time, then its arrival
-    /// number.
+    /// The waiting guests. Ordered by the container's `computed` at the guest's arrival plus the guest's own CPU time,
+    /// then by arrival.
     waiting: BTreeMap<(u64, u64), Waiting<G>>,
 }
 
@@ -163,7 +163,7 @@ mod tests {
     struct Outcome {
         /// CPU time per container, in milliseconds.
         computed: Vec<u64>,
-        /// The time from arrival to end per guest, in milliseconds.
+        /// Each guest's latency from arrival to completion, in milliseconds.
         took: Vec<Option<u64>>,
     }
 

@@ -24,16 +24,16 @@ use sha2::{Digest, Sha256};
 use wasmtime::CacheStore;
 
 const FUNCTIONS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("functions");
-/// The number of bytes added to [`FUNCTIONS`], under its only key.
+/// A single-row table with the number of bytes added to [`FUNCTIONS`].
 const ADDED: TableDefinition<(), u64> = TableDefinition::new("added");
 
-/// The bytes of keys and code at which all functions are deleted. Most belong to old versions by then. The file is up to
-/// about four times as large.
+/// The total size of keys and code, in bytes, at which the cache is cleared. By then, most functions belong to old
+/// versions. The file can be about four times as large.
 const MAX_SIZE: u64 = 256 << 20;
 /// The size of the database's own cache in memory, in bytes.
 const MEMORY: usize = 4 << 20;
 const SEAL: usize = 16;
-/// The number of look-ups per sample of their duration.
+/// The number of look-ups per latency sample.
 const LOOK_UPS: u64 = 32;
 /// The average duration of a look-up above which compiling is faster, in microseconds.
 const MAX_LOOK_UP_MICROS: u64 = 20_000;

@@ -32,10 +32,10 @@ use crate::{
     sockets::Names,
 };
 
-/// The most handles of one instance: files, sockets, streams, requests.
+/// The maximum number of handles per instance: files, sockets, streams, requests.
 const MAX_HANDLES: usize = 16 << 10;
 
-/// The most bytes of header names and values in one request or response.
+/// The maximum size of all header names and values in one request or response, in bytes.
 const MAX_HEADER_BYTES: usize = 128 << 10;
 
 /// The data that all instances of a container share.
@@ -105,7 +105,7 @@ pub struct Guest {
     environment: Arc<Environment>,
     /// The number of this instance's sockets.
     sockets: Arc<AtomicU32>,
-    /// The addresses that the guest knows its sockets by.
+    /// The guest-visible addresses of its sockets.
     pub names: Names,
     /// The open mounts, once a component has requested them.
     pub mounts: Option<Arc<[OpenMount]>>,
@@ -260,7 +260,7 @@ impl Drop for Guest {
     }
 }
 
-/// `sockets` counts the sockets of the instance.
+/// Builds an instance's WASI context. `sockets` counts its sockets.
 fn context(environment: &Arc<Environment>, sockets: &Arc<AtomicU32>) -> WasiCtxBuilder {
     let mut builder = WasiCtxBuilder::new();
     let output = |stream| Output::new(environment.log.clone(), environment.is_log_shared, stream);

@@ -18,11 +18,11 @@ use wasmtime_wasi_http::{
 
 use crate::outgoing::MAX_BODY;
 
-/// Bytes per instance that are not counted.
+/// The host memory per instance that is not charged to the guest, in bytes.
 const FREE: u64 = 1 << 20;
-/// Bytes per handle.
+/// Bytes charged per handle.
 const HANDLE: u64 = 256;
-/// Bytes per header, in addition to its name and value.
+/// Bytes charged per header, in addition to its name and value.
 const HEADER: usize = 64;
 
 /// The number of bytes to count towards the guest's memory.

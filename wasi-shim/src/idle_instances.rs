@@ -16,8 +16,8 @@ use crate::{Reuse, container::ContainerState, event_loops, serve::Instance};
 const MAX_IDLE: Duration = Duration::from_secs(10);
 const MAX_INSTANCES: usize = 64;
 
-/// One list per event loop, because an instance is fastest on the thread where it served last. Empty if the container
-/// does not reuse instances.
+/// A container's idle instances; empty if it does not reuse them. There is one list per event loop, because an instance
+/// is fastest on the thread where it last ran.
 pub struct IdleInstances {
     lists: Box<[Mutex<Vec<Instance>>]>,
     has_cleaner: AtomicBool,
@@ -34,7 +34,7 @@ impl IdleInstances {
         }
     }
 
-    /// Removes an instance, preferably one of this thread.
+    /// Takes an idle instance, preferably one that last ran on this thread.
     pub fn take(&self) -> Option<Instance> {
         let (before, from) = self.lists.split_at_checked(event_loops::own())?;
         from.iter().chain(before).find_map(|list| lock(list).pop())

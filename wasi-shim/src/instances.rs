@@ -33,7 +33,7 @@ impl InstancePool {
     }
 }
 
-/// A container's module, and the instances that it may have.
+/// A container's module, and its permits to create instances.
 pub struct Instances {
     module: Arc<Module>,
     /// One permit per slot that the container may use.

@@ -122,8 +122,8 @@ async fn take(container: &Arc<ContainerState>, accepted: io::Result<(TcpStream, 
     }
 }
 
-/// Closes a listener without losing connections. The kernel would reset those that it has already accepted, so they
-/// are served. New ones are ignored from now on: their clients try again, and are refused.
+/// Closes a listener without losing connections. Connections in the accept queue are served, because the kernel would
+/// reset them. New attempts are ignored from now on: their clients retry, and are refused.
 fn close(container: &Arc<ContainerState>, listener: &TcpListener) {
     const RETURN: u16 = 0x06;
     let listener = SockRef::from(listener);

@@ -93,7 +93,7 @@ impl Drop for HeldMemory {
 pub struct MemoryMeter {
     account: Arc<MemoryAccount>,
     taken: u64,
-    /// Bytes of the last growth. They are returned if wasmtime then fails to grow the memory.
+    /// The size of the last growth in bytes. It is refunded if wasmtime then fails to grow the memory.
     pending: u64,
     /// Host memory that is used for the guest.
     in_host: Option<HeldMemory>,

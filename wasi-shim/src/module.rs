@@ -37,7 +37,7 @@ pub struct Module {
     pub(crate) world: World,
     kind: ModuleKind,
     slots: u32,
-    /// Whether the optimizing compiler failed. Locked while it runs.
+    /// Whether the optimizing compiler failed. Locked while that compiler runs.
     cannot_optimize: Mutex<bool>,
     path: PathBuf,
     digest: String,

@@ -40,7 +40,7 @@ impl ModuleCache {
         Ok(Self { dir, engine: format!("{:016x}", hasher.finish()) })
     }
 
-    /// The file with the code for `digest`. `None` if there is none that matches its seal.
+    /// The file with the code for `digest`. `None` if it is missing, or does not match its seal (length and SHA-256).
     pub fn find(&self, digest: &str) -> Option<PathBuf> {
         let code = self.code(digest);
         let seal = fs::read_to_string(self.seal(digest)).ok()?;
@@ -87,7 +87,7 @@ impl ModuleCache {
         self.dir.join(format!("{}.seal", self.key(digest)))
     }
 
-    /// The digest is hashed, because it is used as a file name and comes from the caller.
+    /// The cache key. The digest is hashed, because it comes from the caller and is used in a file name.
     fn key(&self, digest: &str) -> String {
         format!("{}-{}", hex::encode(&Sha256::digest(digest)[..20]), self.engine)
     }

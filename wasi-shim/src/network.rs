@@ -41,7 +41,7 @@ pub enum Protocol {
     Udp,
 }
 
-/// The outcome of a request for a wasi:http container.
+/// A lifecycle event of a request to a wasi:http container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestEvent {
     Began,
@@ -50,7 +50,7 @@ pub enum RequestEvent {
         after: Duration,
         is_error: bool,
     },
-    /// The guest is done, and with it the response's body. Comes once after each `Began`.
+    /// The guest and the response body have finished. Sent once after each `Began`.
     Ended,
 }
 
@@ -63,7 +63,7 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// The pod's address. Listeners and outgoing connections use it, even if the guest requests `0.0.0.0` or
     /// `localhost`.
     fn address(&self) -> IpAddr;
-    /// The pod's second address, on which wasi:http containers listen, too. Sockets of guests have IPv4 only.
+    /// The pod's IPv6 address, on which wasi:http containers also listen. Guest sockets are IPv4 only.
     fn ipv6(&self) -> Option<Ipv6Addr> {
         None
     }

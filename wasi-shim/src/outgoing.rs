@@ -16,7 +16,7 @@ const FIRST_BYTE: Duration = Duration::from_mins(10);
 const CHUNKS_AHEAD: usize = 4;
 /// Bytes per chunk.
 const CHUNK: usize = 64 << 10;
-/// The most bytes that the host buffers for a body: the buffered chunks, one that is being written and one that is
+/// The maximum number of bytes that the host buffers for a body: the queued chunks, plus one being written and one
 /// being sent.
 pub const MAX_BODY: u64 = ((CHUNKS_AHEAD + 2) * CHUNK) as u64;
 

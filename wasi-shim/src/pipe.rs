@@ -17,7 +17,7 @@ use wasmtime_wasi::{
     p2::{InputStream, OutputStream, Pollable, StreamResult},
 };
 
-/// The most bytes that are buffered in each direction.
+/// The buffer capacity per direction, in bytes.
 const CAPACITY: usize = 64 << 10;
 /// The most writers that wait for capacity. Some of them may have given up.
 const MAX_WAITING: usize = 1024;
@@ -172,7 +172,7 @@ impl AsyncWrite for PipeWriter {
 pub struct Stdin(Arc<AsyncStdinStream>);
 
 impl Stdin {
-    /// Creates a standard input, and its writing end. Dropping that closes the input.
+    /// Creates a standard input and its writing end. Dropping the writing end closes the input.
     pub fn new() -> (Self, DuplexStream) {
         let (writer, reader) = tokio::io::duplex(CAPACITY);
         (Self(Arc::new(AsyncStdinStream::new(reader))), writer)

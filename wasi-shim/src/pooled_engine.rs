@@ -25,7 +25,7 @@ use crate::{
     worlds::Linkers,
 };
 
-/// The modules that an engine is for.
+/// The kind of engine, by the modules that it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineKind {
     /// Core modules, and components for WASI 0.2.
@@ -52,8 +52,8 @@ impl EngineKind {
         matches!(self, Self::Concurrent | Self::Baseline)
     }
 
-    /// Chooses an engine by the names and versions of interfaces in the binary. If a binary contains them for another
-    /// reason, it still runs. `is_per_request` means that the container uses a new instance for each request.
+    /// Chooses an engine by searching the binary for interface names and versions. A binary with a false match still
+    /// runs. `is_per_request` means that the container uses a new instance for each request.
     pub fn of(wasm: &[u8], is_per_request: bool) -> Self {
         let names = |interface: &[u8]| memchr::memmem::find(wasm, interface).is_some();
         if names(b"@0.3.") {

@@ -131,7 +131,7 @@ async fn start(container: &Arc<ContainerState>) -> Result<Start, Response<HttpBo
     Ok(Start::Fresh(Guest::store(module.engine.wasmtime(), &container.environment, run), permit, module))
 }
 
-/// Waits for a free instance. If the container moves to another engine in the meantime, it waits there.
+/// Waits for an instance permit. If the container moves to another engine meanwhile, continues waiting on that engine.
 async fn wait_for_permit(
     container: &Arc<ContainerState>,
 ) -> Result<(Arc<Module>, InstancePermit), NoInstance> {
@@ -214,7 +214,8 @@ impl Start {
 }
 
 impl Instance {
-    /// Takes `respond` when there is a response, or when the guest is responsible for sending one.
+    /// Calls the guest's HTTP handler. Takes `respond` once there is a response, or the guest becomes responsible for
+    /// sending one.
     async fn call(
         &mut self,
         request: Request<WasiBody>,
@@ -276,7 +277,7 @@ impl Future for ResponseFuture {
     }
 }
 
-/// The client is only told that the guest failed. The cause is in the container's log.
+/// The generic error response for a failed guest. The cause appears only in the container's log.
 fn failed() -> Response<HttpBody> {
     plain(StatusCode::INTERNAL_SERVER_ERROR, "the guest failed before it responded")
 }

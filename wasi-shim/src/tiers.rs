@@ -24,8 +24,8 @@ const SAMPLE: u64 = 64;
 /// saves about 50 µs per request, but computations take up to half as long again. Short requests remain well below
 /// this, even if the host is busy and interrupts them.
 const LONG: u64 = 500_000;
-/// The number of consecutive samples above [`LONG`] after which a container moves. A single one may be caused by
-/// other load, and there can be hundreds per second.
+/// The number of consecutive samples above [`LONG`] after which a container moves to the standard engine. A single high
+/// sample may be caused by other load, and there can be hundreds of samples per second.
 const SAMPLES: u64 = 3;
 
 pub struct ModuleTiers {
@@ -37,7 +37,7 @@ pub struct ModuleTiers {
     is_moving: AtomicBool,
     /// The container's CPU time in nanoseconds at the last sample.
     cpu_at_last_sample: AtomicU64,
-    /// The number of last samples above [`LONG`], without a lower one in between.
+    /// The current number of consecutive samples above [`LONG`].
     long_samples: AtomicU64,
 }
 
@@ -70,7 +70,7 @@ impl ModuleTiers {
         moved.chain([&self.first]).map(|instances| instances.count()).sum()
     }
 
-    /// Completes when the container moves after this call.
+    /// Completes the next time the container moves to another engine.
     pub fn moved(&self) -> Notified<'_> {
         self.moved.notified()
     }

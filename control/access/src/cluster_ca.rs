@@ -29,7 +29,7 @@ const OTHER_CLUSTER: &str = "the server belongs to another cluster than the toke
 /// by that CA, and valid for `host`.
 ///
 /// # Errors
-/// Why the server is not reached or not trusted.
+/// If the server is unreachable or not trusted.
 pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<CertificateDer<'static>, String> {
     let server = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is not a host name"))?;
     let connected = TcpStream::connect((host, port)).await;
@@ -65,7 +65,7 @@ fn explain(error: &std::io::Error) -> String {
 #[derive(Debug)]
 struct Verifier {
     token: JoinToken,
-    /// The server's real name or address, in place of the one in the handshake.
+    /// The server's real name or address, used instead of the server name in the TLS handshake.
     server: ServerName<'static>,
     provider: Arc<CryptoProvider>,
 }

@@ -23,7 +23,7 @@ pub const POLICY_STEPS: u64 = 10_000_000;
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// The names that an expression can use beside `object`, `oldObject`, `request` and `namespaceObject`.
+/// The CEL variables that an expression can use besides `object`, `oldObject`, `request` and `namespaceObject`.
 #[derive(Debug, Clone)]
 pub struct Environment {
     /// Type of `object` and `oldObject`; `Dyn` unless the expressions are only type-checked.
@@ -31,7 +31,7 @@ pub struct Environment {
     /// Type of `params`; `None` if the policy has none.
     pub params: Option<Type>,
     pub has_authorizer: bool,
-    /// Types of the fields of `variables`; `None` if that name does not exist.
+    /// Types of the fields of `variables`; `None` if the environment does not declare it.
     pub variables: Option<BTreeMap<String, Type>>,
     /// Whether the functions that build patches exist: `Object{…}`, `JSONPatch{…}` and `jsonpatch.escapeKey`.
     pub makes_patches: bool,
@@ -135,7 +135,7 @@ fn type_name(of: &Type) -> String {
     }
 }
 
-/// An expression with its program, or the reason why it does not compile.
+/// A CEL expression with its compiled program or its compile error.
 #[derive(Debug)]
 pub struct Expression {
     source: String,
@@ -145,7 +145,7 @@ pub struct Expression {
     has_variables: bool,
 }
 
-/// Why an expression has no result, in Kubernetes' words.
+/// An error from evaluating an expression, worded as in Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExpressionError {
     #[error("{0}")]
@@ -194,7 +194,7 @@ impl Conditions {
         self.0.is_empty()
     }
 
-    /// Whether all conditions are true. One false condition decides, even if others failed.
+    /// Whether all conditions are true. If one is false, errors in the others are ignored.
     ///
     /// # Errors
     /// The failures, in Kubernetes' words, if no condition is false.

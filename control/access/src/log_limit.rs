@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Least time between two log lines.
+/// Minimum interval between two log lines.
 const EVERY: Duration = Duration::from_mins(1);
 
 /// Counts events and decides when to log them.
 #[derive(Debug, Default)]
 pub struct LogLimiter {
-    /// Events since the last log line, and when that was written. Locked for a few lines.
+    /// The number of events since the last log line, and the time of that line. The lock is held only briefly.
     state: Mutex<(u64, Option<Instant>)>,
 }
 

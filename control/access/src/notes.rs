@@ -46,7 +46,7 @@ impl Level {
 #[derive(Debug, Default)]
 pub struct Notes {
     is_recorded: bool,
-    /// Locked for a few lines, never over an await.
+    /// The lock is held only briefly, never across an await.
     noted: Mutex<Noted>,
 }
 

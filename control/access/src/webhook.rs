@@ -27,7 +27,7 @@ use crate::{dialing, trust::client_tls};
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// Characters of an error response that are quoted.
 const MAX_SHOWN_CHARS: usize = 2048;
-/// Number of idle connections that are kept for later calls, and for how long.
+/// Maximum number of idle connections that are kept for reuse.
 const MAX_IDLE: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of attempts on transient errors, and the back-off after the first; each later back-off is 1.5 times as long.
@@ -55,10 +55,10 @@ struct Connection {
     sender: SendRequest<Full<Bytes>>,
 }
 
-/// Why an exchange failed.
+/// An error from one HTTP request to the webhook.
 struct ExchangeError {
     problem: String,
-    /// The server may have closed an idle connection just before it was used.
+    /// Whether the server hung up. It may have closed an idle connection just before it was reused.
     is_hangup: bool,
     /// The server responded with a transient error.
     is_busy: bool,
@@ -98,7 +98,7 @@ pub struct ExternalServer {
 
 impl Webhook {
     /// # Errors
-    /// The problem with `address`.
+    /// If `address` is invalid.
     pub fn new(address: &WebhookAddress<'_>, timeout: Duration, store: Store) -> Result<Self, String> {
         let text = match (&address.url, &address.service) {
             (Some(url), _) => (*url).to_owned(),

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 /// The resource under which `IPAddress` objects are stored.
 pub const IP_ADDRESSES: &str = "ipaddresses.networking.k8s.io";
-/// The label with the creator of an `IPAddress`, and its value for those that are created here.
+/// The label that names the manager of an `IPAddress`. The next constant is its value for this allocator.
 pub const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 pub const ALLOCATOR: &str = "ipallocator.k8s.io";
 /// The resource under which `ServiceCIDR` objects are stored.
@@ -24,9 +24,9 @@ pub const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 /// The internal resource under which node ports are stored. Clients do not see it.
 pub const NODE_PORTS: &str = "~nodeports";
 
-/// The name of the cluster's own range.
+/// The name of the default ServiceCIDR.
 pub const DEFAULT_SERVICE_CIDR: &str = "kubernetes";
-/// The finalizer of a deleted range, while Services still use addresses that are in no other range.
+/// The finalizer that keeps a deleted ServiceCIDR while Services use addresses that no other ServiceCIDR covers.
 pub const SERVICE_CIDR_FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 
 /// A store entry that reserves something for one object, such as a node port.
@@ -34,7 +34,7 @@ pub const SERVICE_CIDR_FINALIZER: &str = "networking.k8s.io/service-cidr-finaliz
 pub struct Reservation {
     pub resource: &'static str,
     pub name: String,
-    /// If this has `metadata`, uid and creation time are added when it is written.
+    /// The value to store. If it has `metadata`, uid and creation time are added on write.
     pub value: Value,
 }
 
@@ -58,7 +58,7 @@ impl Pools<'_> {
         self.view.get(&Key::new(resource, "", name)).is_some()
     }
 
-    /// The ranges for addresses, first the cluster's own. The other ServiceCIDRs are only read if it is full.
+    /// The CIDRs to allocate cluster IPs from, the default one first. Other ServiceCIDRs are only read if it is full.
     pub fn ranges(&self) -> impl Iterator<Item = Cidr> {
         let view = self.view;
         let own = match view.get(&Key::new(SERVICE_CIDRS, "", DEFAULT_SERVICE_CIDR)) {

@@ -39,8 +39,8 @@ pub trait Subresources<Object> {
 /// Resources of the cluster that belong to one object at a time, such as the addresses and node ports of
 /// Services.
 pub trait Allocation<Object> {
-    /// Allocates after validation. `old` is the state before an update. `reservations` must return an entry
-    /// for all that is allocated. If another writer takes the same, this is called again.
+    /// Allocates after validation. On update, `old` is the stored object. `reservations` must return an entry for every
+    /// allocated value. Called again if a concurrent writer takes the same value.
     ///
     /// # Errors
     ///
@@ -53,7 +53,7 @@ pub trait Allocation<Object> {
         errors: &mut FieldErrors,
     ) -> Result<(), ApiError>;
 
-    /// The store entries that reserve what the object has. They are written and removed in the same
+    /// The store entries that reserve the object's allocated values. They are written and removed in the same
     /// transaction as the object.
     fn reservations(&self, object: &Object) -> Vec<Reservation>;
 }
@@ -69,7 +69,7 @@ pub trait Lifecycle<Object> {
     /// Makes further changes when the object's deletion begins, such as to a namespace's phase.
     fn begin_deletion(&self, _object: &mut Object) {}
 
-    /// Whether anything besides `metadata.finalizers` keeps a deleted object, such as a namespace's
+    /// Whether anything besides `metadata.finalizers` blocks a deleted object's removal, such as a namespace's
     /// `spec.finalizers`.
     fn is_held(&self, _object: &Object) -> bool {
         false

@@ -26,7 +26,7 @@ pub enum Subresource {
     Finalize,
     /// A named subresource that changes fields of the spec (`ephemeralcontainers`, `resize`).
     Spec(&'static str),
-    /// The number of replicas. Otherwise handled like `Whole`.
+    /// The scale subresource, which sets the number of replicas. Otherwise handled like `Whole`.
     Scale,
 }
 

@@ -129,12 +129,12 @@ pub fn object(served: &Served, text: &Text, validation: FieldValidation) -> Resu
     Ok((object, apply_validation(problems, validation, rejection)?))
 }
 
-/// Removes zero values that Go would not keep. Returns whether there were any.
+/// Removes zero values that Go clients would omit. Returns whether there were any.
 fn drop_redundant(served: &Served, value: &mut Value) -> bool {
     protobuf::drop_redundant(&served.api_version, served.info.kind, value)
 }
 
-/// Replaces these zero values by null, which the decoder ignores. `None` if Go would keep one of them.
+/// Replaces the given zero values by null, which the decoder ignores. `None` if Go clients would not omit all of them.
 fn without_zeros(served: &Served, json: &[u8], zeros: &[(String, Range<usize>)]) -> Option<Vec<u8>> {
     if zeros.is_empty() {
         return None;
@@ -153,8 +153,8 @@ fn without_zeros(served: &Served, json: &[u8], zeros: &[(String, Range<usize>)])
     Some(text)
 }
 
-/// Decodes `json` without the zero values that Go would not keep. `has_zeros` is `false` if there are none.
-/// `lone_zeros` are their positions if there are only a few, which is faster.
+/// Decodes `json` without the zero values that Go clients would omit. `has_zeros` is `false` if there are none. If
+/// there are only a few, `lone_zeros` has their positions, which allows a fast path.
 fn decoded(
     served: &Served,
     json: &[u8],
@@ -188,7 +188,7 @@ fn problem_of(field: &FieldProblem) -> String {
     }
 }
 
-/// Kinds with times that need six digits after the seconds.
+/// Kinds with MicroTime fields, which need six fractional digits.
 const HAVE_MICRO_TIMES: &[&str] = &["Event", "Lease", "LeaseCandidate"];
 
 /// Kinds with fields of bytes, which are base64 in JSON.
@@ -212,17 +212,17 @@ fn names(path: &str) -> Vec<&str> {
     path.split('.').map(|step| step.split('[').next().unwrap_or(step)).collect()
 }
 
-/// Go's error for the first of these texts that is in a field for times, but is no valid time.
+/// Go's parse error for the first of the given strings that is in a timestamp field but is not a valid timestamp.
 fn wrong_time(served: &Served, unusual_times: &[(String, String)]) -> Option<String> {
     let mut unusual_times = unusual_times.iter();
     unusual_times.find_map(|(path, text)| rfc3339::why_not(text, time_layout(served, path)?))
 }
 
-/// Rewrites values that Go accepts and serde does not: null for quantities, times with one-digit hours or odd
-/// offsets, and base64 with line breaks. `error` is serde's first one; `None` if it has another cause.
+/// Rewrites values that Go accepts and serde does not: null for quantities, times with one-digit hours or odd offsets,
+/// and base64 with line breaks. `error` is serde's first error; returns `None` if no such value caused it.
 ///
-/// This is rare and need not be fast. Since each value takes another pass over `json`, their number is
-/// limited, for long texts even more.
+/// This is rare and need not be fast. Each rewrite takes another pass over `json`, so their number is limited, more
+/// strictly for long bodies.
 fn rewrite_for_serde(served: &Served, json: &[u8], error: &DecodeError) -> Option<Bytes> {
     const MOST: usize = 64;
     const MOST_BYTES: usize = 8 << 20;
@@ -269,7 +269,7 @@ pub fn repeated_keys(lines: &[String], validation: FieldValidation) -> Vec<Strin
     }
 }
 
-/// The part of an error about a patch that shows the object.
+/// How the patched object is printed in a patch error.
 pub enum PatchErrorValue {
     /// JSON text, where Kubernetes decodes text.
     Json(Value),
@@ -348,7 +348,7 @@ pub fn patched(
     Ok((object, apply_validation(problems, validation, rejection)?))
 }
 
-/// Whether a value needs the special treatment in [`patched`].
+/// Whether a value needs the Go-compatible decoding rules in [`patched`].
 pub fn needs_go_rules(served: &Served, value: &Value) -> bool {
     let ValueFindings { times, has_nulls, has_zeros } =
         inspect_value(value, HAVE_MICRO_TIMES.contains(&served.info.kind));

@@ -7,16 +7,16 @@ use serde_json::Value;
 
 use crate::protobuf::{is_droppable, is_zero};
 
-/// The deepest nesting that is scanned, to protect the stack. The decoder refuses deeper texts.
+/// Maximum nesting depth that is scanned, to prevent stack overflow. The decoder rejects deeper JSON.
 const MAX_DEPTH: usize = 128;
-/// Unusual times that are recorded for one body; no valid object has more.
+/// Maximum number of unusually formatted timestamps recorded per body; no valid object has more.
 const MOST_TIMES: usize = 4096;
-/// Repeated and unknown fields that are recorded for one body. No more are reported.
+/// Maximum number of duplicate and unknown fields recorded and reported per body.
 const MOST_PROBLEMS: usize = 100;
-/// Longest recorded path, in bytes. No field for times has a longer one, and longer paths in problems are
-/// cut.
+/// Maximum length of a recorded field path, in bytes. No timestamp field has a longer path; longer paths in errors are
+/// truncated.
 const MAX_PATH: usize = 1024;
-/// Zero values whose positions are recorded. If there are more, `lone_zeros` is empty.
+/// Maximum number of zero values whose positions are recorded. If there are more, `lone_zeros` is empty.
 const FEW_ZEROS: usize = 4;
 
 /// The byte offset at which serde reported an error.
@@ -41,7 +41,7 @@ pub fn duplicates(json: &[u8]) -> Vec<String> {
     scanner.duplicates()
 }
 
-/// A problem with a field's name, with the path of the field.
+/// A duplicate or unknown field, with its path.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FieldProblem {
     Duplicate(String),
@@ -57,7 +57,7 @@ pub fn field_problems(json: &[u8], unknown: &[String]) -> Vec<FieldProblem> {
     scanner.field_problems
 }
 
-/// Findings about a body that matter for decoding it.
+/// The result of scanning a JSON body before decoding: duplicate fields, unusual timestamps and zero values.
 pub struct JsonFindings {
     /// The paths of repeated fields.
     pub duplicates: Vec<String>,
@@ -65,12 +65,12 @@ pub struct JsonFindings {
     pub unusual_times: Vec<(String, String)>,
     /// Whether [`drop_redundant`](crate::protobuf::drop_redundant) may have something to remove.
     pub has_zeros: bool,
-    /// Paths and positions of those zero values. Empty if there are many, or if an object has only zero
-    /// values.
+    /// Paths and byte ranges of the zero values that may be dropped. Empty if there are many, or if an object has only
+    /// zero values.
     pub lone_zeros: Vec<(String, Range<usize>)>,
 }
 
-/// Scans all of `json`. With `has_micros`, times without six digits after the seconds are unusual, too.
+/// Scans all of `json`. With `has_micros`, timestamps without six fractional digits also count as unusual.
 pub fn inspect_text(json: &[u8], has_micros: bool) -> JsonFindings {
     let mut scanner = Scanner { times: Some(has_micros), ..Scanner::new(json) };
     scanner.value();
@@ -125,7 +125,8 @@ fn inspect_into<'a>(value: &'a Value, has_micros: bool, path: &mut Vec<Step<'a>>
     }
 }
 
-/// A quick test of the first byte; the field's type decides later. A backslash may begin an escaped digit.
+/// Whether a string may be a timestamp, judged by its first byte; the field's type decides later. A backslash may begin
+/// an escaped digit.
 fn may_be_time(text: &[u8]) -> bool {
     matches!(text.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'\\'))
 }
@@ -135,13 +136,13 @@ struct Scanner<'a> {
     json: &'a [u8],
     at: usize,
     path: Vec<Step<'a>>,
-    /// The remaining paths to unknown fields inside the current value.
+    /// Paths of the unknown fields inside the current value, relative to it.
     leads: Vec<&'a str>,
     field_problems: Vec<FieldProblem>,
-    /// `None`: times are not recorded. `Some(true)`: they need six digits after the seconds.
+    /// `None` if timestamps are not recorded; `Some(true)` if they need six fractional digits.
     times: Option<bool>,
     unusual_times: Vec<(String, String)>,
-    /// Zero values that may be removed. Has one more than `FEW_ZEROS` if there are many.
+    /// Zero values that may be removed. Recording stops at `FEW_ZEROS` + 1, which means "too many".
     zeros: Vec<(String, Range<usize>)>,
     /// Whether an object has only zero values, or no fields.
     has_empty: bool,
@@ -204,7 +205,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The recorded paths, when no unknown fields were searched for.
+    /// The paths of duplicate fields, after a scan that did not search for unknown fields.
     fn duplicates(self) -> Vec<String> {
         let path = |problem| match problem {
             FieldProblem::Duplicate(path) | FieldProblem::Unknown(path) => path,

@@ -45,8 +45,7 @@ pub struct Context<'a> {
     pub view: &'a Snapshot,
 }
 
-/// How the objects of a kind are written and deleted. Most kinds differ from the default in one or two of
-/// these.
+/// Options for how a kind's objects are written and deleted. Most kinds override only one or two defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Behavior {
     /// Whether objects have a `metadata.generation`.
@@ -122,7 +121,7 @@ pub trait Kind: Send + Sync + 'static {
 
     fn validate(&self, _object: &Self::Object, _errors: &mut FieldErrors) {}
 
-    /// Checks for new objects only, after `validate`.
+    /// Extra validation on create only, run after `validate`.
     fn validate_create(&self, _object: &Self::Object, _errors: &mut FieldErrors) {}
 
     fn validate_update(&self, _new: &Self::Object, _old: &Self::Object, _errors: &mut FieldErrors) {}

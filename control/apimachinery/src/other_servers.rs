@@ -20,16 +20,16 @@ pub trait OtherServers: Send + Sync {
     fn empty<'a>(&'a self, namespace: &'a str, versions: &'a [String]) -> BoxFuture<'a, RemainingContent>;
 }
 
-/// The contents of a namespace on other servers.
+/// The objects that remain in a namespace on aggregated API servers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemainingContent {
-    /// API versions (`shop.example.com/v1`) whose server does not list its resources.
+    /// API versions (`shop.example.com/v1`) for which discovery failed.
     pub undiscovered: BTreeSet<String>,
     /// Errors from listing and deleting objects.
     pub failures: Vec<String>,
     /// The number of remaining objects by resource (`carts.shop.example.com`), without zeros.
     pub remaining: BTreeMap<String, usize>,
-    /// The number of objects that each finalizer keeps.
+    /// The number of remaining objects per finalizer.
     pub finalizers: BTreeMap<String, usize>,
 }
 
@@ -44,14 +44,14 @@ pub trait MetricsApis: Send + Sync {
     /// The resource usage of pods. It is only measured while this is called regularly.
     fn usages(&self) -> BoxFuture<'_, Arc<Usages>>;
 
-    /// Queries another API server. `None` if no server has such metrics.
+    /// Queries an aggregated API server. `None` if no server provides these metrics.
     ///
     /// # Errors
     /// The server's error message, or that of Go's client if there is none.
     fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>>;
 }
 
-/// A query for metrics of another API server.
+/// A metrics query to an aggregated API server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetricQuery {
     pub group: &'static str,
@@ -72,11 +72,11 @@ pub trait TrafficReports: Send + Sync {
     fn counts(&self) -> BoxFuture<'_, Arc<TrafficCounts>>;
 }
 
-/// The Services for which connections wait at a node.
+/// The Services that have pending connections on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WantedServices {
     pub node: String,
-    /// `NAMESPACE/NAME`
+    /// Each Service as `NAMESPACE/NAME`.
     pub services: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ pub trait StorageDrivers: Send + Sync {
     fn call<'a>(&'a self, call: DriverCall<'a>) -> BoxFuture<'a, Result<Bytes, DriverFailure>>;
 }
 
-/// A request to the controller service of a storage driver.
+/// A gRPC request to a CSI driver's controller service.
 pub struct DriverCall<'a> {
     /// The node on which the driver runs.
     pub node: &'a str,

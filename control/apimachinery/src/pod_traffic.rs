@@ -33,7 +33,7 @@ pub struct TrafficCounts {
     pub taken_at: Timestamp,
     /// The nodes that have responded.
     pub nodes: BTreeSet<String>,
-    /// By namespace and name.
+    /// Traffic counts by pod namespace and name.
     pods: BTreeMap<(String, String), PodTraffic>,
 }
 
@@ -95,7 +95,7 @@ impl TrafficRates {
         if requests > 0.0 { self.response_seconds / requests } else { 0.0 }
     }
 
-    /// The rates of several pods together. `None` if there are pods, and all are unknown.
+    /// Sums the known rates of several pods. `None` if there is at least one pod but no known rate.
     pub fn sum_of_known(pods: impl Iterator<Item = Option<Self>>) -> Option<Self> {
         let (known, unknown): (Vec<_>, Vec<_>) = pods.partition(Option::is_some);
         (!known.is_empty() || unknown.is_empty()).then(|| known.into_iter().flatten().sum())

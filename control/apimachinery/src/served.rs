@@ -20,7 +20,7 @@ use crate::{
 /// A resource in one version, as clients see it. Most are stored in that form; others convert stored objects.
 pub struct Served {
     pub info: &'static ResourceInfo,
-    /// `deployments.apps`
+    /// The group-qualified resource name: `deployments.apps`.
     pub qualified: String,
     /// `apps/v1`
     pub api_version: String,
@@ -42,15 +42,15 @@ pub struct Served {
 /// The conversion between a served version and the stored one.
 #[derive(Clone, Copy)]
 pub struct Conversion {
-    /// Reports fields that the served version does not have. Other problems are left to the stored kind.
+    /// Converts to the stored version, and reports fields unknown to the served version. The stored kind does all other
+    /// checks.
     pub to_stored: fn(Value, OnUnknown<'_>) -> Result<Value, DecodeError>,
     pub to_served: fn(Value) -> Value,
     /// Adds the served type, as in [`ErasedKind::add_schema`].
     pub add_schema: fn(&mut schemars::SchemaGenerator),
     /// Selectable fields whose names differ: the served name and the stored one.
     pub fields: &'static [(&'static str, &'static str)],
-    /// Rules of this version only, for objects that are written in it. For a new object there is no old
-    /// state.
+    /// Extra validation for objects written in this version. On create there is no old object.
     pub validate: fn(&dyn AnyObject, Option<&dyn AnyObject>, &mut FieldErrors),
 }
 
@@ -133,7 +133,7 @@ pub struct Kinds {
     /// By group, version and plural name.
     by_path: HashMap<&'static str, HashMap<&'static str, HashMap<&'static str, Arc<Served>>>>,
     by_name: HashMap<String, Arc<Served>>,
-    /// All names and versions under which the same stored objects are served, by the stored resource.
+    /// All served resources and versions, indexed by the storage resource that backs them.
     by_storage: HashMap<Arc<str>, Vec<Arc<Served>>>,
 }
 
@@ -157,8 +157,8 @@ impl Kinds {
         self.insert(Arc::new(Served::new(info, kind, Some(conversion))));
     }
 
-    /// Adds a resource and replaces one with the same path. If there are several versions, the name stands
-    /// for the last.
+    /// Adds a resource, replacing any with the same path. If it has several versions, look-ups by name return the one
+    /// added last.
     pub fn insert(&mut self, served: Arc<Served>) {
         let info = served.info;
         let previous = self
@@ -183,7 +183,7 @@ impl Kinds {
         self.all.push(served);
     }
 
-    /// The resources that are stored, each once, without other names and versions.
+    /// Each stored resource once, without its aliases and other served versions.
     pub fn stored(&self) -> impl Iterator<Item = &Arc<Served>> {
         self.all.iter().filter(|served| {
             served.is_stored()
@@ -195,7 +195,7 @@ impl Kinds {
         &self.all
     }
 
-    /// All names and versions that show the objects stored under `storage`.
+    /// All served resources and versions that are backed by the storage resource `storage`.
     pub fn of_storage(&self, storage: &str) -> &[Arc<Served>] {
         self.by_storage.get(storage).map_or(&[], Vec::as_slice)
     }
@@ -224,7 +224,7 @@ impl Kinds {
 #[derive(Default)]
 pub struct Catalog {
     kinds: ArcSwap<Kinds>,
-    /// The number of changes of `kinds`.
+    /// Incremented whenever `kinds` changes.
     changes: watch::Sender<u64>,
 }
 

@@ -13,10 +13,10 @@ use serde_json::{Map, Value};
 const MAX_DEPTH: usize = 128;
 /// Maximum number of repeated keys that are reported.
 const MAX_REPEATED: usize = 100;
-/// The most that aliases may add to a text, in bytes and values.
+/// Limit on YAML alias expansion, counted in bytes and values.
 const ALLOWANCE_OF_ALIASES: usize = 1 << 20;
 
-/// The reason why a text cannot be read.
+/// A YAML parse error.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("line {line}: {why}")]
@@ -42,9 +42,10 @@ impl From<ScanError> for Error {
 /// A parsed YAML document.
 #[derive(Debug)]
 pub struct Document {
-    /// If a key is repeated, its last value counts.
+    /// The document as JSON. For a duplicate key, the last value wins.
     pub value: Value,
-    /// `line 3: key "a" already set in map`, as in Kubernetes. The line is that of the later value.
+    /// A message per duplicate key, as in Kubernetes: `line 3: key "a" already set in map`. The line is that of the
+    /// later value.
     pub repeated: Vec<String>,
 }
 
@@ -72,7 +73,7 @@ enum Part<'a> {
     Map,
     /// The end of the innermost open list or map.
     End,
-    /// A repetition of the element at this index, with all of its contents.
+    /// A YAML alias of the element at this index, including its contents.
     Alias(usize),
 }
 
@@ -142,7 +143,7 @@ struct Reader<'a> {
     parts: &'a [(Part<'a>, usize)],
     /// The index of the next element.
     next: usize,
-    /// The size that the result may still add, in values and bytes of text.
+    /// How much the result may still grow, counted in values and bytes of text.
     budget: usize,
     /// Repeated keys, with the lines of their later values.
     repeated: Vec<(usize, String)>,

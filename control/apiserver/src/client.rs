@@ -91,7 +91,7 @@ impl ApiWriter for Writer {
 }
 
 impl Writer {
-    /// Does `work` if the user is allowed to, and records it in the audit log if there is one.
+    /// Authorizes the request, runs `work`, and records it in the audit log if there is one.
     async fn carry_out<T>(
         &self,
         call: &ApiCall<'_>,
@@ -137,8 +137,8 @@ impl Writer {
     }
 }
 
-/// The entry that a write left. An update that removed the last finalizer of a deleted object leaves its last
-/// state.
+/// The entry that resulted from a write. If an update removed a deleted object's last finalizer, this is the object's
+/// final state.
 fn written(outcome: Outcome) -> Result<Arc<Entry>, ApiError> {
     outcome.entry.ok_or_else(|| ApiError::Internal("the write left no object".into()))
 }

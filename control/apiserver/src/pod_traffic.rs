@@ -34,8 +34,8 @@ use crate::node_client::NodeClient;
 const MAX_AGE: Duration = Duration::from_secs(1);
 /// The longest time over which rates are computed.
 const WINDOW: Duration = Duration::from_mins(1);
-/// Timeout for one agent's counts. It must stay below the age up to which counts let a workload sleep (3 s in
-/// `idle_workloads`). Otherwise, one agent that hangs makes all counts too old.
+/// Timeout for fetching one agent's traffic counts. It must be below the maximum age of counts used for scaling to zero
+/// (3 s in `idle_workloads`), or one hanging agent would make all counts stale.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before reconnecting to an agent.
 const RETRY: Duration = Duration::from_millis(300);
@@ -54,7 +54,7 @@ struct NodeTrafficInner {
     history: Mutex<History>,
 }
 
-/// The counts of the last minute with the times at which their reading began, newest last.
+/// The last minute's traffic counts, each with the start time of its scrape, newest last.
 type History = VecDeque<(Instant, Arc<TrafficCounts>)>;
 
 impl NodeTraffic {
@@ -62,7 +62,7 @@ impl NodeTraffic {
         Self(Arc::new(NodeTrafficInner { store, nodes, shutdown, history: Mutex::default() }))
     }
 
-    /// The newest counts, and older ones to compare them with.
+    /// The latest traffic counts and an older sample, for computing rates.
     pub async fn window(&self) -> (Arc<TrafficCounts>, Arc<TrafficCounts>) {
         loop {
             let newest = self.0.counts().await;
@@ -141,7 +141,7 @@ impl NodeTrafficInner {
         serde_json::from_slice(&body).map_err(|error| error.to_string())
     }
 
-    /// Follows each ready node in a task of its own. Never returns.
+    /// Watches each ready node for Services with pending connections, one task per node. Never returns.
     async fn follow_nodes(self: Arc<Self>, changes: mpsc::Sender<WantedServices>) {
         let (mut tasks, mut followed) = (JoinSet::new(), HashMap::<String, DropGuard>::new());
         loop {
@@ -162,7 +162,7 @@ impl NodeTrafficInner {
         }
     }
 
-    /// Follows one node until it is `gone`.
+    /// Watches one node for Services with pending connections, until `gone` is cancelled.
     async fn follow_node(
         self: Arc<Self>,
         node: String,

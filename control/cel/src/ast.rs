@@ -7,7 +7,7 @@ use super::Value;
 pub struct Expr {
     /// Byte offset in the source to which errors point.
     pub at: usize,
-    /// Levels of the tree below and including this one. Bounds every recursion over it.
+    /// The height of this subtree, including this node. It bounds all recursion over the tree.
     pub depth: usize,
     pub node: Node,
 }
@@ -47,7 +47,7 @@ pub enum Node {
 pub struct MacroCall {
     pub kind: Macro,
     pub range: Expr,
-    /// One name for the item (of a map: its key), or two for index and item (of a map: key and value).
+    /// The iteration variables: one for the item (a map's key), or two for index and item (a map's key and value).
     pub variables: Vec<String>,
     pub filter: Option<Expr>,
     pub body: Expr,

@@ -11,7 +11,7 @@ pub const PATH_CHECK: &str = "kubernetes.authorization.PathCheck";
 pub const GROUP_CHECK: &str = "kubernetes.authorization.GroupCheck";
 pub const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck";
 pub const DECISION: &str = "kubernetes.authorization.Decision";
-/// The field of `authorizer` with the check for the resource of the request itself.
+/// The field of `authorizer` that holds an authorization check for the current request's resource.
 pub const REQUEST_RESOURCE: &str = "requestResource";
 
 /// Decides what one user may do.

@@ -315,7 +315,7 @@ impl Checker<'_> {
 }
 
 impl ObjectType {
-    /// Finds a field by its name in an expression, which has escapes where the field's name is no identifier.
+    /// Finds a field by its CEL name, which is escaped if the real name is not an identifier.
     pub fn field(&self, name: &str) -> Option<&Type> {
         self.fields.get(name).or_else(|| self.fields.get(&unescape(name)))
     }

@@ -56,7 +56,7 @@ fn to_double(of: &Value) -> Evaluated {
 }
 
 fn to_int(of: &Value) -> Evaluated {
-    /// 2^63, the smallest number that is too large.
+    /// 2^63, the smallest number that overflows an int.
     const END: f64 = 9_223_372_036_854_775_808.0;
     let too_large = || EvalError::Failed("integer overflow".into());
     match of {
@@ -74,7 +74,7 @@ fn to_int(of: &Value) -> Evaluated {
 }
 
 fn to_uint(of: &Value) -> Evaluated {
-    /// 2^64, the smallest number that is too large.
+    /// 2^64, the smallest number that overflows a uint.
     const END: f64 = 18_446_744_073_709_551_616.0;
     let too_large = || EvalError::Failed("unsigned integer overflow".into());
     match of {

@@ -29,11 +29,11 @@ const MAP_COST: u64 = 30;
 const MESSAGE_COST: u64 = 40;
 const CHECK_COST: u64 = 350_000;
 
-/// The largest size that a value may have.
+/// An upper bound on a value's size, for cost estimation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Extent {
     Unknown,
-    /// A number, a time, …, with the size that counts when two are compared.
+    /// A scalar such as a number or timestamp, with the size used to estimate the cost of a comparison.
     Scalar(u64),
     /// The number of characters.
     Text(u64),
@@ -69,7 +69,7 @@ impl Extent {
         }
     }
 
-    /// An extent that covers both.
+    /// An upper bound for both extents.
     fn or(self, other: Self) -> Self {
         let size = self.size().max(other.size());
         match (self, other) {
@@ -98,7 +98,7 @@ pub(super) fn estimate(root: &Expr, variables: &[(&str, Extent)]) -> u64 {
 }
 
 struct Estimator {
-    /// Extents by variable name. The last of each is the innermost, which hides the others.
+    /// A stack of extents per variable name. The last is the innermost and shadows the others.
     scope: HashMap<String, Vec<Extent>>,
 }
 
@@ -325,8 +325,8 @@ fn list(name: &str, of: Option<&Extent>, args: &[Expr]) -> Costed {
     (cost, Extent::List(size, Box::new(item)))
 }
 
-/// A function's own cost, without that of its arguments, and the extent of its result. A target is the first
-/// of `args`.
+/// A function's own cost, excluding its arguments, and the extent of its result. The receiver, if any, is the first of
+/// `args`.
 fn function(name: &str, args: &[Extent]) -> Costed {
     let size = |at: usize| args.get(at).map_or(1, Extent::size);
     let walk = |factor: f64| traversed(size(0), factor);

@@ -12,11 +12,11 @@ use super::{
     value::Key,
 };
 
-/// The steps that an evaluation may still take. Reading ten bytes takes about one step.
+/// The remaining cost budget of an evaluation, in steps. Reading ten bytes costs about one step.
 #[derive(Debug)]
 pub struct Budget {
     left: u64,
-    /// Steps taken by variables that are computed when they are read, and have limits of their own.
+    /// Steps spent on lazily evaluated variables, which have their own limits.
     spent_outside: u64,
 }
 
@@ -152,9 +152,9 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Evaluates `parts` until one of them is `deciding`: `false` for `&&`, `true` for `
+    /// Evaluates `parts` until one of them is `deciding`: `false` for `&&`, `true` for `||`.
     ///
-    /// `. As in CEL, an error matters only if no other part decides; then the first one is returned.
+    /// As in CEL, an error matters only if no other part decides; then the first one is returned.
     fn logic(&mut self, parts: &[Expr], deciding: bool) -> Evaluated {
         let mut failure = None;
         for part in parts {

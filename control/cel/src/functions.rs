@@ -40,7 +40,7 @@ pub const LIBRARIES: [&str; 7] = ["optional", "sets", "strings", "lists", "forma
 /// The cost of one authorizer check, in steps.
 const CHECK_STEPS: u64 = 350_000;
 
-/// All functions as `name(arguments) result`. Before a dot stands a library, or the type of the target.
+/// All function signatures, as `name(arguments) result`. A prefix before a dot is a library or the receiver's type.
 ///
 /// Some words stand for several types:
 /// - `ordered`, `summed`: lists whose items can be compared or added
@@ -115,7 +115,7 @@ decision.errored() bool; decision.error() string
 
 struct Form {
     is_member: bool,
-    /// Type words of the table, one for each argument. The first is the target's, if `is_member`.
+    /// The argument types as named in the signature table. If `is_member`, the first is the receiver's.
     takes: Vec<&'static str>,
     gives: &'static str,
 }
@@ -137,15 +137,15 @@ static FORMS: LazyLock<HashMap<String, Vec<Form>>> = LazyLock::new(|| {
     forms
 });
 
-/// The result of looking up a call in the table.
+/// The result of looking up a call in the signature table.
 pub enum Signature {
     Result(Type),
-    /// The function exists, but not for these types.
+    /// The function exists, but has no overload for these argument types.
     Mismatch,
     Unknown,
 }
 
-/// The type of a call's result. `types` are those of the arguments, with the target first if `is_member`.
+/// The type of a call's result. `types` are the argument types, with the receiver first if `is_member`.
 pub fn result(name: &str, is_member: bool, types: &[Type]) -> Signature {
     let Some(forms) = FORMS.get(name) else { return Signature::Unknown };
     let fitting = forms.iter().filter(|form| {
@@ -158,7 +158,8 @@ pub fn result(name: &str, is_member: bool, types: &[Type]) -> Signature {
     Signature::Result(results.fold(first, Type::join))
 }
 
-/// Whether an argument of type `given` matches the type word `wanted`; `types` are those of all arguments.
+/// Whether an argument of type `given` matches `wanted`, a type name from the signature table. `types` are all argument
+/// types.
 fn takes(wanted: &str, given: &Type, types: &[Type]) -> bool {
     match (wanted, given) {
         ("dyn", _) => true,
@@ -175,7 +176,7 @@ fn takes(wanted: &str, given: &Type, types: &[Type]) -> bool {
     }
 }
 
-/// The type that a type word stands for, given the arguments' `types`.
+/// Resolves a type name from the signature table, given the arguments' `types`.
 fn meant(word: &str, types: &[Type]) -> Type {
     if let Some(inner) = word.strip_prefix("optional(").and_then(|word| word.strip_suffix(')')) {
         return Type::optional(meant(inner, types));
@@ -236,7 +237,7 @@ pub fn type_with_dots(of: &Expr, field: &str) -> Option<(&'static str, &'static 
     (format!("{}.{field}", of.path()?) == **name).then_some((start, *name))
 }
 
-/// Calls a function. The target is the first of `args`, if `is_member`.
+/// Calls a function. If `is_member`, the receiver is the first of `args`.
 pub fn call(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) -> Evaluated {
     budget.charge(
         args.iter()

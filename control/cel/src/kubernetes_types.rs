@@ -31,7 +31,7 @@ pub const CIDR: &str = "net.CIDR";
 pub const URL: &str = "kubernetes.URL";
 pub const FORMAT: &str = "kubernetes.NamedFormat";
 pub const SEMVER: &str = "kubernetes.Semver";
-/// Types of the messages that patches consist of.
+/// Names of the CEL message types from which patches are built.
 pub const OBJECT: &str = "Object";
 pub const JSON_PATCH: &str = "JSONPatch";
 
@@ -129,7 +129,8 @@ impl KubernetesValue {
         Value::Kubernetes(Arc::new(self))
     }
 
-    /// Functions that parse such values (`quantity(…)`), and those that check a text (`isQuantity(…)`).
+    /// Calls a function that parses a string into a Kubernetes type (`quantity(…)`) or tests whether it would parse
+    /// (`isQuantity(…)`).
     pub fn make(name: &str, args: &[Value]) -> Evaluated {
         if let Some(format) = name.strip_prefix("format.")
             && args.is_empty()

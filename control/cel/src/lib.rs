@@ -65,7 +65,7 @@ pub enum CompileError {
     /// `ERROR: <input>:1:5: …` with the source line; there may be several.
     #[error("compilation failed: {0}")]
     Source(String),
-    /// A conversion of a literal that can only fail, such as `int('x')`.
+    /// A conversion of a literal that always fails, such as `int('x')`.
     #[error("program instantiation failed: {0}")]
     Constant(String),
 }
@@ -76,11 +76,11 @@ enum Dialect {
     Common,
     /// `Object{…}`, `JSONPatch{…}` and the library `jsonpatch`.
     Patches,
-    /// `cel.bind(…)`
+    /// Device selectors, which may use `cel.bind(…)`.
     Selectors,
 }
 
-/// The reason why an evaluation has no result.
+/// An error during evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
     #[error("operation cancelled: actual cost limit exceeded")]

@@ -13,7 +13,7 @@ use super::{
     functions, lexer, text, time,
 };
 
-/// Problems that are reported one by one; beyond that they are only counted.
+/// Maximum number of errors reported individually; further ones are only counted.
 const MAX_PROBLEMS: usize = 100;
 
 /// Checks all literals in `root`. `parts` has the types of list items, map entries and fields, by their
@@ -150,7 +150,7 @@ fn different_types<'a>(
 /// The value of a literal, or of a conversion of literals such as `int('7')`; `None` for other expressions.
 ///
 /// # Errors
-/// A conversion or a literal pattern anywhere in `expr` that can only fail.
+/// If `expr` contains a conversion or a regex literal that always fails.
 fn constant(expr: &Expr) -> Result<Option<Value>, EvalError> {
     if let Node::Literal(value) = &expr.node {
         return Ok(Some(value.clone()));

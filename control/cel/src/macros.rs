@@ -34,8 +34,7 @@ pub fn run(evaluation: &mut Evaluation<'_>, call: &MacroCall) -> Evaluated {
 
 type Items<'a> = Box<dyn Iterator<Item = [Value; 2]> + 'a>;
 
-/// The values of the macro's variables, for one item after the other. Lazy, because the first item may
-/// decide.
+/// Iterates over the values of the macro's variables, item by item. Lazy, because the macro may short-circuit.
 fn items<'a>(call: &MacroCall, range: &'a Value) -> Result<Items<'a>, EvalError> {
     let is_single = call.variables.len() == 1;
     let items: Items<'a> = match range {

@@ -3,7 +3,7 @@
 /// Superscript digits for exponents.
 const RAISED: [char; 10] = ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'];
 
-/// The shortest text that reads back as `number`: `1.5`, `1e+06`.
+/// The shortest string that parses back to `number`: `1.5`, `1e+06`.
 pub fn shortest(number: f64) -> String {
     if number.is_nan() {
         return "NaN".into();
@@ -22,7 +22,7 @@ pub fn shortest(number: f64) -> String {
     }
 }
 
-/// With `precision` digits after the decimal point, and commas between thousands: `1,234.50`.
+/// Formats a number with `precision` decimal places and thousands separators: `1,234.50`.
 pub fn fixed(number: f64, precision: usize) -> String {
     if let Some(name) = without_digits(number) {
         return name.into();
@@ -66,7 +66,7 @@ fn without_digits(number: f64) -> Option<&'static str> {
     number.is_infinite().then_some(if number > 0.0 { "∞" } else { "-∞" })
 }
 
-/// Parses a floating-point number; `None` if the text is none, or the number too large.
+/// Parses a floating-point number; `None` if the text is invalid or the number overflows.
 pub fn parse_double(text: &str) -> Option<f64> {
     let number: f64 = text.parse().ok()?;
     let has_digits = text.contains(|character: char| character.is_ascii_digit());

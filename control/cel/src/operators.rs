@@ -6,8 +6,8 @@ use k8s_openapi::jiff::SignedDuration;
 
 use super::{Budget, EvalError, NO_OVERLOAD, Value, eval::Evaluated, failed, time, value::Key};
 
-/// The error for operands that `sign` does not accept. As in cel-go, it names the operator only if values
-/// like `left` never support it.
+/// The error for operands that the operator `sign` does not accept. As in cel-go, it names the operator only if the
+/// type of `left` never supports it.
 fn no_overload(sign: &str, left: &Value) -> Evaluated {
     let is_known = match left {
         Value::String(_) | Value::Timestamp(_) | Value::Duration(_) | Value::Int(_) | Value::Uint(_) => true,

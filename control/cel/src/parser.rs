@@ -6,7 +6,7 @@ use super::{
     lexer::{self, Token},
 };
 
-/// The most levels that an expression may nest.
+/// Maximum nesting depth of an expression.
 const MAX_DEPTH: usize = 80;
 
 /// Reserved words, which cannot be used as names.
@@ -357,7 +357,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A function call, or a macro, which looks the same.
+    /// Builds a function call or a macro, which have the same syntax.
     fn call(&self, at: usize, target: Option<Expr>, name: String, mut args: Vec<Expr>) -> Parsed {
         if target.is_none() && name == "has" && args.len() == 1 {
             let arg = args.remove(0);

@@ -6,15 +6,15 @@
 
 use regex::{Regex, RegexBuilder};
 
-/// Memory limit for the compiled expression of a schema. Most of it is needed for Unicode letters that may be
-/// repeated as often as a host name is long.
+/// Memory limit for a schema's compiled regex. Most of it is needed for a Unicode letter class repeated up to the
+/// length of a host name.
 const SIZE_LIMIT_BYTES: usize = 12 << 20;
-/// Longest expression, in bytes. The time to parse one may grow with the square of its length.
+/// Maximum length of a regex, in bytes. Parsing time can be quadratic in the length.
 const LENGTH_LIMIT_BYTES: usize = 1 << 16;
 /// The highest repeat count, with nested repetitions multiplied.
 const MAX_REPETITIONS: u32 = 1000;
 
-/// Characters with a special meaning, inside or outside of a class.
+/// Regex metacharacters, inside or outside a character class.
 const SPECIAL: &str = r"\.+*?()|[]{}^$#&-~";
 /// Names of classes such as `[:alpha:]`.
 const NAMED_CLASSES: [&str; 14] = [
@@ -26,10 +26,10 @@ const INVALID_ESCAPE: &str = "invalid escape sequence";
 const INVALID_NAME: &str = "invalid named capture";
 const INVALID_RANGE: &str = "invalid character class range";
 
-/// An error in an expression, in Go's words.
+/// A regex syntax error, worded as in Go.
 type Problem = &'static str;
 
-/// Compiles `text`, which matches anywhere in a string.
+/// Compiles `text` as an unanchored regex.
 ///
 /// # Errors
 /// The expression is invalid. The message is a single line.
@@ -74,7 +74,7 @@ fn rewrite(text: &str) -> Result<String, Problem> {
     if rewriter.groups.len() > 1 { Err("missing closing )") } else { Ok(rewriter.result) }
 }
 
-/// Rewrites an expression from left to right.
+/// Translates a regex from Go's syntax to Rust's, left to right.
 struct Rewriter<'a> {
     rest: &'a str,
     result: String,
@@ -332,8 +332,8 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|character| character == '_' || character.is_ascii_alphanumeric())
 }
 
-/// Parses the repetition at the start of `text`: the factor by which it multiplies nested repeat counts, and
-/// the rest. `None` for a brace that is an ordinary character.
+/// Parses the repetition operator at the start of `text`. Returns the factor by which it multiplies nested repeat
+/// counts, and the remaining text. `None` for a literal brace.
 fn repetition(text: &str) -> Option<(u32, &str)> {
     if let Some(rest) = text.strip_prefix(['*', '+', '?']) {
         return Some((1, rest));
@@ -352,7 +352,7 @@ fn repetition(text: &str) -> Option<(u32, &str)> {
     Some((times, rest))
 }
 
-/// Parses a repeat count. Numbers that are too large become the highest one; leading zeros are invalid.
+/// Parses a repeat count, saturating on overflow. Leading zeros are invalid.
 fn count(text: &str) -> Option<u32> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit()) && (text == "0" || !text.starts_with('0'));
     (is_number && !text.is_empty()).then(|| text.parse().unwrap_or(u32::MAX))

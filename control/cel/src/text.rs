@@ -71,8 +71,7 @@ fn illegal(error: EvalError) -> EvalError {
     }
 }
 
-/// Compiles a pattern, or takes it from the cache of the latest ones. Also charges for matching it against
-/// `of`.
+/// Compiles a regex, or takes it from the cache of recent ones. Also charges the cost of matching it against `of`.
 fn compile(text: &Arc<str>, of: &str, budget: &mut Budget) -> Result<Regex, EvalError> {
     /// Compiled patterns, the oldest first.
     type PatternCache = Vec<(Arc<str>, Regex)>;

@@ -30,7 +30,7 @@ impl Moment {
         SECONDS.contains(&seconds).then_some(Self { seconds, nanos, offset_minutes })
     }
 
-    /// The moment at which clocks that are `offset_minutes` ahead of UTC show `local`.
+    /// The timestamp for the local time `local` at a UTC offset of `offset_minutes`.
     pub fn of_local(local: DateTime, offset_minutes: i64) -> Option<Self> {
         let nanos = local.duration_since(EPOCH).as_nanos();
         let ahead = i128::from(offset_minutes) * 60 * NANOS_PER_SECOND;
@@ -66,7 +66,7 @@ impl Moment {
         self.seconds == *SECONDS.start() && self.nanos == 0
     }
 
-    /// The local time where clocks are `seconds_ahead` of UTC.
+    /// The local time at a UTC offset of `seconds_ahead`.
     fn local(self, seconds_ahead: i64) -> Option<DateTime> {
         let seconds = self.seconds.checked_add(seconds_ahead)?;
         EPOCH.checked_add(SignedDuration::new(seconds, self.nanos)).ok()

@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::{NO_OVERLOAD, Value, eval::Evaluated, failed, value::Key};
 
-/// Characters that are not escaped when a path is escaped anew.
+/// Characters that are not percent-encoded when a path is re-encoded.
 const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -21,7 +21,7 @@ const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b';')
     .remove(b'=')
     .remove(b'@');
-/// Further characters that a path may have and still be kept as written.
+/// Further characters that a path may contain without being re-encoded.
 const ALSO_IN_PATH: &str = "!'()*[]%";
 /// Characters that a host may have, besides letters and digits.
 const IN_HOST: &str = "-_.~!$&'()*+,;=:[]<>\"";
@@ -112,7 +112,7 @@ fn scheme(text: &str) -> Result<(&str, &str), Problem> {
     }
 }
 
-/// The host with its port, without the user before it.
+/// The host and port of a URL's authority, without the userinfo.
 fn host(authority: &str) -> Result<String, Problem> {
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let is_user =

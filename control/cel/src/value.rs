@@ -83,7 +83,7 @@ pub struct List {
     item_identity: ItemIdentity,
 }
 
-/// The identity of a list's items.
+/// How a list's items are identified when lists are compared or merged.
 #[derive(Debug, Clone)]
 enum ItemIdentity {
     Position,
@@ -110,7 +110,7 @@ impl List {
         }
     }
 
-    /// Both lists in one. In a set or a map, an item of `other` replaces the one with the same identity.
+    /// Concatenates two lists. In a set or map list, an item of `other` replaces the one with the same identity.
     pub fn joined(&self, other: &Self) -> Self {
         let mut items = self.items.clone();
         if matches!(self.item_identity, ItemIdentity::Position) {
@@ -263,8 +263,8 @@ impl Value {
         }
     }
 
-    /// The value for error messages that do not quote strings. Messages are not charged for, so long strings
-    /// are cut, and other large values show only their type.
+    /// Formats the value for an error message, without quoting strings. Error messages do not count against the cost
+    /// budget, so long strings are truncated and other large values show only their type.
     pub fn unquoted(&self) -> String {
         match self {
             Self::String(text) => text[..text.floor_char_boundary(MAX_SHOWN_BYTES)].to_owned(),
@@ -292,7 +292,7 @@ impl Value {
         }
     }
 
-    /// The weight of the lighter value, found without measuring all of the heavier one.
+    /// The smaller of the two values' weights, computed without fully traversing the larger value.
     pub fn lesser_weight(&self, other: &Self) -> u64 {
         let mut limit = 64;
         loop {

@@ -9,7 +9,7 @@ use super::{
     framework::{Cache, Change, ClusterView, Controller, Plan, Write},
 };
 
-/// The key is a Secret.
+/// Deletes expired bootstrap tokens. The key is a Secret.
 pub struct BootstrapTokens;
 
 impl Controller for BootstrapTokens {

@@ -24,7 +24,7 @@ const MAX_VALIDITY: SignedDuration = SignedDuration::from_hours(24 * 365);
 const KEEP_DONE: SignedDuration = SignedDuration::from_hours(1);
 const KEEP_PENDING: SignedDuration = SignedDuration::from_hours(24);
 
-/// The key is a CertificateSigningRequest.
+/// Approves, signs and cleans up certificate requests. The key is a CertificateSigningRequest.
 pub struct Certificates {
     pub ca: Arc<CertificateAuthority>,
     pub authorizer: Arc<Authorizer>,
@@ -66,8 +66,7 @@ impl Controller for Certificates {
 }
 
 impl Certificates {
-    /// Whether the request is approved automatically, because it comes from a node or from somebody who may
-    /// add one.
+    /// Whether the request is approved automatically, because it comes from a node or from a user who may add nodes.
     fn approves(&self, request: &CertificateSigningRequest) -> bool {
         let spec = &request.spec;
         let Some(requested) = SigningRequest::parse(&spec.request.0) else { return false };

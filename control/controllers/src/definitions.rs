@@ -24,7 +24,7 @@ use super::{
     framework::{Action, Cache, Change, ClusterView, Plan, Reconciler, Write, key_of},
 };
 
-/// The delay before checking again whether the cache has the definition's objects.
+/// The delay before checking again whether the CRD's custom resources are in the cache.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub struct Definitions;
@@ -82,7 +82,7 @@ impl Reconciler for Definitions {
     }
 }
 
-/// Deletes the definition's objects, and removes the finalizer when none are left.
+/// Deletes the CRD's custom resources, and removes its finalizer when none are left.
 fn clean_up(definition: &CustomResourceDefinition, view: &ClusterView<'_>, plan: &mut Plan) {
     let finalizers = definition.metadata.finalizers.clone().unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == CLEANUP) {

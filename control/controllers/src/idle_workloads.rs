@@ -56,7 +56,7 @@ pub struct Traffic {
     reports: Arc<dyn TrafficReports>,
     /// Notified when there is a sleeping workload.
     is_needed: Notify,
-    /// The Services for which connections wait, by node. Locked for single statements, as are the next two.
+    /// The Services with pending connections, by node. This lock and the next two are held for single statements only.
     wanted: Mutex<HashMap<String, HashSet<String>>>,
     /// For each Service, when connections last stopped waiting for it at a node.
     wanted_until: Mutex<HashMap<String, Timestamp>>,
@@ -69,7 +69,7 @@ impl Traffic {
         Self { reports, is_needed: Notify::new(), wanted, wanted_until, counts }
     }
 
-    /// Takes a node's report of the Services for which connections wait.
+    /// Records a node's report of the Services that have pending connections.
     fn set_wanted(&self, node: String, services: HashSet<String>, now: Timestamp) {
         let mut wanted = self.wanted.lock();
         let old = wanted.insert(node, services).unwrap_or_default();
@@ -79,13 +79,13 @@ impl Traffic {
         until.extend(old.into_iter().filter(|service| !is_wanted(service)).map(|service| (service, now)));
     }
 
-    /// The time since which no connections wait for any of these Services, if that is not long ago.
+    /// When any of these Services last had pending connections, if that was recently.
     fn wanted_until(&self, services: impl Iterator<Item = Arc<Service>>) -> Option<Timestamp> {
         let until = self.wanted_until.lock();
         services.filter_map(|service| until.get(&full_name(&service)).copied()).max()
     }
 
-    /// Whether connections wait for one of these Services.
+    /// Whether any of these Services has pending connections.
     fn is_any_wanted(&self, mut services: impl Iterator<Item = Arc<Service>>) -> bool {
         let wanted = self.wanted.lock();
         wanted.values().any(|of_node| !of_node.is_empty())
@@ -205,7 +205,7 @@ impl Controller for IdleWorkloads {
     }
 }
 
-/// Whether clients can connect to the Service itself, and not only to its pods.
+/// Whether the Service has a cluster IP; a headless Service has none.
 fn has_address(service: &Service) -> bool {
     let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
     address.is_some_and(|address| !address.is_empty() && address != "None")
@@ -223,14 +223,14 @@ fn reference_to(entry: &Entry, cache: &Cache) -> ObjectReference {
     }
 }
 
-/// The time until a workload may go to sleep, if nothing happens.
+/// The time until a workload may be scaled to zero, if it stays idle.
 enum Rest {
     Over,
     Lasts(Duration),
     /// The pods use the node's network (`hostNetwork`): clients connect to the node's ports, where requests are not
     /// counted.
     Endless,
-    /// The counts are too old to tell.
+    /// The traffic counts are too stale to decide.
     Unknown,
 }
 

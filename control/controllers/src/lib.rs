@@ -66,17 +66,17 @@ use idle_workloads::{IdleWorkloads, Traffic};
 /// The settings of all controllers.
 #[derive(Clone)]
 pub struct ControllerSettings {
-    /// Ranges (`127.5.0.0/16`) from which nodes get their pod ranges. Empty if something else assigns them.
+    /// The CIDRs (`127.5.0.0/16`) from which nodes get their pod CIDRs. Empty if another component assigns them.
     pub pod_cidrs: Vec<ipnet::Ipv4Net>,
-    /// Prefix length of one node's pod range.
+    /// Prefix length of each node's pod CIDR.
     pub node_cidr_prefix: u8,
-    /// The addresses for Services of the type `LoadBalancer`. Without them, something else has to provide load balancers.
+    /// The CIDR for Services of type `LoadBalancer`. Without it, another component must provide load balancers.
     pub load_balancer_range: Option<ipnet::Ipv4Net>,
     /// The time without a heartbeat after which a node counts as lost.
     pub node_monitor_grace_period: Duration,
     /// The cluster's CA certificate in PEM, for the ConfigMap `kube-root-ca.crt`.
     pub root_ca: String,
-    /// Creates the tokens for Secrets. Without it, these Secrets stay empty.
+    /// Issues the tokens of service account token Secrets. Without it, these Secrets stay empty.
     pub token_issuer: Option<Arc<TokenIssuer>>,
     /// Signs certificates, and decides which requests are approved automatically. Without it, requests stay
     /// pending.
@@ -86,7 +86,7 @@ pub struct ControllerSettings {
     pub other_servers: Option<Arc<dyn OtherServers>>,
     /// Access to metrics for autoscalers. Without it, they do nothing.
     pub metrics: Option<Arc<dyn MetricsApis>>,
-    /// Reports of nodes about requests. Without them, no workload goes to sleep.
+    /// The nodes' traffic reports. Without them, no idle workload is scaled to zero.
     pub traffic: Option<Arc<dyn TrafficReports>>,
     /// Access to the controller services of storage drivers. Without it, only the drivers' own sidecars use them.
     pub storage_drivers: Option<Arc<dyn StorageDrivers>>,

@@ -21,16 +21,16 @@ use super::{
     framework::{Cache, Plan, Write},
 };
 
-/// A workload with a history of templates.
+/// A workload that keeps its pod template history in ControllerRevisions.
 pub trait Revised: Object {
-    /// The label of a revision with the hash that is also in its name.
+    /// The label that holds a revision's hash, which is also part of its name.
     const HASH_LABEL: &'static str;
 
     fn selector(&self) -> &LabelSelector;
 
     fn template(&self) -> &PodTemplateSpec;
 
-    /// The number of times that the name of a new revision was already taken.
+    /// The collision count: how often a new revision's name was already taken.
     fn collisions(&self) -> Option<i32>;
 }
 

@@ -19,7 +19,7 @@ use super::{
     volume_protection::protect,
 };
 
-/// The time to wait after a range was deleted, since a Service may just have got an address from it.
+/// Grace period after a ServiceCIDR is deleted, since a Service may just have been allocated an address from it.
 const GRACE: SignedDuration = SignedDuration::from_secs(10);
 
 pub struct ServiceCidrs;
@@ -35,7 +35,7 @@ impl Reconciler for ServiceCidrs {
         "service-cidr-controller"
     }
 
-    /// Ranges that are being deleted may be removed when an address is released or another range is added.
+    /// A terminating ServiceCIDR may become removable when an address is released or another ServiceCIDR is added.
     fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if !change.is::<IPAddress>() && !change.is::<ServiceCIDR>() {
             return;
@@ -65,8 +65,8 @@ impl Reconciler for ServiceCidrs {
     }
 }
 
-/// Whether a Service has an address that is in no other range. If several deleted ranges contain it, the last
-/// one by name is kept.
+/// Whether a Service has an address that no other ServiceCIDR covers. If several terminating ones cover it, the last by
+/// name is kept.
 fn is_needed(range: &ServiceCIDR, cache: &Cache) -> bool {
     let Some(own) = ipv4_range(range) else { return false };
     let stays = |other: &ServiceCIDR| {

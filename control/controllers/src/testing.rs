@@ -23,7 +23,7 @@ pub struct SimulatedCluster {
     /// The reasons and messages of all events.
     pub events: Vec<(String, String)>,
     pub last_failure: Option<String>,
-    /// The results of the next creates. An error text makes one fail.
+    /// Error messages to inject into the next creates, one per create.
     pub create_failures: VecDeque<String>,
     /// Whether deleted pods stay until `finish_pods` is called, as they do until their kubelet has stopped
     /// them.

@@ -20,7 +20,7 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-/// The key is a Secret.
+/// Fills service account token Secrets, and deletes those whose ServiceAccount is gone. The key is a Secret.
 pub struct TokenSecrets {
     pub issuer: Arc<TokenIssuer>,
     /// The CA certificate in PEM.

@@ -8,7 +8,7 @@ use naru_apimachinery::ApiClient;
 use naru_model::Patch;
 use serde_json::json;
 
-/// Writes the labels whenever tokens were used; never returns.
+/// Updates the last-used labels of token Secrets as their tokens are used; never returns.
 pub async fn follow(issuer: Arc<TokenIssuer>, client: ApiClient) {
     loop {
         for token_use in issuer.uses().next().await {

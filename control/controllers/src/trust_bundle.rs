@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use super::framework::{Cache, Change, ClusterView, Controller, Plan, Write, key_of};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
-/// The number of bytes of the hash in the name.
+/// The number of hash bytes in the ClusterTrustBundle's name.
 const HASH_BYTES: usize = 12;
 /// This namespace is created first, which triggers the first reconcile when nothing is published yet.
 const FIRST_NAMESPACE: &str = "kube-system";

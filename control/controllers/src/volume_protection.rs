@@ -54,8 +54,8 @@ fn uses(pod: &Member, claim: &PersistentVolumeClaim) -> bool {
     pod.brief.node_name.is_some() && pod.brief.uses_claim(claim.name()) && !is_done_with_own(pod, claim)
 }
 
-/// Whether the claim belongs to the pod, and its node has finished it. The pod may be waiting for the claim's
-/// deletion, so the claim must not wait for the pod's.
+/// Whether the pod owns the claim and has been terminated by its node. The pod may be waiting for the claim's deletion,
+/// so the claim must not wait for the pod's.
 fn is_done_with_own(pod: &Member, claim: &PersistentVolumeClaim) -> bool {
     pod.is_deleting()
         && pod.pod().is_some_and(|pod| {

@@ -72,8 +72,7 @@ fn wants_health_check_port(spec: &ServiceSpec) -> bool {
     spec.type_.as_deref() == Some("LoadBalancer") && spec.external_traffic_policy.as_deref() == Some("Local")
 }
 
-/// Allocates an address and node ports to a Service. Reports addresses and ports that the client chose but
-/// cannot have.
+/// Allocates a cluster IP and node ports to a Service. Reports requested addresses and ports that are unavailable.
 ///
 /// # Errors
 ///
@@ -96,7 +95,7 @@ pub fn allocate(
     allocate_node_ports(spec, &allocated, pools, &path, errors)
 }
 
-/// The error for a full range. `what` is Kubernetes' name for the thing, such as `serviceIP`.
+/// The error for an exhausted range. `what` is Kubernetes' name for the value to allocate, such as `serviceIP`.
 fn none_left(what: &str) -> ApiError {
     ApiError::Internal(format!("failed to allocate a {what}: range is full"))
 }
@@ -161,7 +160,7 @@ fn free_address(
     twin.filter(is_free).or_else(free).ok_or_else(|| none_left("serviceIP"))
 }
 
-/// Gives the Service the families that its policy allows. The one that it names first comes first.
+/// Sets the Service's `ipFamilies` according to its `ipFamilyPolicy`. The first requested family stays the primary one.
 fn choose_families(spec: &mut ServiceSpec, has_ipv6: bool, path: &Path, errors: &mut FieldErrors) {
     let requested = spec.ip_families.take().unwrap_or_default();
     for (index, _) in requested.iter().enumerate().filter(|(_, family)| *family == "IPv6" && !has_ipv6) {
@@ -199,7 +198,7 @@ fn refuse_address(address: &str, pools: &Pools<'_>) -> Option<String> {
     })
 }
 
-/// The one notation in which an address is reserved: IPv6 has many.
+/// The canonical form of an address, under which it is reserved. An IPv6 address has many spellings.
 fn canonical(address: &str) -> String {
     address.parse::<IpAddr>().map_or_else(|_| address.to_owned(), |address| address.to_string())
 }
@@ -354,7 +353,7 @@ mod tests {
         serde_json::from_value(value).expect("a valid object")
     }
 
-    /// A ServiceCIDR as its controller leaves it.
+    /// Creates a ServiceCIDR with the status that its controller would set.
     async fn add(client: &ApiClient, name: &str, cidr: &str, status: &str) {
         let ready = json!({
             "type": "Ready", "status": status, "reason": "", "message": "",

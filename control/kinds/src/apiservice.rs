@@ -125,7 +125,7 @@ fn conditions(service: &APIService) -> &[APIServiceCondition] {
     service.status.as_ref().map(|status| status.conditions.or_empty()).unwrap_or_default()
 }
 
-/// The condition of API groups that this process serves itself.
+/// The `Available` condition for local APIServices, which this process serves itself.
 fn always_available(now: Timestamp) -> APIServiceCondition {
     APIServiceCondition {
         type_: "Available".into(),

@@ -130,7 +130,6 @@ impl Kind for SigningRequests {
         set_times(new.status.get_or_insert_default(), old, context.now);
     }
 
-    /// Approvers may only change conditions.
     /// Every name is valid.
     fn validate_name(&self, _name: &str, _errors: &mut FieldErrors) {}
 

@@ -29,7 +29,7 @@ static RESOURCE: ResourceInfo = ResourceInfo {
 
 const KEPT_SUCCESSFUL: i32 = 3;
 const KEPT_FAILED: i32 = 1;
-/// Jobs are named after their CronJob and the scheduled time, in at most 63 characters.
+/// The maximum length of a CronJob's name. Its Jobs' names append the scheduled time and must fit into 63 characters.
 const MAX_NAME: usize = 52;
 const MAX_ZONE_PART: usize = 14;
 

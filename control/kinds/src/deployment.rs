@@ -150,7 +150,7 @@ impl Kind for Deployments {
         workload::collisions(status.collision_count, before, errors);
     }
 
-    /// Kubernetes counts a change of annotations too: they are copied to the ReplicaSets.
+    /// As in Kubernetes, changed annotations count as a spec change, because they are copied to the ReplicaSets.
     fn is_spec_changed(&self, new: &Deployment, old: &Deployment) -> bool {
         new.spec != old.spec || new.metadata.annotations != old.metadata.annotations
     }

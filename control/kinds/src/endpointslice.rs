@@ -148,7 +148,7 @@ impl Kind for EndpointSlices {
     }
 }
 
-/// Clients cannot set this field; it is left over from v1beta1.
+/// Drops `deprecatedTopology`, which is left over from v1beta1 and which clients cannot set.
 fn drop_topology(slice: &mut EndpointSlice) {
     for endpoint in slice.endpoints.iter_mut().flatten() {
         endpoint.deprecated_topology = None;

@@ -1,7 +1,7 @@
 //! Removes fields of features that are off by default in Kubernetes 1.37. As there, an object that already
 //! has such a field keeps it.
 
-/// Finds or clears the fields of one feature in an object. Returns whether any had a value.
+/// Detects or clears the fields behind one feature gate in an object. Returns whether any was set.
 pub type Feature<T> = fn(&mut T, FieldAction) -> bool;
 
 /// The action of a [`Feature`] on its fields.

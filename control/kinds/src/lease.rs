@@ -82,7 +82,7 @@ impl Kind for Leases {
     }
 }
 
-/// The feature `CoordinatedLeaderElection` is off, so these fields would have no effect.
+/// Drops the fields behind the feature gate `CoordinatedLeaderElection`, which is off.
 fn drop_disabled(lease: &mut Lease, old: Option<&LeaseSpec>) {
     let Some(spec) = &mut lease.spec else { return };
     spec.strategy.take_if(|_| old.is_none_or(|old| old.strategy.is_none()));

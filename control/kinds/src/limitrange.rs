@@ -81,7 +81,7 @@ impl Kind for LimitRanges {
     }
 }
 
-/// Adds the entries that `list` lacks.
+/// Copies the entries of `from` that `list` lacks.
 fn fill(list: &mut Option<ResourceList>, from: Option<&ResourceList>) {
     for (name, quantity) in from.into_iter().flatten() {
         list.get_or_insert_default().entry(name.clone()).or_insert_with(|| quantity.clone());

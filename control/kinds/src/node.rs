@@ -292,7 +292,7 @@ fn problem_of_feature(name: &str) -> Option<&'static str> {
     )
 }
 
-/// Checks that there is at most one range for IPv4 and one for IPv6.
+/// Checks that there is at most one pod CIDR per IP family.
 fn pod_ranges(ranges: &[String], path: &Path, errors: &mut FieldErrors) {
     let mut seen = BTreeSet::new();
     for (index, range) in ranges.iter().enumerate() {

@@ -319,7 +319,7 @@ fn capacity(spec: &PersistentVolumeSpec, path: &Path, errors: &mut FieldErrors) 
     }
 }
 
-/// Most sources are valid in pods' volumes, too, with the same fields. Those are checked by the same code.
+/// Checks the volume source. Most sources have the same fields in pod volumes, and share their validation code.
 fn source(name: &str, spec: &PersistentVolumeSpec, path: &Path, errors: &mut FieldErrors) {
     let mut value = json!(source_of(spec));
     for own in ["csi", "local"] {

@@ -267,7 +267,7 @@ fn is_claim_or_snapshot(source: &TypedLocalObjectReference) -> bool {
     )
 }
 
-/// Sources in other namespaces need the feature `CrossNamespaceVolumeDataSource`, which is off.
+/// Drops cross-namespace data sources: the feature gate `CrossNamespaceVolumeDataSource` is off.
 fn drop_other_namespaces(spec: &mut PersistentVolumeClaimSpec, old: Option<&PersistentVolumeClaimSpec>) {
     if old.is_none_or(|old| old.data_source_ref.is_none()) {
         spec.data_source_ref.take_if(|source| !source.namespace.or_empty().is_empty());
@@ -333,7 +333,7 @@ fn set_request(allowed: &mut PersistentVolumeClaimSpec, spec: &PersistentVolumeC
     }
 }
 
-/// A request may only shrink down to the volume's present capacity, to cancel an expansion.
+/// Checks a reduced storage request. It may only shrink to the volume's current capacity, to cancel an expansion.
 fn smaller_size(
     new: &PersistentVolumeClaim,
     spec: &PersistentVolumeClaimSpec,

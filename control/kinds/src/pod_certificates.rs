@@ -24,7 +24,7 @@ pub struct PodCertificateRequests;
 const DAY_SECONDS: i32 = 86_400;
 const MIN_SECONDS: i32 = 3_600;
 const MAX_SECONDS: i32 = 91 * DAY_SECONDS;
-/// The least time between either end of a certificate's lifetime and `beginRefreshAt`, in seconds.
+/// The minimum gap between `beginRefreshAt` and the start or end of a certificate's lifetime, in seconds.
 const REFRESH_MARGIN_SECONDS: i64 = 600;
 const MAX_UID: usize = 128;
 const MAX_REQUEST: usize = 10 << 10;

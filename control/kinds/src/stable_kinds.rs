@@ -7,7 +7,7 @@ use k8s_openapi::Resource;
 
 use super::Kinds;
 
-/// The type's URL path below its group, if no resource is served there.
+/// The type's URL path within its API group if the type is not served; otherwise `None`.
 fn missing<T: Resource>(kinds: &Kinds) -> Option<String> {
     let is_served = kinds.of::<T>().is_some_and(|served| served.info.kind == T::KIND);
     (!is_served).then(|| format!("{}/{}", T::API_VERSION, T::URL_PATH_SEGMENT))

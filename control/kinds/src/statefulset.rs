@@ -84,7 +84,7 @@ impl Kind for StatefulSets {
         new.spec.clone_from(&old.spec);
     }
 
-    /// The name must fit into the names of pods.
+    /// The StatefulSet's name must be valid as a prefix of its pods' names.
     fn validate_name(&self, name: &str, errors: &mut FieldErrors) {
         errors.problems(&Path::new("metadata").child("name"), name, names::label_name(name, false));
     }

@@ -149,7 +149,8 @@ fn states(status: Option<&StorageVersionMigrationStatus>) -> &[Condition] {
     status.and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// A migration succeeds or fails only once. `Running` may stay true until its controller has cleaned up.
+/// The errors in an update of a migration's conditions: success and failure are final and mutually exclusive. `Running`
+/// may stay true until the controller has cleaned up.
 fn contradictions(before: &[Condition], after: &[Condition]) -> Vec<&'static str> {
     let is = |kind| conditions::is_true(after, kind);
     let was = |kind| conditions::is_true(before, kind);

@@ -14,7 +14,7 @@ pub struct Service<'a> {
 
 pub const DEFAULT_PORT: i32 = 443;
 
-/// Checks that exactly one of both is set, and that it is well-formed.
+/// Checks that exactly one of `url` and `service` is set, and that it is well-formed.
 pub fn validate(url: Option<&str>, service: Option<Service<'_>>, path: &Path, errors: &mut FieldErrors) {
     match (url, service) {
         (Some(url), None) => validate_url(url, &path.child("url"), errors),

@@ -71,7 +71,7 @@ pub fn counts(counts: &[(&str, Option<i64>)], path: &Path, errors: &mut FieldErr
     }
 }
 
-/// One count in a status can't exceed another.
+/// Checks that one status counter does not exceed another.
 pub fn at_most(
     (name, count): (&str, Option<i32>),
     (of_name, of): (&str, i32),
@@ -126,7 +126,7 @@ pub fn collisions(new: Option<i32>, old: Option<i32>, errors: &mut FieldErrors) 
     }
 }
 
-/// A number that is not negative, or a percentage.
+/// Checks that the value is a non-negative number or a percentage.
 pub fn positive_or_percent(value: &IntOrString, path: &Path, errors: &mut FieldErrors) {
     match value {
         IntOrString::Int(number) => check::not_negative((*number).into(), path, errors),

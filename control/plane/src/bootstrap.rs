@@ -33,7 +33,7 @@ use naru_model::{
 use naru_routing::INGRESS_CONTROLLER;
 use naru_store::{Key, Store};
 
-/// The interval at which the API's own Service is checked.
+/// The interval at which the `kubernetes` Service is checked.
 const SERVICE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The certificate authorities (PEM) that aggregated API servers must trust: `clients` for client
@@ -191,7 +191,7 @@ fn local_class() -> StorageClass {
     }
 }
 
-/// The default class: the gateways on the nodes.
+/// The default IngressClass, which the gateways on the nodes serve.
 fn ingress_class() -> IngressClass {
     let annotations = [("ingressclass.kubernetes.io/is-default-class".to_owned(), "true".to_owned())].into();
     IngressClass {
@@ -241,7 +241,7 @@ fn kubernetes_service(settings: &ClusterSettings) -> Service {
     Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
-/// `addresses` has at least one, and all have the same port.
+/// The Endpoints of the `kubernetes` Service. `addresses` must be non-empty and share one port.
 fn kubernetes_endpoints(addresses: &[SocketAddr]) -> Endpoints {
     let port = i32::from(addresses[0].port());
     let port = EndpointPort { name: Some("https".into()), port, ..EndpointPort::default() };
@@ -256,7 +256,7 @@ fn kubernetes_endpoints(addresses: &[SocketAddr]) -> Endpoints {
     Endpoints { metadata, subsets: Some(vec![subset]) }
 }
 
-/// As [`kubernetes_endpoints`].
+/// The EndpointSlice equivalent of [`kubernetes_endpoints`].
 fn kubernetes_slice(addresses: &[SocketAddr]) -> EndpointSlice {
     let port = SlicePort {
         name: Some("https".into()),

@@ -84,7 +84,7 @@ impl OtherMembers {
         false
     }
 
-    /// Waits until the member at `address` has the content.
+    /// Waits until the member at `address` has the image content with this digest.
     async fn has_copied(&self, address: &str, digest: &str) {
         // A member that knows the name responds once it has the content. The body is not read.
         let path = format!("/naru/v1/blobs/{digest}");

@@ -11,12 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::bootstrap::{self, CaCerts};
 
-/// The leader's work. Its writes fail once another member leads, so two members never do it at the same time.
+/// The tasks that run only on the leader. Their writes fail once another member leads, so they are never active on two
+/// members at once.
 pub(super) struct Duties {
     pub registry: Registry,
     pub cluster: ClusterSettings,
     pub controllers: ControllerSettings,
-    /// The certificate authorities of clients and of the proxy.
+    /// The client CA and the front-proxy CA.
     pub ca_certs: [String; 2],
     /// This member's address for clients.
     pub address: SocketAddr,
@@ -25,7 +26,7 @@ pub(super) struct Duties {
 }
 
 impl Duties {
-    /// Does the work whenever this member leads, until the shutdown.
+    /// Runs the leader-only tasks whenever this member is the leader, until shutdown.
     pub async fn run(self: Arc<Self>, supervisor: Supervisor, shutdown: CancellationToken) {
         let store = self.registry.store().clone();
         while let Some(term) = shutdown.run_until_cancelled(store.leads()).await {

@@ -68,7 +68,7 @@ pub fn forget_others(data_dir: &std::path::Path) -> io::Result<()> {
     }
 }
 
-/// The settings of one member.
+/// The settings of one control plane member.
 #[derive(Debug, Clone)]
 pub struct PlaneSettings {
     /// The member's name, unique in the cluster.
@@ -86,15 +86,15 @@ pub struct PlaneSettings {
     pub listen: SocketAddr,
     pub cluster: ClusterSettings,
     pub authentication: AuthenticationSettings,
-    /// A file with an `AuthorizationConfiguration`; without one, RBAC and the node rules decide.
+    /// A file with an `AuthorizationConfiguration`; without one, the RBAC and Node authorizers are used.
     pub authorization: Option<PathBuf>,
-    /// Address ranges from which each node gets its own range for pods.
+    /// The cluster CIDRs from which each node's pod CIDR is allocated.
     pub pod_cidrs: Vec<ipnet::Ipv4Net>,
     /// Prefix length of a node's pod range.
     pub node_cidr_prefix: u8,
     /// The addresses for Services of the type `LoadBalancer`.
     pub load_balancer_range: ipnet::Ipv4Net,
-    /// Number of requests that are handled at the same time.
+    /// The maximum number of requests in flight.
     pub max_requests_inflight: u32,
     /// Deadline of a request; watches and other long-running requests have none.
     pub request_timeout: Duration,
@@ -106,7 +106,7 @@ pub struct PlaneSettings {
     pub flags: BTreeMap<String, String>,
     /// Version and origin of this binary, for `/version`.
     pub build: Build,
-    /// How long a node may be silent before it counts as lost; `None` for Kubernetes' default.
+    /// How long a node may go without a heartbeat before it is considered unreachable; `None` for Kubernetes' default.
     pub node_monitor_grace_period: Option<Duration>,
 }
 
@@ -349,7 +349,7 @@ impl ControlPlane {
         url(self.address)
     }
 
-    /// A client for code of this process.
+    /// An in-process API client.
     pub fn client(&self) -> &ApiClient {
         &self.client
     }
@@ -428,7 +428,7 @@ async fn announce(store: &Store, own: SocketAddr) -> Result<(), StartError> {
     }
 }
 
-/// The names and addresses in the server's certificate.
+/// The subject alternative names of the serving certificate.
 fn server_names(settings: &PlaneSettings) -> Vec<String> {
     let domain = &settings.cluster.domain;
     let mut names: Vec<String> =

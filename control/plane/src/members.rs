@@ -23,19 +23,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The name of the store's protocol in the TLS handshake.
+/// The ALPN name of the protocol between store members.
 pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
-/// Every server's certificate has this name, whatever its address is.
+/// The TLS server name in every member's certificate, whatever its address.
 const SERVER_NAME: &str = "kubernetes";
 
 /// Another member's response to an HTTP request.
 pub(super) struct MemberResponse {
     pub response: Response<Incoming>,
-    /// The body ends when this is dropped.
+    /// The task that drives the connection. Dropping it aborts the response body.
     pub connection: AbortOnDropHandle<hyper::Result<()>>,
 }
 
-/// Connects to other members. It cannot until it has the certificates, which are opened after the store.
+/// Connects to other members. Unusable until it is given the certificates, which are loaded after the store is opened.
 #[derive(Default)]
 pub(super) struct MemberTransport {
     store: OnceLock<Arc<ClientConfig>>,

@@ -33,14 +33,14 @@ use super::{members::MEMBER_PROTOCOL, tls::Tls};
 
 /// The time limit for the TLS handshake.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-/// The time limit for the head of the first request.
+/// The timeout for reading the headers of the first request.
 const HEADER_DEADLINE: Duration = Duration::from_secs(30);
-/// The time without requests after which a connection is closed, as in kube-apiserver. With HTTP/1, also the
-/// time limit for the head of a later request.
+/// The idle timeout of a connection, as in kube-apiserver. With HTTP/1, also the timeout for reading the headers of
+/// later requests.
 const IDLE_DEADLINE: Duration = Duration::from_secs(90);
-/// The time that a connection has to finish after it was told to close.
+/// The timeout for a connection's graceful shutdown.
 const GOAWAY_DEADLINE: Duration = Duration::from_secs(5);
-/// The time without data after which the client is pinged.
+/// The idle time before a keep-alive ping is sent to the client.
 const PING_AFTER: Duration = Duration::from_secs(30);
 /// The time that in-flight responses have to finish at shutdown.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ pub(super) struct Server {
     connections: Connections,
     error_counts: Arc<ClientErrorCounts>,
     tasks: TaskTracker,
-    /// Cancelled when other members are no longer needed.
+    /// Cancelled to stop serving other members' connections, once those are no longer needed.
     members: CancellationToken,
 }
 

@@ -24,8 +24,8 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use super::members::MEMBER_PROTOCOL;
 
-/// The size of the buffer for data before encryption. It is four times rustls' default, so that a client that
-/// receives a large list is woken less often.
+/// The size of the plaintext write buffer, in bytes. It is four times rustls' default, so that a client that receives a
+/// large list is woken less often.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// Cipher suites with AES-GCM and 128-bit keys.
@@ -115,8 +115,8 @@ impl Tls {
     }
 }
 
-/// Accepts any certificate whose key the client has. Invalid ones are refused later with an HTTP response,
-/// which clients understand better than a failed handshake.
+/// Accepts any certificate for which the client holds the private key. Invalid certificates are rejected later with an
+/// HTTP response, which clients understand better than a failed handshake.
 #[derive(Debug)]
 struct AnyCertificate(Arc<dyn ClientCertVerifier>);
 

@@ -12,7 +12,7 @@ use naru_model::Object;
 
 use super::{Footprint, NodeInfo, PodKey, node_info};
 
-/// The node on which a pod is counted.
+/// The placement of a bound or assumed pod.
 struct Placed {
     node: Arc<str>,
     is_assumed: bool,
@@ -24,7 +24,7 @@ pub struct Cache {
     nodes: Vec<NodeInfo>,
     index: AHashMap<Arc<str>, usize>,
     pods: AHashMap<PodKey, Placed>,
-    /// The pods with rules about other pods. They are few, and also matter to pods without such rules.
+    /// The pods with inter-pod affinity or anti-affinity. They are few, and also constrain pods that have neither.
     with_affinity: AHashMap<PodKey, Arc<Footprint>>,
 }
 
@@ -38,12 +38,12 @@ impl Cache {
         self.index.get(name).map(|at| &self.nodes[*at])
     }
 
-    /// The node on which a pod is counted.
+    /// The node of a bound or assumed pod.
     pub fn node_of(&self, key: &str) -> Option<&NodeInfo> {
         self.node(&self.pods.get(key)?.node)
     }
 
-    /// The counted pods with `podAffinity` or `podAntiAffinity`.
+    /// The bound or assumed pods with `podAffinity` or `podAntiAffinity`.
     pub fn pods_with_affinity(&self) -> impl Iterator<Item = &Arc<Footprint>> {
         self.with_affinity.values()
     }
@@ -73,7 +73,7 @@ impl Cache {
         self.place(pod, node, false);
     }
 
-    /// Counts a pod on the node that was chosen for it.
+    /// Assumes a pod: accounts for it on its chosen node before the bind is confirmed.
     pub fn assume(&mut self, pod: Arc<Footprint>, node: &str) {
         self.remove_pod(&pod.key);
         self.place(pod, node, true);
@@ -94,7 +94,7 @@ impl Cache {
         Some(placed.node)
     }
 
-    /// The pod's footprint, if it is counted on a node.
+    /// The pod's footprint, if it is bound or assumed.
     pub fn pod(&self, key: &str) -> Option<&Arc<Footprint>> {
         self.node_of(key)?.pods.get(key)
     }
@@ -104,7 +104,7 @@ impl Cache {
         self.pods.get(key).is_some_and(|placed| !placed.is_assumed && &*placed.node == node)
     }
 
-    /// The keys of all counted pods that are not just assumed.
+    /// The keys of all pods whose bind is confirmed.
     pub fn confirmed_pods(&self) -> impl Iterator<Item = &PodKey> {
         self.pods.iter().filter(|(_, placed)| !placed.is_assumed).map(|(key, _)| key)
     }

@@ -11,10 +11,9 @@ use super::{
     plugins::REPELLED,
 };
 
-/// With fewer nodes than this, all of them are checked. In larger clusters, a search finds at least this
-/// many.
+/// The minimum number of feasible nodes to search for. In smaller clusters, all nodes are checked.
 const ALWAYS_ENOUGH: usize = 100;
-/// The smallest percentage of nodes that must fit before a search ends.
+/// The minimum number of feasible nodes to search for, as a percentage of all nodes.
 const LEAST_PERCENT: usize = 5;
 
 /// Why no node was found: the number of nodes checked, and how many of them gave each reason.
@@ -22,12 +21,12 @@ const LEAST_PERCENT: usize = 5;
 pub struct Misfit {
     pub nodes: usize,
     pub reasons: BTreeMap<Reason, usize>,
-    /// A reason that holds for all nodes, which were not checked then.
+    /// A reason that rules out all nodes. If set, no node was checked individually.
     pub rejection: Option<String>,
 }
 
 impl Misfit {
-    /// Whether the pod was kept off a node by the rules of other pods.
+    /// Whether other pods' anti-affinity kept the pod off a node.
     pub fn is_repelled(&self) -> bool {
         self.reasons.contains_key(REPELLED)
     }
@@ -48,7 +47,7 @@ impl Misfit {
     }
 }
 
-/// The state that searches share: where the next one starts, and the random numbers for equally good nodes.
+/// The state kept between node searches: the next start index, and the random number generator for breaking ties.
 #[derive(Debug, Clone)]
 pub struct Search {
     start: usize,
@@ -86,7 +85,7 @@ impl Search {
         }
     }
 
-    /// Fills `candidates` with nodes that fit. If there are none, the result has the reasons of all nodes.
+    /// Fills `candidates` with feasible nodes. If there are none, the result says why the nodes were rejected.
     fn find_candidates(&mut self, filters: &[NodeFilter<'_>], nodes: &[NodeInfo]) -> Misfit {
         self.candidates.clear();
         let mut misfit = Misfit::default();
@@ -152,7 +151,7 @@ impl Search {
     }
 }
 
-/// Whether all filters accept one of the nodes for the pod.
+/// Whether at least one of the nodes passes all filters for the pod.
 pub fn fits_on_any(
     pod: &PodInfo,
     mut nodes: Vec<&NodeInfo>,
@@ -183,8 +182,8 @@ fn check(filters: &[NodeFilter<'_>], node: &NodeInfo) -> FilterResult {
     FilterResult::Fits
 }
 
-/// The number of fitting nodes that ends a search, as in kube-scheduler: about half of the nodes in a cluster
-/// of medium size, 5 % in a large one.
+/// The number of feasible nodes after which a search stops, as in kube-scheduler: about half of the nodes in a medium
+/// cluster, 5 % in a large one.
 fn enough(nodes: usize) -> usize {
     if nodes < ALWAYS_ENOUGH {
         return nodes;

@@ -53,17 +53,17 @@ impl VolumeRequest {
 pub struct PodClaims {
     /// The volumes of bound claims; `None` if one does not exist.
     pub volumes: Vec<Option<Arc<PersistentVolume>>>,
-    /// The claims that get a volume when the pod gets a node. The smallest comes first, so that large volumes
-    /// are left for large claims.
+    /// The unbound `WaitForFirstConsumer` claims. The smallest comes first, so that large volumes are left for large
+    /// claims.
     pub unbound: Vec<UnboundClaim>,
 }
 
 pub struct UnboundClaim {
     pub claim: Arc<PersistentVolumeClaim>,
     pub class: Arc<StorageClass>,
-    /// The node that an earlier decision chose.
+    /// The node that an earlier scheduling attempt selected for the claim.
     node: Option<String>,
-    /// The volumes that suit the claim, if the node can reach them.
+    /// The volumes that match the claim, before their node affinity is checked.
     candidates: Vec<Arc<PersistentVolume>>,
     /// The free space of the class's driver by topology. `None` if the driver does not report it.
     capacities: Option<Vec<Arc<CSIStorageCapacity>>>,
@@ -105,7 +105,7 @@ impl PodClaims {
         Ok(Self { volumes, unbound })
     }
 
-    /// The requests with which the node can give the pod its volumes, or why it cannot.
+    /// The writes needed to provide the pod's volumes on this node, or the reasons why the node is unsuitable.
     pub fn on(&self, node: &NodeInfo, cluster: ClusterView<'_>) -> Result<Vec<VolumeRequest>, Vec<Reason>> {
         if self.volumes.iter().any(Option::is_none) {
             return Err(vec![LOST.into()]);
@@ -145,8 +145,8 @@ impl UnboundClaim {
         Ok(Self { claim, class, node, candidates, capacities })
     }
 
-    /// The request for a volume within the node's reach. A node that was chosen before stays, because the
-    /// provisioner may have begun.
+    /// The write that gets the claim a volume accessible from the node. An already selected node is kept, because
+    /// provisioning may have begun.
     fn on(
         &self,
         node: &NodeInfo,
@@ -175,7 +175,7 @@ impl UnboundClaim {
         Ok(VolumeRequest::Provision { claim: claim.clone(), node: node.name.clone() })
     }
 
-    /// Whether the driver reports enough free space where the node is.
+    /// Whether the CSI driver reports enough capacity in the node's topology.
     fn has_space(&self, labels: Option<&BTreeMap<String, String>>) -> bool {
         let Some(capacities) = &self.capacities else { return true };
         capacities.iter().any(|capacity| {
@@ -187,7 +187,7 @@ impl UnboundClaim {
     }
 }
 
-/// The requests that the pod's volumes need on the node; `None` if the pod can be bound now.
+/// The writes needed to provide the pod's volumes on the node; `None` if the pod can be bound now.
 pub fn requests(pod: &PodInfo, node: &NodeInfo, cluster: ClusterView<'_>) -> Option<Vec<VolumeRequest>> {
     if pod.claims.is_empty() {
         return None;

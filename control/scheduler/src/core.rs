@@ -19,11 +19,11 @@ use super::{
     queue::{Moment, Queue},
 };
 
-/// If more nodes than this changed, waiting pods are tried again without checking first whether one of them
-/// fits.
+/// If more nodes than this changed, unschedulable pods are retried without first checking whether they fit on a changed
+/// node.
 const MANY_NODES: usize = 64;
 
-/// A decision about one pod.
+/// The scheduling decision for one pod.
 #[derive(Debug)]
 pub enum Decision {
     /// The pod is assumed to be on this node. The caller must bind it and report the result with
@@ -44,7 +44,7 @@ pub enum BindResult {
     Done,
     /// The pod was not bound.
     Failed,
-    /// The bind may still succeed, so the pod is counted on the node until it is tried again.
+    /// The bind may still succeed, so the pod stays assumed on the node until it is retried.
     Unknown,
 }
 
@@ -56,12 +56,12 @@ pub struct Core {
     /// Nodes that may now accept pods that they refused before.
     changed_nodes: AHashSet<Arc<str>>,
     preparations: Preparations,
-    /// Whether a pod with claims may now fit that did not before.
+    /// Whether a volume-related change may have made a pod with claims schedulable.
     have_volumes_changed: bool,
     /// Unschedulable pods whose placement depends on other pods, and whether those pods' rules kept them off a node.
     /// Some may no longer be waiting.
     near: AHashMap<PodKey, bool>,
-    /// Pods that were in `near` until something changed for them.
+    /// Pods taken from `near` to be retried, because a change may have made them schedulable.
     helped: Vec<PodKey>,
 }
 
@@ -91,7 +91,7 @@ impl Core {
         self.queue.get(key).is_some()
     }
 
-    /// Whether the pod is counted on a node: it is bound, or will be.
+    /// Whether the pod is bound or assumed.
     pub fn is_on_node(&self, key: &str) -> bool {
         self.cache.node_of(key).is_some()
     }
@@ -109,8 +109,8 @@ impl Core {
         self.domains_changed();
     }
 
-    /// Reports that a pod with these labels came to a node, left it or changed. Pods with rules about it are tried
-    /// again.
+    /// Reports that a pod with these labels was added to a node, removed or changed. Pods whose placement depends on it
+    /// are retried.
     pub fn neighbor_changed(&mut self, labels: Option<&BTreeMap<String, String>>) {
         let (queue, filters, helped) = (&self.queue, &self.profile.filters, &mut self.helped);
         let watches = |pod: &Arc<PodInfo>| filters.iter().any(|filter| filter.watches(pod, labels));
@@ -123,7 +123,7 @@ impl Core {
         });
     }
 
-    /// Reports a change for all rules about other pods, such as of a namespace's labels.
+    /// Retries all pods whose placement depends on other pods, for example after a namespace's labels changed.
     pub fn domains_changed(&mut self) {
         self.helped.extend(self.near.drain().map(|(key, _)| key));
     }
@@ -134,13 +134,13 @@ impl Core {
         self.have_volumes_changed = true;
     }
 
-    /// Reports a change of another object that concerns volumes, such as a volume or a storage class.
+    /// Reports a change of a storage object other than a claim, such as a PersistentVolume or a StorageClass.
     pub fn volumes_changed(&mut self) {
         self.have_volumes_changed = true;
     }
 
-    /// Updates a bound pod from its brief if its spec is unchanged, so that it need not be decoded. Returns
-    /// false if the pod must be decoded, which is rare.
+    /// Updates a bound pod from its `PodBrief` if its spec is unchanged, which avoids decoding it. Returns false if the
+    /// pod must be decoded, which is rare.
     pub fn update_from_brief(&mut self, meta: &Meta, brief: &PodBrief) -> bool {
         let Some(node) = brief.node_name.as_deref().filter(|_| !brief.is_terminal && !brief.is_resizing)
         else {
@@ -207,7 +207,7 @@ impl Core {
         self.domains_changed();
     }
 
-    /// Decides about the next pod, in a cluster with these `objects`. `None` if no pod is ready to be tried.
+    /// Schedules the next pod against the snapshot `objects`. `None` if no pod is due.
     pub fn next(&mut self, now: Moment, objects: &Snapshot) -> Option<Decision> {
         self.retry_pods_that_fit(now, objects);
         for key in std::mem::take(&mut self.helped) {
@@ -239,7 +239,7 @@ impl Core {
         }
     }
 
-    /// Reports that the requests for the pod's volumes were made. It is bound when it has them.
+    /// Reports that the pod's volume requests were written. The pod is bound once its volumes are ready.
     pub fn requested(&mut self, pod: &PodInfo) {
         self.preparations.requested(pod);
     }
@@ -274,7 +274,7 @@ impl Core {
         self.preparations.recheck_all();
     }
 
-    /// The next pod whose volumes are ready, or will not be.
+    /// The decision for the next pod whose volumes are ready or have failed.
     fn next_prepared(&mut self, now: Moment, objects: &Snapshot) -> Option<Decision> {
         while let Some(preparation) = self.preparations.next() {
             let (pod, node) = (preparation.pod.clone(), preparation.node.clone());

@@ -21,9 +21,9 @@ use super::{
     report::{Report, Reporter},
 };
 
-/// The maximum number of binds at a time.
+/// The maximum number of binds in flight.
 const BINDS_AT_ONCE: usize = 512;
-/// Decisions in a row before other tasks can use the thread.
+/// The number of scheduling decisions before yielding to other tasks.
 const DECISIONS_AT_ONCE: usize = 64;
 const RETRY_OLD_EVERY: Duration = Duration::from_secs(30);
 /// The time that in-flight binds and reports have to finish at shutdown.
@@ -31,7 +31,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 const NAMESPACES: &str = "namespaces";
 const CLAIMS: &str = "persistentvolumeclaims";
-/// The other resources that decide whether a pod can have its volumes.
+/// The resources other than claims that affect volume scheduling.
 const VOLUME_RESOURCES: [&str; 6] = [
     "persistentvolumes",
     "storageclasses.storage.k8s.io",
@@ -58,7 +58,7 @@ struct Driver<C> {
 struct Binding {
     pod: Arc<PodInfo>,
     node: Arc<str>,
-    /// Whether the pod is bound later, because this only requests its volumes.
+    /// Whether the task only requests the pod's volumes, with the bind to follow later.
     is_preparation: bool,
 }
 
@@ -161,7 +161,7 @@ impl<C: Cluster> Driver<C> {
         Ok(())
     }
 
-    /// Decides about some pods. Returns whether there may be more to decide now.
+    /// Schedules a batch of pods. Returns whether more may be due.
     fn decide(&mut self) -> bool {
         let objects = self.cluster.store().snapshot();
         for _ in 0..DECISIONS_AT_ONCE {
@@ -190,7 +190,7 @@ impl<C: Cluster> Driver<C> {
         self.binding.insert(task.id(), about);
     }
 
-    /// Makes the requests for the pod's volumes. The core waits for the volumes, so others are not held up.
+    /// Writes the pod's volume requests. The core tracks the wait for the volumes, so other pods are not blocked.
     fn prepare(&mut self, pod: Arc<PodInfo>, node: Arc<str>, requests: Vec<VolumeRequest>) {
         let cluster = self.cluster.clone();
         let task = self.binds.spawn(async move {

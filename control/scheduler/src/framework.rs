@@ -15,7 +15,7 @@ use super::{NodeInfo, PodInfo, cache::Cache, preparations::Preparations};
 /// together.
 pub type Reason = Cow<'static, str>;
 
-/// A rule's decision about a node.
+/// A filter plugin's result for a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilterResult {
     Fits,
@@ -33,7 +33,7 @@ impl FilterResult {
     }
 }
 
-/// The cluster's state that rules may read beside the pod and a node.
+/// The cluster state that plugins may read besides the pod and the node.
 #[derive(Clone, Copy)]
 pub struct ClusterView<'a> {
     /// All objects, such as claims and volumes.
@@ -45,7 +45,7 @@ pub struct ClusterView<'a> {
 }
 
 impl<'a> ClusterView<'a> {
-    /// The nodes of the matching pods in `scope`, once for each pod. Pods that were placed a moment ago count.
+    /// The node of each matching pod in `scope`, including assumed pods.
     pub fn nodes_with(
         self,
         scope: Scope,
@@ -60,7 +60,7 @@ impl<'a> ClusterView<'a> {
 /// Decides for one pod whether it may run on a node.
 pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> FilterResult + 'a>;
 
-/// Returns a node's points for one pod, on the scale of the rule.
+/// Returns a node's raw score for one pod, on the plugin's own scale.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 
 /// Decides the order in which waiting pods are tried.
@@ -69,17 +69,18 @@ pub trait QueueSort: Send + Sync {
     fn rank(&self, pod: &PodInfo) -> i64;
 }
 
-/// A rule that excludes nodes. A refused pod is only tried again when a node changes such that its filters
-/// accept the pod; a pod with claims, when anything that concerns volumes changes; and a pod for which other
-/// pods matter, when these or the labels of nodes and namespaces change.
+/// A plugin that excludes nodes. A rejected pod is retried only when:
+/// - a node changes so that it passes the filters;
+/// - the pod has claims, and a storage object changes;
+/// - its placement depends on other pods, and those pods or the labels of nodes or namespaces change.
 pub trait Filter: Send + Sync {
-    /// Whether the rule may accept more nodes for the pod when another one with these labels comes to a node,
-    /// leaves it or changes.
+    /// Whether more nodes may pass this filter for the pod after another pod with these labels is added, removed or
+    /// changed.
     fn watches(&self, _pod: &PodInfo, _labels: Option<&BTreeMap<String, String>>) -> bool {
         false
     }
 
-    /// Why no node at all can take the pod now.
+    /// The reason why the pod is currently unschedulable on every node, if there is one.
     fn refuse(&self, _pod: &PodInfo, _cluster: ClusterView<'_>) -> Option<String> {
         None
     }
@@ -88,20 +89,20 @@ pub trait Filter: Send + Sync {
     fn prepare<'a>(&self, pod: &'a PodInfo, cluster: ClusterView<'a>) -> Option<NodeFilter<'a>>;
 }
 
-/// How a rule's points are converted to 0–100.
+/// How a plugin's raw scores are normalised to 0–100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scale {
-    /// The points already are 0–100.
+    /// The raw scores are already 0–100.
     Percent,
-    /// The highest number of points among the candidates becomes 100.
+    /// The highest raw score among the candidates becomes 100.
     MoreIsBetter,
-    /// 0 points become 100, and the highest number among the candidates becomes 0.
+    /// A raw score of 0 becomes 100, and the highest among the candidates becomes 0.
     FewerIsBetter,
-    /// The highest number among the candidates becomes 100, and the lowest becomes 0. Points may be negative.
+    /// The highest raw score among the candidates becomes 100, and the lowest 0. Raw scores may be negative.
     Relative,
 }
 
-/// A rule that rates the nodes that fit.
+/// A plugin that scores the feasible nodes.
 pub trait Score: Send + Sync {
     fn weight(&self) -> i64;
     fn scale(&self) -> Scale;
@@ -109,7 +110,7 @@ pub trait Score: Send + Sync {
     fn prepare<'a>(&self, pod: &'a PodInfo, cluster: ClusterView<'a>) -> Option<NodeScore<'a>>;
 }
 
-/// The rules of a scheduler, in the order in which they are applied.
+/// The plugins of a scheduler, in the order in which they run.
 pub struct Profile {
     pub queue_sort: Box<dyn QueueSort>,
     pub filters: Vec<Box<dyn Filter>>,

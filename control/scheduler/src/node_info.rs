@@ -8,7 +8,7 @@ use naru_model::{amounts::Amounts, pod::HostPort};
 
 use super::{Footprint, PodKey};
 
-/// The data of a node that rules use.
+/// The per-node data that scheduler plugins read.
 #[derive(Debug, Default)]
 pub struct NodeInfo {
     pub name: Arc<str>,
@@ -101,7 +101,7 @@ fn count_down(counts: &mut AHashMap<Arc<str>, u32>, key: &str) {
     }
 }
 
-/// Whether the change can affect a rule. Heartbeats and conditions cannot.
+/// Whether the node's change can affect scheduling. Heartbeats and conditions cannot.
 pub fn is_relevant_change(old: &Node, new: &Node) -> bool {
     let empty = NodeStatus::default();
     let status = (old.status.as_ref().unwrap_or(&empty), new.status.as_ref().unwrap_or(&empty));

@@ -18,8 +18,8 @@ pub type PodKey = Arc<str>;
 const DEFAULT_MILLI_CPU: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
-/// The resources that a pod takes on its node, and its rules about other pods. Nothing else is kept of a bound pod,
-/// because whole pods would take most of the memory of an idle cluster.
+/// A pod's resource use on its node, and its inter-pod affinity. Nothing else is kept of a bound pod, because whole
+/// pods would take most of the memory of an idle cluster.
 #[derive(Debug, PartialEq)]
 pub struct Footprint {
     pub key: PodKey,
@@ -28,7 +28,7 @@ pub struct Footprint {
     generation: Option<i64>,
     is_resizing: bool,
     pub requests: Amounts,
-    /// cpu (in thousandths) and memory, with default values for containers without requests.
+    /// The CPU (in millicores) and memory used for scoring, with defaults for containers without requests.
     pub scored_cpu: i64,
     pub scored_memory: i64,
     pub host_ports: Vec<HostPort>,
@@ -126,7 +126,7 @@ impl PodInfo {
         self.spec().and_then(|spec| spec.topology_spread_constraints.as_deref()).unwrap_or_default()
     }
 
-    /// Whether other pods decide where this one may run.
+    /// Whether this pod's placement depends on other pods.
     pub fn has_rules_about_pods(&self) -> bool {
         self.pod_affinity.is_some() || !self.spread_constraints().is_empty()
     }
@@ -153,7 +153,7 @@ pub fn is_gated(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_ref()).is_some_and(|gates| !gates.is_empty())
 }
 
-/// The parts of `affinity` that are about other pods.
+/// The `podAffinity` and `podAntiAffinity` of `affinity`.
 fn about_pods(affinity: &Affinity) -> Option<Box<Affinity>> {
     let Affinity { pod_affinity, pod_anti_affinity, .. } = affinity;
     let has_any = pod_affinity.is_some() || pod_anti_affinity.is_some();

@@ -20,7 +20,7 @@ use super::{
     queue::Moment,
 };
 
-/// The time after which a pod without its volumes is tried again, maybe on another node.
+/// The timeout for a pod's volumes, after which it is rescheduled, possibly to another node.
 const LONGEST_WAIT: Duration = Duration::from_mins(10);
 /// The initial back-off before a node is tried again for a volume that it could not provide. It doubles with each
 /// failure.
@@ -30,9 +30,9 @@ const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(30), D
 #[derive(Default)]
 pub struct Preparations {
     pods: AHashMap<PodKey, Preparation>,
-    /// The names of volumes that were chosen for claims, with the pod.
+    /// The volumes chosen for claims: maps each volume's name to the pod that waits for it.
     volumes: AHashMap<String, PodKey>,
-    /// The nodes that were chosen for claims (`namespace/name`), with the pod.
+    /// The waiting pod and the selected node of each claim (`namespace/name`).
     nodes: AHashMap<String, (PodKey, Arc<str>)>,
     /// The nodes that could not provide a volume, by the uid of its claim.
     rejections: AHashMap<String, Vec<NodeRejection>>,
@@ -52,7 +52,7 @@ pub struct Preparation {
     pub pod: Arc<PodInfo>,
     pub node: Arc<str>,
     since: Moment,
-    /// Whether the requests were written. Before that, the objects say nothing about them.
+    /// Whether the volume requests were written. Until then, the claims and volumes do not reflect them.
     is_requested: bool,
 }
 

@@ -31,7 +31,7 @@ const RETRY_UNSCHEDULABLE: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueState {
-    /// The number identifies the pod's valid item in the heap. The heap may also contain older ones.
+    /// Holds the ticket of the pod's current heap item. The heap may also contain stale items for the pod.
     Active(u64),
     BackingOff(u64),
     Unschedulable,
@@ -45,7 +45,7 @@ struct Waiting {
     attempts: u32,
     /// The time at which the last attempt ended.
     tried: Moment,
-    /// A number that grows with each new pod. It decides among pods of equal rank.
+    /// The pod's arrival sequence number, which breaks ties between equal ranks.
     order: u64,
 }
 
@@ -77,7 +77,7 @@ pub struct Queue {
     active: BinaryHeap<QueueItem>,
     backoff: BinaryHeap<Reverse<(Moment, u64, PodKey)>>,
     unschedulable: AHashSet<PodKey>,
-    /// The last number used for a ticket or an order.
+    /// The counter for tickets and arrival sequence numbers.
     number: u64,
 }
 
@@ -176,7 +176,7 @@ impl Queue {
         }
     }
 
-    /// Tries an unschedulable pod again after its delay.
+    /// Retries an unschedulable pod after its back-off.
     pub fn retry(&mut self, key: &str, sort: &dyn QueueSort, now: Moment) {
         let Some(waiting) = self.pods.get(key).filter(|waiting| waiting.state == QueueState::Unschedulable)
         else {

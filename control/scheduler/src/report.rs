@@ -23,7 +23,7 @@ const QUEUE: usize = 8_192;
 const AT_ONCE: usize = 32;
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 
-/// A result to report.
+/// A scheduling result to report.
 #[derive(Debug)]
 pub enum Report {
     Scheduled { pod: Arc<PodInfo>, node: Arc<str> },

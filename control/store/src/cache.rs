@@ -44,8 +44,8 @@ struct CacheState {
     histories: HashMap<Arc<str>, History, ahash::RandomState>,
     /// The revision at which new histories begin.
     start: Revision,
-    /// The number of the first event in new histories. It is greater than the positions of all watches from
-    /// before the last [`Cache::replace`].
+    /// The sequence number of the first event in new histories. It exceeds the position of every watch opened before
+    /// the last [`Cache::replace`].
     first_number: u64,
 }
 
@@ -53,7 +53,7 @@ struct CacheState {
 pub(super) struct HistoryScan {
     /// In the order in which they happened.
     pub events: Vec<Arc<Event>>,
-    /// The number of the event after the last one that was examined.
+    /// The sequence number of the next event to scan.
     pub position: u64,
     /// All events up to this revision were examined.
     pub seen: Revision,
@@ -113,8 +113,8 @@ impl Cache {
         Ok((history.position_after(from), history.notifier().clone()))
     }
 
-    /// Returns up to `limit` events that match, starting at number `position`. `None` if that event is no
-    /// longer kept.
+    /// Returns up to `limit` matching events, starting at sequence number `position`. `None` if that event is no longer
+    /// kept.
     pub fn scan(
         &self,
         resource: &str,

@@ -6,11 +6,11 @@ use imbl::OrdMap;
 
 use super::{Entry, Key};
 
-/// Cheap to clone, because clones share their common parts.
+/// The entries of one resource. Cheap to clone, thanks to structural sharing.
 #[derive(Clone, Default)]
 pub(super) struct Entries {
     by_key: OrdMap<Key, Arc<Entry>>,
-    /// Entries per namespace. Cluster-scoped entries are counted under "".
+    /// The number of entries per namespace. Cluster-scoped entries are counted under "".
     per_namespace: OrdMap<Arc<str>, usize>,
 }
 
@@ -63,7 +63,7 @@ impl Entries {
         self.by_key.values()
     }
 
-    /// Whether both are the same map. Equal contents are not enough.
+    /// Whether both are the same map, by pointer equality.
     pub fn is(&self, other: &Self) -> bool {
         self.by_key.ptr_eq(&other.by_key)
     }

@@ -29,7 +29,8 @@ pub struct Draft {
     /// The offset in bytes at which `resourceVersion` is inserted; 0 if the object has no `metadata`.
     pub revision_at: u32,
     pub(super) meta: Arc<Meta>,
-    /// The object's brief, if the draft was made from a typed object: then its entry need not decode it.
+    /// The object's summary (see `Entry::brief`), if the draft was made from a typed object. Saves the entry from
+    /// decoding it.
     brief: Option<Brief>,
 }
 
@@ -117,7 +118,8 @@ pub struct Meta {
     pub namespace: String,
     pub uid: String,
     pub generation: Option<i64>,
-    /// Objects with equal labels share them, and likewise owner references, as most pods of a ReplicaSet do.
+    /// Shared between objects with equal labels, such as most pods of a ReplicaSet. Owner references are shared in the
+    /// same way.
     pub labels: Arc<BTreeMap<String, String>>,
     pub owner_references: Arc<Vec<OwnerReference>>,
     pub finalizers: Vec<String>,
@@ -176,7 +178,7 @@ impl Meta {
 /// See [`Entry::brief`].
 type Brief = Arc<dyn Any + Send + Sync>;
 
-/// The last values that this thread decoded, to be shared with equal ones.
+/// A per-thread cache of recently decoded values, for interning.
 type Recent<T> = RefCell<VecDeque<Arc<T>>>;
 
 thread_local! {
@@ -184,7 +186,7 @@ thread_local! {
     static OWNERS: Recent<Vec<OwnerReference>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// A recent value that equals `value`, or else `value` itself.
+/// Interns `value`: returns an equal cached value, or else `value` itself.
 fn shared<T: PartialEq + Clone>(recent: &'static LocalKey<Recent<T>>, value: Cow<'_, T>) -> Arc<T> {
     const REMEMBERED: usize = 16;
     recent.with_borrow_mut(|recent| {
@@ -220,7 +222,7 @@ fn fingerprint(json: &[u8]) -> Fingerprint {
 /// An entry's decoded object.
 #[derive(Default)]
 enum DecodedObject {
-    /// Not decoded yet. It is kept once it is decoded.
+    /// Not decoded yet. The first read caches the object.
     #[default]
     NotDecoded,
     Kept {
@@ -228,10 +230,9 @@ enum DecodedObject {
         /// Whether it was used since the last call of [`Entry::drop_decoded_if_idle`].
         is_used: bool,
     },
-    /// Dropped after newer objects were written. It is decoded for the next caller without being kept, and
-    /// kept for those after.
+    /// Evicted after newer objects were written. The next read decodes without caching; the one after it caches again.
     Dropped,
-    /// The entry was replaced a while ago. The object is decoded for each caller and never kept.
+    /// The entry was replaced a while ago. The object is decoded on each read and never cached.
     NeverKept,
 }
 
@@ -334,7 +335,7 @@ impl Entry {
         }
     }
 
-    /// As [`Entry::plain_json`], in two parts. Without managers, the first part is empty.
+    /// As [`Entry::plain_json`], in two slices to concatenate. Without `managedFields`, the first is empty.
     pub fn plain_parts(&self) -> [&[u8]; 2] {
         match metadata_json::find(&self.json, metadata_json::MANAGED_FIELDS).and_then(|place| place.existing)
         {
@@ -392,9 +393,9 @@ impl Entry {
         }
     }
 
-    /// A small part of the object, decoded once and kept as long as the entry. For fields that are read again
-    /// and again of all objects of a kind. Only one type `B` per kind is kept; others are decoded on each
-    /// call. `B` must not contain the revision.
+    /// A summary of the object, decoded once and cached for the entry's lifetime. Use it for fields that are read often
+    /// across all objects of a kind. Only one type `B` per kind is cached; others are decoded on each call. `B` must
+    /// not contain the revision.
     pub fn brief<B: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<B>, serde_json::Error> {
         if let Some(brief) = self.brief.get()
             && let Ok(brief) = brief.clone().downcast::<B>()
@@ -424,7 +425,7 @@ impl Entry {
         }
     }
 
-    /// Drops the decoded object and never keeps one again.
+    /// Drops the decoded object and stops caching it.
     pub(super) fn stop_keeping_decoded(&self) {
         *self.typed.lock() = DecodedObject::NeverKept;
     }

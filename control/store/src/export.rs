@@ -14,14 +14,14 @@ use bytes::Bytes;
 
 use crate::{Encryptor, Entry, Revision, Snapshot, StoreError, raft};
 
-/// Revisions that a restored store skips.
+/// The number of revisions that a store skips when it is restored from a backup.
 ///
 /// Clients still know revisions from after the backup. If these were given out again, for other writes, a watch
 /// could miss events, and an update could overwrite an object that its client has never seen. etcd's advice for
 /// Kubernetes is the same: a billion is more than a cluster writes between two backups.
 const SKIPPED_REVISIONS: u64 = 1_000_000_000;
 
-/// The objects of a [`Snapshot`], to be read once.
+/// A single-pass reader over the serialized objects of a [`Snapshot`].
 pub struct Export {
     entries: vec::IntoIter<Arc<Entry>>,
     /// The bytes of the current object.

@@ -12,25 +12,24 @@ use super::{Event, EventKind, Revision, entries::Entries, watch_notifier::WatchN
 const MAX_EVENTS: usize = 8192;
 /// Bytes of JSON kept per resource, so that large objects do not take more memory than small ones.
 const MAX_BYTES: usize = 16 << 20;
-/// Bytes of JSON that are kept regardless of their age. Older events beyond that are dropped after `LIFE`.
+/// Bytes of the newest events' JSON that are kept regardless of age. Other events are dropped after `LIFE`.
 const LASTING_BYTES: usize = 1 << 20;
 /// The age at which events may be dropped; kube-apiserver keeps revisions for as long.
 const LIFE: Duration = Duration::from_mins(5);
-/// Events that are kept even if they exceed `MAX_BYTES`, so that there is always some history.
+/// The minimum number of events kept, even if they exceed `MAX_BYTES`, so that there is always some history.
 const MIN_EVENTS: usize = 16;
-/// Events this far behind the newest one drop their cached frames and decoded objects, since few watchers
-/// still need them.
+/// The number of newest events that keep their cached frames and decoded objects. Few watchers still need older ones.
 const WARM_EVENTS: usize = 256;
 
 /// The recent events of one resource.
 pub(super) struct History {
     events: VecDeque<Arc<Event>>,
-    /// The number of the first event that is kept. Events are numbered from 0 for the life of the process.
+    /// The sequence number of the oldest retained event. Events are numbered from 0 for the life of the process.
     first: u64,
     /// The history has all events after this revision.
     complete_after: Revision,
     bytes: usize,
-    /// The times of earlier calls of `age` with the number of the next event at that time, oldest first.
+    /// For each earlier call of `age`, oldest first: its time and the next event's sequence number.
     marks: VecDeque<(Instant, u64)>,
     notifier: Arc<WatchNotifier>,
 }
@@ -93,7 +92,7 @@ impl History {
         revision >= self.complete_after
     }
 
-    /// The number of the first event after `revision`.
+    /// The sequence number of the first event after `revision`.
     pub fn position_after(&self, revision: Revision) -> u64 {
         self.first + self.events.partition_point(|event| event.revision <= revision) as u64
     }
@@ -104,7 +103,7 @@ impl History {
         Some(self.events.range((skip as usize).min(self.events.len())..))
     }
 
-    /// Takes `entries` back to their state at `revision`, which must be within the history.
+    /// Rolls `entries` back to `revision`, which must be within the history.
     pub fn undo(&self, entries: &mut Entries, revision: Revision) {
         for event in self.events.iter().rev().take_while(|event| event.revision > revision) {
             match &event.previous {

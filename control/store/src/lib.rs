@@ -42,10 +42,10 @@ pub use raft::fuzzing;
 pub use snapshot::{Contents, Snapshot};
 pub use watch::{Event, EventKind, Lagged, Watch};
 
-/// Decoded objects that are not used for this long are dropped, at the latest after twice the time.
+/// The idle time after which a decoded object is dropped. It may stay for up to twice as long.
 const IDLE_OBJECT: Duration = Duration::from_secs(10);
 
-/// The number of a write, which is the `resourceVersion` of the object written. 0 is before all writes.
+/// The sequence number of a write, which is the `resourceVersion` of the object written. 0 is before all writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub u64);
 
@@ -56,8 +56,8 @@ pub enum Precondition {
     Absent,
     Present,
     At(Revision),
-    /// The entry was made from the draft with this fingerprint, at any revision. For a write that builds on
-    /// another one before that has got its revision.
+    /// The entry was made from the draft with this fingerprint, at any revision. Lets a write depend on an earlier
+    /// write whose revision is not known yet.
     Like(Fingerprint),
 }
 
@@ -91,7 +91,7 @@ pub enum StoreError {
         "the control plane has no leader: a majority of its members must reach each other; nothing was written"
     )]
     NoLeader,
-    /// The list of members cannot be changed like this. The text is for the operator.
+    /// The membership change was rejected. The message is for the operator.
     #[error("{0}")]
     Refused(String),
     /// The write was proposed, and may still complete.
@@ -258,7 +258,7 @@ impl Store {
         }
     }
 
-    /// Waits until this member leads.
+    /// Waits until this member is the leader.
     pub async fn leads(&self) -> Term {
         let Some(member) = &self.member else { return Term(0) };
         let mut leading = member.leading();
@@ -269,7 +269,7 @@ impl Store {
         }
     }
 
-    /// The term in which this member leads, if it does.
+    /// The current term if this member is the leader.
     pub fn term(&self) -> Option<Term> {
         self.member.as_ref().map_or(Some(Term(0)), |member| *member.leading().borrow())
     }
@@ -280,7 +280,7 @@ impl Store {
         let _ = member.leading().wait_for(|current| *current != Some(term)).await;
     }
 
-    /// A handle whose writes fail as soon as this member no longer leads in `term`, for whoever acts on behalf of the leader.
+    /// A handle for leader-only tasks: its writes fail as soon as this member is no longer the leader in `term`.
     #[must_use]
     pub fn while_leading(&self, term: Term) -> Self {
         Self {
@@ -293,7 +293,7 @@ impl Store {
         }
     }
 
-    /// The members that this one knows of.
+    /// The membership as this member knows it.
     pub fn members(&self) -> Vec<MemberStatus> {
         self.member.as_ref().map(|member| member.members()).unwrap_or_default()
     }
@@ -333,8 +333,11 @@ impl Store {
     /// Announces this member's address to the others. Waits for a leader if they have another address on record.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] if this member was removed, another one has its name, it still runs at its old address, or the
-    /// others do not reach the new one.
+    /// [`StoreError::Refused`] if:
+    /// - this member was removed;
+    /// - another member has its name;
+    /// - it still runs at its old address;
+    /// - the other members cannot reach its new address.
     pub async fn announce(&self, address: String) -> Result<(), StoreError> {
         match &self.member {
             Some(member) => member.announce(address).await,
@@ -427,8 +430,8 @@ impl Store {
         }
     }
 
-    /// Encrypts everything on disk again whenever the keys change, so that the first provider has written all
-    /// of it. Never returns. Does nothing without encryption.
+    /// Re-encrypts everything on disk with the first provider whenever the keys change. Never returns. Does nothing
+    /// without encryption.
     pub async fn reencrypt_on_key_change(&self) {
         match &self.member {
             Some(member) if self.encryptor.is_configured() => {

@@ -13,7 +13,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> MemberStream for T {}
 
 /// Connects to other members. The implementation must ensure that both ends belong to the same cluster.
 pub trait Transport: Send + Sync + 'static {
-    /// Connects to the member at `address` (`10.0.0.2:6443`), which passes its end to [`crate::Store::serve_member`].
+    /// Connects to the member at `address` (`10.0.0.2:6443`). That member passes the accepted stream to
+    /// [`crate::Store::serve_member`].
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>>;
 }
 
@@ -28,7 +29,7 @@ pub struct MemberSettings {
     pub has_others: bool,
 }
 
-/// A period in which one member leads. Later ones have higher numbers.
+/// A Raft term: a period with one leader. Later terms have higher numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Term(pub(crate) u64);
 
@@ -38,13 +39,13 @@ pub struct Term(pub(crate) u64);
 pub enum Role {
     /// Decides the order of all writes.
     Leader,
-    /// A write needs a majority of the voters and the leader.
+    /// Counts towards the quorum that a write needs, as the leader does.
     Voter,
-    /// Gets all writes, but has no vote (yet).
+    /// Replicates all writes, but does not vote (yet).
     Learner,
 }
 
-/// A member as another one sees it.
+/// A member's status as seen by another member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     pub name: String,

@@ -12,15 +12,15 @@ use super::Revision;
 pub(super) const REVISION: &[u8] = b"resourceVersion";
 pub(super) const MANAGED_FIELDS: &[u8] = b"managedFields";
 
-/// The place of `metadata` in an object's JSON, and of one of its members.
+/// The byte offsets of `metadata` and of one of its fields in an object's JSON.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MetadataSpan {
     pub metadata: Range<usize>,
-    /// The range of the existing member, including one comma.
+    /// The byte range of the field if it exists, including one comma.
     pub existing: Option<Range<usize>>,
-    /// The range of the member's value.
+    /// The byte range of the field's value.
     pub value: Option<Range<usize>>,
-    /// The offset at which a new member is inserted, after `existing` was removed.
+    /// The offset at which the new field is inserted, after `existing` was removed.
     pub insert_at: usize,
 }
 
@@ -89,7 +89,7 @@ pub fn blank(json: &mut Vec<u8>, fields: &[&str]) {
     }
 }
 
-/// Names and values of members, as in the JSON text.
+/// The names and values of a JSON object's fields, as raw bytes.
 pub type Members<'a> = Vec<(&'a [u8], &'a [u8])>;
 
 /// The top-level members in which the canonical JSON of two objects differs.

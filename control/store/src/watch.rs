@@ -26,7 +26,7 @@ pub struct Event {
     pub entry: Arc<Entry>,
     /// The state before the change; `None` for a new object.
     pub previous: Option<Arc<Entry>>,
-    /// The encoded frames of this event, by `form`. There are only a few. Locked while a frame is made.
+    /// The cached watch frames of this event, by `form`. There are only a few. Locked while a frame is encoded.
     frames: Mutex<Vec<(&'static str, Bytes)>>,
 }
 
@@ -64,12 +64,12 @@ impl fmt::Debug for Event {
 #[error("the watcher fell behind the history that is kept")]
 pub struct Lagged;
 
-/// A position in the history of a scope.
+/// A cursor over the events of a scope.
 pub struct Watch {
     cache: Arc<Cache>,
     scope: Scope,
     listener: Listener,
-    /// The number of the next event to examine.
+    /// The sequence number of the next event to scan.
     position: u64,
     /// All events up to this revision were delivered, or are outside of the scope.
     delivered: Revision,
@@ -81,8 +81,8 @@ impl Watch {
         Ok(Self { cache, scope, listener: WatchNotifier::listen(notifier), position, delivered: from })
     }
 
-    /// Turns this into a watch for use by many clients. They are woken together, so an event may come a few
-    /// milliseconds later if many follow each other.
+    /// Batches this watch's wake-ups with those of other watches, for serving many clients. During a burst, events may
+    /// arrive a few milliseconds later.
     #[must_use]
     pub fn with_batched_wakeups(mut self) -> Self {
         self.listener = self.listener.with_batched_wakeups();

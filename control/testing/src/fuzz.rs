@@ -5,7 +5,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Time for one test: enough for hundreds of inputs, short enough to run each time.
+/// The time budget of one fuzz test: enough for hundreds of inputs, short enough for every test run.
 const TIME: Duration = Duration::from_millis(1500);
 
 /// A source of malformed input.

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-/// The registry of names that have none.
+/// The registry for image names that do not specify one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 const MAX_REPOSITORY_LENGTH: usize = 255;
 const MAX_TAG_LENGTH: usize = 128;
@@ -95,7 +95,7 @@ pub fn pins(reference: &str, name: &str, digest: &str) -> bool {
     reference.contains('@') && fits_digest(reference, digest) && repository(reference) == repository(name)
 }
 
-/// Whether `name` can stand for the image with this digest: it has no digest of its own, or this one.
+/// Whether `name` can refer to the image with this digest: it pins either no digest or the same one.
 pub fn fits_digest(name: &str, digest: &str) -> bool {
     ImageName::split(name).digest.is_none_or(|pinned| pinned == digest)
 }

@@ -30,7 +30,7 @@ struct AnyRoute<'a> {
     policies: UsedPolicies,
 }
 
-/// Decides about all routes of the Gateway API.
+/// Attaches all Gateway API routes to their listeners.
 pub(super) fn attach(
     objects: &Objects,
     cluster: &dyn Cluster,
@@ -97,7 +97,7 @@ impl filters::RuleBuilder<'_> {
     }
 }
 
-/// Writes the route into the table, and its status. Returns the Gateways to which its policies apply.
+/// Adds the route to the routing table and records its status. Returns the Gateways to which its policies apply.
 fn attach_one(
     route: AnyRoute<'_>,
     cluster: &dyn Cluster,

@@ -20,11 +20,11 @@ pub(super) type UsedPolicies = BTreeSet<ObjectKey>;
 /// Why a policy is not accepted, and which of its references is invalid.
 type PolicyProblems = (Option<Problem>, Option<Problem>);
 
-/// Finds the Services of routes.
+/// Resolves routes' backend references to Services.
 pub(super) struct Backends<'a> {
     objects: &'a Objects,
     cluster: &'a dyn Cluster,
-    /// The policies of each Service, the oldest first.
+    /// The BackendTLSPolicies of each Service, oldest first.
     policies: BTreeMap<ObjectKey, Vec<&'a Arc<BackendTlsPolicy>>>,
 }
 
@@ -161,7 +161,7 @@ impl<'a> Backends<'a> {
         })
     }
 
-    /// An older policy with the same target.
+    /// An older policy that conflicts with this one because it has the same target.
     fn rival(&self, policy: &BackendTlsPolicy) -> Option<ObjectKey> {
         policy.spec.target_refs.iter().find_map(|target| {
             let service = ObjectKey::new(&policy.metadata.namespace, &target.name);

@@ -37,7 +37,7 @@ fn reason(error: &Error) -> String {
     }
 }
 
-/// Reads certificate authorities in PEM.
+/// Parses CA certificates in PEM.
 ///
 /// # Errors
 /// There is no certificate, or one cannot be read.

@@ -19,7 +19,7 @@ const MAX_CHECKED: usize = 100_000;
 /// slow. It affects no result. Locked for a look-up.
 static CHECKED: LazyLock<Mutex<HashMap<u64, Option<String>>>> = LazyLock::new(Mutex::default);
 
-/// Compiles an expression of the table.
+/// Compiles a regular expression from the routing table.
 ///
 /// # Errors
 /// The expression is invalid or too large.
@@ -27,7 +27,7 @@ pub fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(pattern).size_limit(MAX_SIZE).build()
 }
 
-/// The first expression of a match that cannot be compiled.
+/// The error for the first regular expression in a match that does not compile.
 pub(super) fn problem(of: &Match) -> Option<Problem> {
     let path = match &of.path {
         PathMatch::Regex { pattern, .. } => Some(pattern),

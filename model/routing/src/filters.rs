@@ -19,15 +19,16 @@ use super::{
 /// The status codes that are retried, unless the route specifies its own.
 const RETRIED_CODES: [u16; 3] = [502, 503, 504];
 const BACKOFF_MILLIS: u64 = 25;
-/// Ranks a match of a gRPC method of any service after those that name a service, and before one of all calls.
+/// The precedence of a gRPC match that names a method but no service: below matches that name a service, above the
+/// catch-all.
 const ANY_SERVICE_LENGTH: usize = 2;
 
-/// Makes the rules of one route, and remembers what is wrong with them.
+/// Builds the rules of one route and collects their errors.
 pub(super) struct RuleBuilder<'b> {
     backends: &'b Backends<'b>,
     from: Referrer<'b>,
     is_http2: bool,
-    /// Whether the current rule has a filter that does not exist here.
+    /// Whether the current rule has an unsupported filter.
     lacks_filter: bool,
     unsupported: Option<Problem>,
     unresolved: Option<Problem>,
@@ -222,7 +223,8 @@ fn grpc_match(of: &GrpcMatch) -> Match {
     Match { path, method: None, headers: of.headers.iter().map(value_match).collect(), query: Vec::new() }
 }
 
-/// Names of gRPC methods have letters, digits and `_`; the API refuses others.
+/// Escapes a gRPC name for a regular expression. Only dots need it: the API otherwise allows just letters, digits and
+/// `_`.
 fn escaped(name: &str) -> String {
     name.replace('.', "\\.")
 }
@@ -277,7 +279,7 @@ fn retry(of: &HttpRetry) -> Retry {
     }
 }
 
-/// `None` for no limit, which is written as zero.
+/// Parses a timeout into milliseconds. `None` for zero, which means no timeout.
 fn millis(duration: &str) -> Option<u64> {
     let millis = parse_go(duration).ok()?.as_millis();
     u64::try_from(millis).ok().filter(|millis| *millis > 0)

@@ -13,14 +13,14 @@ use super::{
 const MAX_CA_BYTES: usize = 256 << 10;
 
 impl Gateway {
-    /// The validation of clients on a port. An entry for the port replaces the default, also if it is empty.
+    /// The client certificate validation for a port. A per-port entry overrides the default, even if it is empty.
     pub(super) fn validation(&self, port: u16) -> Option<&FrontendValidation> {
         let frontend = self.spec.tls.frontend.as_ref()?;
         let of_port = frontend.per_port.iter().find(|of| of.port == port);
         of_port.map_or(&frontend.default, |of| &of.tls).validation.as_ref()
     }
 
-    /// The validations of all ports.
+    /// The client certificate validation settings of all ports.
     pub(super) fn validations(&self) -> impl Iterator<Item = &FrontendValidation> {
         let frontend = self.spec.tls.frontend.iter();
         let settings = frontend.flat_map(|of| of.per_port.iter().map(|of| &of.tls).chain([&of.default]));
@@ -101,7 +101,7 @@ pub(super) fn backend_certificate(
     gateway.client_certificate_ref().map(find).transpose()
 }
 
-/// The warning that clients without a valid certificate get through, if they do.
+/// The warning condition for a Gateway that accepts clients without a valid certificate.
 pub(super) fn insecure_condition(gateway: &Gateway) -> Option<Condition> {
     let message = "clients without a valid certificate are served too";
     let generation = gateway.metadata.generation;

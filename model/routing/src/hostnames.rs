@@ -1,6 +1,6 @@
 //! Hostnames, and those that cover others: "" covers all, and `*.example.com` all below `example.com`.
 
-/// Whether every host that `inner` names is also named by `outer`.
+/// Whether every host that matches `inner` also matches `outer`.
 pub fn covers(outer: &str, inner: &str) -> bool {
     match outer.strip_prefix('*') {
         _ if outer.is_empty() || outer == inner => true,
@@ -13,7 +13,7 @@ pub fn is_wildcard(hostname: &str) -> bool {
     hostname.starts_with("*.")
 }
 
-/// The hostnames that both a route and a listener cover. A route without hostnames takes the listener's.
+/// The intersection of a route's hostnames with a listener's. A route without hostnames inherits the listener's.
 pub(super) fn common(of_route: &[String], of_listener: &str) -> Vec<String> {
     if of_route.is_empty() {
         return vec![of_listener.to_owned()];

@@ -34,7 +34,7 @@ const HTTPS: &str = "Ingress/https";
 /// The total weight, of which a canary's weight is a fraction.
 const WHOLE: u32 = 100;
 
-/// The annotations of ingress-nginx, without their prefix, that work here.
+/// The supported ingress-nginx annotations, without their prefix.
 pub const ANNOTATIONS: [&str; 18] = [
     "allowlist-source-range",
     "backend-protocol",
@@ -61,13 +61,13 @@ pub fn is_own_class(class: &IngressClass) -> bool {
     class.spec.as_ref().is_some_and(|spec| spec.controller.as_deref() == Some(INGRESS_CONTROLLER))
 }
 
-/// The annotations of ingress-nginx that do nothing here.
+/// The Ingress's unsupported ingress-nginx annotations.
 pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
     let names = ingress.metadata.annotations.iter().flatten().map(|(name, _)| name.as_str());
     names.filter(|name| name.strip_prefix(PREFIX).is_some_and(|name| !ANNOTATIONS.contains(&name))).collect()
 }
 
-/// Adds the Ingresses of our classes to the table.
+/// Adds the Ingresses that Naru serves to the routing table.
 pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
     let mut own: Vec<_> = own(objects).map(|ingress| Annotated { ingress, cluster }).collect();
     if own.is_empty() {
@@ -132,7 +132,8 @@ impl CertificateOwners {
         Self(owners)
     }
 
-    /// Certificates without hosts are for all names that have no other, and may come from any namespace.
+    /// Whether the certificate's namespace owns its hostname. Certificates without a hostname are fallbacks, and may
+    /// come from any namespace.
     fn allow(&self, of: &Certificate) -> bool {
         of.hostname.is_empty() || self.0.get(&of.hostname) == Some(&of.secret.namespace)
     }
@@ -155,7 +156,7 @@ pub(super) fn own(objects: &Objects) -> impl Iterator<Item = &Ingress> {
     ingresses.filter(move |ingress| class_of(ingress).is_some_and(|class| classes.contains(class)))
 }
 
-/// Annotations of the class count for all of its Ingresses.
+/// The gateway options from the IngressClass's annotations, which apply to all its Ingresses.
 fn options(objects: &Objects) -> Options {
     let class = objects.ingress_classes.iter().find(|class| is_own_class(class));
     let annotations = class.and_then(|class| class.metadata.annotations.clone());
@@ -167,7 +168,7 @@ fn class_of(ingress: &Ingress) -> Option<&str> {
     field.or_else(|| Some(ingress.metadata.annotations.as_ref()?.get(CLASS_ANNOTATION)?.as_str()))
 }
 
-/// Host and path of a rule, for which a canary takes a part of the requests.
+/// The canary backends, by the host and path of the rule whose traffic they share.
 type Canaries = BTreeMap<(ObjectKey, String, String), Backend>;
 
 #[derive(Clone, Copy)]
@@ -414,7 +415,7 @@ fn redirect_to_https(rule: &Rule) -> Rule {
     Rule { matches: rule.matches.clone(), filters: vec![Filter::Redirect(redirect)], ..Rule::default() }
 }
 
-/// A size as nginx writes it: `8m`.
+/// Parses a size in nginx notation, such as `8m`, into bytes.
 fn bytes(size: &str) -> Option<u64> {
     let size = size.trim().to_ascii_lowercase();
     let (digits, factor) = match size.strip_suffix(['k', 'm', 'g']) {

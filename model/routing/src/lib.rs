@@ -69,7 +69,7 @@ pub trait Cluster {
     fn namespace_labels(&self, name: &str) -> BTreeMap<String, String>;
     /// Why the Secret cannot be used as a certificate, if so.
     fn certificate_problem(&self, secret: &ObjectKey) -> Option<String>;
-    /// The certificate authorities in a ConfigMap, in PEM.
+    /// The CA certificates in a ConfigMap, in PEM.
     fn ca_certs(&self, config_map: &ObjectKey) -> Option<String>;
 }
 
@@ -80,7 +80,8 @@ pub struct Routing {
     pub statuses: Statuses,
 }
 
-/// The statuses of all objects that are ours. Their conditions have no times yet, see [`merge_conditions`].
+/// The statuses of all objects that Naru serves. Their conditions have no transition times yet; see
+/// [`merge_conditions`].
 #[derive(Debug, Clone, Default)]
 pub struct Statuses {
     pub gateway_classes: BTreeMap<ObjectKey, Vec<Condition>>,
@@ -104,7 +105,7 @@ pub struct GatewayService {
     pub gateway: Option<Arc<Gateway>>,
 }
 
-/// Decides which requests go where.
+/// Computes the routing table and the objects' statuses.
 pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     let mut routing = Routing::default();
     for class in objects.gateway_classes.iter().filter(|class| is_own(class)) {

@@ -31,7 +31,7 @@ pub(super) struct Listeners<'a> {
     by_parent: BTreeMap<(&'static str, ObjectKey), Vec<usize>>,
 }
 
-/// A listener, and what is wrong with it.
+/// A listener with its validation results.
 pub(super) struct CheckedListener<'a> {
     /// The name of the listener's entry in the table.
     pub part: String,
@@ -39,7 +39,7 @@ pub(super) struct CheckedListener<'a> {
     pub gateway: ObjectKey,
     pub namespace: &'a str,
     pub hostname: String,
-    /// The kinds of routes that it takes.
+    /// The route kinds that the listener accepts.
     pub kinds: Vec<&'static str>,
     pub attached_routes: u32,
     protocol: Option<Protocol>,
@@ -115,7 +115,7 @@ impl<'a> Listeners<'a> {
         self.by_parent.get(parent).map(Vec::as_slice)
     }
 
-    /// Writes the statuses of Gateways and ListenerSets, and the listeners into the table.
+    /// Records the statuses of Gateways and ListenerSets, and adds their listeners to the routing table.
     pub(super) fn report(&self, objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
         for (gateway, key) in &self.gateways {
             let options = Options::from_annotations(&gateway.metadata.annotations);
@@ -238,7 +238,7 @@ impl CheckedListener<'_> {
             && (self.unresolved.is_none() || !self.certificates.is_empty() || !self.needs_certificate())
     }
 
-    /// Whether routes from this namespace may belong to the listener.
+    /// Whether routes from this namespace may attach to the listener.
     pub(super) fn allows(&self, namespace: &str, cluster: &dyn Cluster) -> bool {
         let allowed = self.spec.allowed_routes.as_ref().and_then(|allowed| allowed.namespaces.as_ref());
         selects(allowed, "Same", self.namespace, namespace, cluster)
@@ -262,7 +262,7 @@ impl CheckedListener<'_> {
         })
     }
 
-    /// The warning that another listener with TLS on the port has some of its hostnames, if one does.
+    /// The warning condition if another TLS listener on the same port has overlapping hostnames.
     fn overlap(&self, generation: i64, all: &[Self]) -> Option<Condition> {
         let has_tls = |of: &Self| of.conflict.is_none() && of.protocol.is_some_and(|of| of != Protocol::Http);
         if !has_tls(self) {
@@ -412,7 +412,7 @@ fn conflict(own: &CheckedListener<'_>, rival: &CheckedListener<'_>) -> Option<Pr
     })
 }
 
-/// Whether objects of a namespace are allowed by one in the namespace `own`.
+/// Whether `allowed`, set on an object in the namespace `own`, admits objects from `namespace`.
 fn selects(
     allowed: Option<&AllowedNamespaces>,
     default: &str,

@@ -28,7 +28,7 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// The part of an object's metadata that matters here.
+/// The metadata fields that routing needs.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Meta {
@@ -36,13 +36,13 @@ pub struct Meta {
     pub namespace: String,
     pub uid: String,
     pub generation: i64,
-    /// In RFC 3339 and UTC, so that texts sort as times do.
+    /// In RFC 3339 and UTC, so that string order is chronological.
     pub creation_timestamp: String,
     pub deletion_timestamp: Option<String>,
     pub annotations: BTreeMap<String, String>,
 }
 
-/// An object with the fields that matter here.
+/// An API object, reduced to the fields that routing needs.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(bound = "S: Deserialize<'de> + Default, T: Deserialize<'de> + Default")]
 pub struct Object<S, T> {
@@ -60,7 +60,7 @@ impl<S, T> Object<S, T> {
 }
 
 impl BackendTlsPolicy {
-    /// The ConfigMaps with the certificate authorities.
+    /// The ConfigMaps with the CA certificates.
     pub(super) fn config_maps(&self) -> impl Iterator<Item = ObjectKey> {
         let references = self.spec.validation.ca_certificate_refs.iter();
         let config_maps = references.filter(|of| of.group.is_empty() && of.kind == "ConfigMap");
@@ -76,7 +76,7 @@ impl Gateway {
 }
 
 impl ObjectReference {
-    /// The object that is meant in a reference from the namespace `own`.
+    /// The key of the referenced object. Its namespace defaults to `own`.
     pub(super) fn key(&self, own: &str) -> ObjectKey {
         ObjectKey::new(self.namespace.as_deref().unwrap_or(own), &self.name)
     }

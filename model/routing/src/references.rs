@@ -11,7 +11,7 @@ use super::{
     status::Problem,
 };
 
-/// The object that refers to others.
+/// The object that holds a reference.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Referrer<'a> {
     pub kind: &'static str,
@@ -46,7 +46,7 @@ pub(super) fn is_permitted(
             .any(|grant| is_from(grant) && is_to(grant))
 }
 
-/// The kind and key of a route's parent, if it is one of the Gateway API.
+/// The kind and key of a route's parent, if it is a Gateway API object.
 pub(super) fn parent(of: &ParentReference, namespace: &str) -> Option<(&'static str, ObjectKey)> {
     let is_ours = of.group.as_deref().is_none_or(|group| group == GATEWAY_GROUP);
     let kind = match of.kind.as_deref() {
@@ -57,7 +57,8 @@ pub(super) fn parent(of: &ParentReference, namespace: &str) -> Option<(&'static 
     is_ours.then(|| (kind, ObjectKey::new(of.namespace.as_deref().unwrap_or(namespace), &of.name)))
 }
 
-/// The Secret that a reference to a certificate names. `invalid` is the reason if it is permitted, and cannot be used.
+/// Resolves a certificate reference to its Secret. `invalid` is the condition reason for a reference that is permitted
+/// but unusable.
 pub(super) fn find_certificate(
     from: Referrer<'_>,
     reference: &ObjectReference,
@@ -84,7 +85,7 @@ pub(super) fn own_gateways(objects: &Objects) -> impl Iterator<Item = &Arc<Gatew
     objects.gateways.iter().filter(move |gateway| classes.contains(&gateway.spec.gateway_class_name))
 }
 
-/// The ConfigMaps whose certificate authorities gateways need, for backends and for clients.
+/// The ConfigMaps with the CA certificates that gateways need to verify backends and clients.
 pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
     let of_backends = objects.backend_tls_policies.iter().flat_map(|policy| policy.config_maps());
     let of_clients = own_gateways(objects).flat_map(|gateway| {
@@ -94,7 +95,7 @@ pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
     of_backends.chain(of_clients).collect()
 }
 
-/// Whether a Gateway, ListenerSet or Ingress that Naru serves may use the Secret as its certificate, and does.
+/// Whether a Gateway, ListenerSet or Ingress that Naru serves has a permitted certificate reference to the Secret.
 pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
     let is_meant = |from: Referrer<'_>, reference: &ObjectReference| {
         reference.key(from.namespace) == *secret

@@ -7,7 +7,7 @@ use super::objects::{Feature, GatewayClass};
 pub(super) const INSECURE_VALIDATION: &str = "InsecureFrontendValidationMode";
 pub(super) const OVERLAPPING_TLS: &str = "OverlappingTLSConfig";
 
-/// The features of the Gateway API that work here. The API wants them sorted.
+/// The supported Gateway API features, sorted as the API requires.
 const FEATURES: &[&str] = &[
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
@@ -114,8 +114,8 @@ pub(super) fn of_class(class: &GatewayClass) -> Vec<Condition> {
     vec![unless("Accepted", problem.as_ref(), class.metadata.generation)]
 }
 
-/// The conditions to write: `new` ones replace those of the same type, and keep their time unless their status changes.
-/// Conditions of other types stay, but for our warnings, which are only there while they are true.
+/// Merges conditions: `new` ones replace those of the same type, and keep the transition time unless the status
+/// changes. Other types are kept, except for Naru's warning conditions, which exist only while true.
 pub fn merge_conditions(old: &[Condition], new: Vec<Condition>, now: &str) -> Vec<Condition> {
     let mut merged = old.to_vec();
     merged.retain(|of| {

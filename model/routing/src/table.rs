@@ -54,13 +54,12 @@ pub enum Protocol {
 /// A port of a gateway, with the hostnames that it serves there.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Listener {
-    /// The port that clients know.
+    /// The port that clients connect to.
     pub port: u16,
-    /// The port of every node on which the gateway is reached. It is reserved for the gateway's Service in the whole
-    /// cluster.
+    /// The node port of the gateway's Service, on which every node serves this listener. It is reserved cluster-wide.
     pub node_port: u16,
     pub protocol: Protocol,
-    /// "" for all, `*.example.com` for all below a domain.
+    /// "" matches all hosts, `*.example.com` all subdomains.
     pub hostname: String,
     /// If a hostname has several certificates, clients get the first that matches their server name (SNI).
     pub certificates: Vec<Certificate>,
@@ -113,10 +112,10 @@ pub struct Certificate {
 pub struct Route {
     /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
-    /// The time of creation. Of routes that match equally well, the oldest one counts.
+    /// The creation timestamp. Among routes that match equally well, the oldest wins.
     pub created: String,
     pub attachments: Vec<Attachment>,
-    /// Whether `*` in hostnames stands for one label, as in Ingresses, and not for many.
+    /// Whether `*` in hostnames matches exactly one DNS label, as in Ingresses, rather than several.
     pub is_wildcard_narrow: bool,
     pub rules: Vec<Rule>,
 }
@@ -148,7 +147,7 @@ pub struct Rule {
     pub max_body_bytes: Option<u64>,
 }
 
-/// Reads one of [`Rule::source_ranges`]: a range, or a single address.
+/// Parses an entry of [`Rule::source_ranges`]: a CIDR or a single address.
 pub fn source_range(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
@@ -164,12 +163,14 @@ pub struct Match {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathMatch {
     Exact(String),
-    /// Whole elements of the path: `/a` covers `/a` and `/a/b`, not `/ab`. The empty prefix comes after `/`.
+    /// Matches whole path segments: `/a` covers `/a` and `/a/b`, not `/ab`. The empty prefix has lower precedence than
+    /// `/`.
     Prefix(String),
     Regex {
         /// A regular expression that includes its own anchors.
         pattern: String,
-        /// The length of the path as its author wrote it. Of the expressions and prefixes that match, the longest counts.
+        /// The length of the path as the user wrote it. Among matching regular expressions and prefixes, the longest
+        /// wins.
         length: usize,
     },
 }
@@ -190,7 +191,7 @@ pub enum Filter {
         hostname: Option<String>,
         path: Option<PathChange>,
     },
-    /// Sends a copy of `numerator` in `denominator` requests.
+    /// Mirrors the fraction `numerator` / `denominator` of requests to a backend.
     Mirror {
         backend: Backend,
         numerator: u32,
@@ -220,7 +221,7 @@ pub enum PathChange {
     Full(String),
     /// Replaces the prefix that matched.
     Prefix(String),
-    /// May name groups of the regular expression that matched: `/$2`.
+    /// A replacement that may refer to capture groups of the matched regular expression: `/$2`.
     Regex(String),
 }
 
@@ -264,12 +265,13 @@ pub struct BackendService {
 pub struct BackendTls {
     /// The server name to request (SNI).
     pub hostname: String,
-    /// The certificate must have one of these names or one of `uris`. If both are empty, it must have `hostname`.
+    /// The certificate's subject alternative names must include one of these or one of `uris`. If both lists are empty,
+    /// they must include `hostname`.
     pub alternative_names: Vec<String>,
     pub uris: Vec<String>,
     /// The CA certificates, in PEM. `None` for the host's trusted CAs.
     #[serde(rename = "authorities")]
     pub ca_certs: Option<String>,
-    /// Whether any certificate will do.
+    /// Whether certificate verification is skipped.
     pub is_unchecked: bool,
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Services by key; all certificates are fine but `broken`.
+/// A fake cluster with these Services. Every certificate is valid except `broken`.
 struct FakeCluster(BTreeMap<ObjectKey, Arc<Service>>);
 
 impl Cluster for FakeCluster {

@@ -13,12 +13,12 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-/// One step of a path into an object, spelled as in `FieldsV1`. Keys and values are canonical JSON, so equal
-/// steps have equal text.
+/// One element of a field path, spelled as in `FieldsV1`. Keys and values are canonical JSON, so equal elements have
+/// equal text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Element(Box<str>);
 
-/// A set of fields. A field and the fields below it are separate members.
+/// A set of field paths. A field can be in the set independently of its children.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Fields {
     /// Whether the path that ends here is in the set.
@@ -31,12 +31,12 @@ impl Element {
         Self([FIELD, name].concat().into())
     }
 
-    /// An item of a list whose items are identified by these fields.
+    /// The path element for an item of a keyed list, identified by these key fields.
     pub fn key(fields: Map<String, Value>) -> Self {
         Self(format!("{KEY}{}", Value::Object(fields)).into())
     }
 
-    /// An item of a list of distinct scalars.
+    /// The path element for an item of a set of scalars.
     pub fn value(value: &Value) -> Self {
         Self(format!("{VALUE}{value}").into())
     }
@@ -50,7 +50,7 @@ impl Element {
         self.0.starts_with(KEY)
     }
 
-    /// Reads the step to a list item and makes its JSON canonical.
+    /// Parses the path element of a list item and canonicalizes its JSON.
     fn parse(text: &str) -> Option<Self> {
         let canonical = match text.get(..2)? {
             KEY => {
@@ -174,7 +174,7 @@ impl Fields {
         });
     }
 
-    /// Whether all members of `other` are members here.
+    /// Whether this set is a superset of `other`.
     pub(super) fn has_all(&self, other: &Self) -> bool {
         let has = |(element, other): (&Element, &Self)| match self.below.get(element) {
             Some(fields) => fields.has_all(other),
@@ -183,7 +183,7 @@ impl Fields {
         (self.is_member || !other.is_member) && other.below.iter().all(has)
     }
 
-    /// Whether no member of `other` is a member here.
+    /// Whether this set and `other` are disjoint.
     pub(super) fn is_disjoint(&self, other: &Self) -> bool {
         let is_apart = |(element, other): (&Element, &Self)| {
             self.below.get(element).is_none_or(|fields| fields.is_disjoint(other))

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Element, Fields, ObjectType, Tree, compare::Comparison, owned::Owned, tree};
 
-/// Entries for plain updates that an object keeps. Beyond that, the oldest ones are merged.
+/// The maximum number of `Update` entries in an object's managed fields. Beyond that, the oldest are merged.
 const MAX_UPDATE_MANAGERS: usize = 10;
 const OLD_UPDATES: &str = "ancient-changes";
 /// The manager of fields that were set before the first apply.
@@ -41,7 +41,7 @@ pub struct Entry {
     time: Option<String>,
 }
 
-/// The manager and circumstances of the current write.
+/// The field manager of the current write, with the details recorded for it.
 #[derive(Debug, Clone, Copy)]
 pub struct Writer<'a> {
     /// The field manager's name.
@@ -53,8 +53,8 @@ pub struct Writer<'a> {
     pub time: &'a str,
 }
 
-/// Converts an object to another API version (`autoscaling/v1`) and adds that version's type; `None` if there
-/// is no such version. Needed because managers own fields by the names of the version that they wrote.
+/// Converts an object to another API version (`autoscaling/v1`) and returns it with that version's type; `None` if
+/// there is no such version. Needed because each manager's field paths refer to the version that it wrote.
 pub type InVersion<'a> = &'a dyn Fn(&Value, &str) -> Option<(ObjectType, Value)>;
 
 /// The type in the API version of the apply request, and the conversion to other versions.
@@ -64,7 +64,7 @@ pub struct Versions<'a> {
     pub others: InVersion<'a>,
 }
 
-/// The fields that a write changes, by their names in each API version that managers use.
+/// The fields that a write changes, computed for each API version that a manager uses.
 struct Changes<'a> {
     api_version: &'a str,
     own: Comparison,
@@ -84,7 +84,7 @@ impl Changes<'_> {
         self.others[api_version].as_ref().unwrap_or(&self.own)
     }
 
-    /// Removes the changed fields from their former owners. An `updater` keeps those that still exist.
+    /// Removes the changed fields from their former owners. The `updater` loses only the fields that were removed.
     fn take_from(&mut self, entries: &mut [Entry], updater: Option<Writer<'_>>) {
         for entry in entries {
             let Comparison { added, modified, removed } = self.in_version(&entry.api_version);
@@ -286,8 +286,8 @@ impl ManagedFields {
         versions.own.prune(merged, &last.fields_v1, &owned)
     }
 
-    /// As `without_unwanted`, if managers use several API versions; `None` if the version of `last` no longer
-    /// exists. A field stays if its removal would change a field that a manager owns in another version.
+    /// As `without_unwanted`, for managers that use different API versions; `None` if the version of `last` no longer
+    /// exists. A field stays if removing it would change a field that a manager owns in another version.
     fn prune_across(
         &self,
         in_version: InVersion<'_>,
@@ -412,7 +412,7 @@ impl Entry {
         }
     }
 
-    /// Whether this entry holds the writer's plain updates.
+    /// Whether this is the writer's `Update` entry.
     fn is_of_updates_by(&self, writer: Writer<'_>) -> bool {
         self.operation == Operation::Update
             && self.manager == writer.manager
@@ -474,7 +474,7 @@ fn last_applied(kind: &ObjectType, live: &Tree<'_>, api_version: &str) -> Option
     Some(fields)
 }
 
-/// Updates the annotation of client-side apply if there is one, so that clients can return to it.
+/// Updates the last-applied-configuration annotation if present, so that clients can switch back to client-side apply.
 fn renew_last_applied(object: &mut Value, config: &Value) {
     let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotation) = annotations.and_then(|annotations| annotations.get_mut(LAST_APPLIED)) else {

@@ -51,8 +51,8 @@ impl ObjectType {
         (!live.is_empty()).then_some(Value::Object(live))
     }
 
-    /// Merges two lists by key. Items of the configuration keep its order. An item that only the live list
-    /// has stays before the next item that is in both.
+    /// Merges two lists by key. The configuration's items keep their order. A live-only item stays before the next item
+    /// that both lists have.
     fn merge_lists(&self, list: &ListNode, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
         let element = |item: &Value| element_of(list, &Tree::from(item)).ok();
         let ours: Vec<(Element, Option<Value>)> =

@@ -7,10 +7,10 @@ use super::{
     schema::{Node, Scalar, TypeId},
 };
 
-/// Nesting depth at which an outline ends, since some types contain themselves (schemas of custom resources).
+/// The maximum depth of an outline, since some types are recursive (CRD schemas).
 const MAX_DEPTH: usize = 24;
 
-/// The kind of a value.
+/// The simplified type of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outline {
     /// Not restricted, or not known.

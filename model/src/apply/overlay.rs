@@ -12,7 +12,7 @@ use super::{
 pub enum OverlayError {
     #[error("failed to convert patch object to typed object: {0}")]
     Misfit(String),
-    /// The configuration sets lists or maps that can only be replaced as a whole. These are their paths.
+    /// The configuration sets the atomic lists or maps at these paths.
     #[error("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}", .0.join(", "))]
     Atomic(Vec<String>),
 }

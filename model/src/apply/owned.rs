@@ -13,14 +13,14 @@ use super::Fields;
 
 /// The number of JSON texts that each thread caches.
 const REMEMBERED: usize = 16;
-/// Bytes of the longest text that is cached.
+/// The maximum size of a cached field set, in bytes of JSON.
 const LONGEST: usize = 16 << 10;
 
 thread_local! {
     static RECENT: RefCell<VecDeque<Owned>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// The fields of one manager, shared until they change.
+/// The fields that one manager owns, shared copy-on-write.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Owned {
     fields: Arc<Fields>,

@@ -31,7 +31,7 @@ impl ObjectType {
         self.remove_at(self.root, object, gone).unwrap_or_else(|| Value::Object(Map::new()))
     }
 
-    /// `None` if nothing is left of the value.
+    /// Removes the fields in `gone` from the value. `None` if nothing is left.
     fn remove_at(&self, kind: TypeId, value: Value, gone: &Fields) -> Option<Value> {
         let deduced = MapNode { element: Some(kind), ..MapNode::default() };
         match (self.node(kind), value) {
@@ -74,7 +74,7 @@ impl ObjectType {
         (!left.is_empty()).then_some(Value::Object(left))
     }
 
-    /// Adds each struct field that has members below it to the set.
+    /// Extends the set with each struct field that has a descendant in it.
     fn with_named_fields(&self, kind: TypeId, fields: &Fields) -> Fields {
         let mut all = Fields { is_member: fields.is_member, ..Fields::default() };
         for (element, below) in &fields.below {

@@ -61,7 +61,7 @@ pub(super) struct Field {
     pub kind: TypeId,
     /// Whether Go writes the field even when it is empty. If it is absent, an empty value is assumed.
     pub is_always_there: bool,
-    /// The value that list items without this field have, if the field is a key of their list.
+    /// The default for list items that omit this field, if it is a list key.
     default: Option<Value>,
 }
 
@@ -132,7 +132,7 @@ pub fn extensions(type_name: &str) -> Vec<Extension> {
 }
 
 impl ObjectType {
-    /// Whether both are the same type of the same schema. Equal types of different schemas are not.
+    /// Whether both are the same type in the same schema. Compares identity, not structure.
     pub fn is(&self, other: &Self) -> bool {
         self.root == other.root && Arc::ptr_eq(&self.schema, &other.schema)
     }
@@ -220,7 +220,7 @@ impl Schema {
         id
     }
 
-    /// Copies a built-in type. It must not contain itself.
+    /// Copies a built-in type, which must not be recursive.
     fn copy(&mut self, id: TypeId) -> TypeId {
         let node = match BUILTIN.node(id) {
             Node::Map(map) => {

@@ -229,7 +229,7 @@ fn managed_fields_round_trip() {
     assert_eq!(ManagedFields::default().to_json(), None);
 }
 
-/// A configuration with a few of a small number of fields, so that configurations often overlap.
+/// Generates configurations from a small pool of fields, so that they often overlap.
 fn config() -> impl Strategy<Value = Value> {
     let scalar = prop::option::of(0..3_i64);
     let labels = prop::collection::btree_map("[a-c]", "[xy]", 0..3);

@@ -27,7 +27,7 @@ impl fmt::Display for Misfit {
 }
 
 impl ObjectType {
-    /// The error lists every mismatch, in Kubernetes' words.
+    /// Checks `config` against the type. The error lists every mismatch, worded as in Kubernetes.
     pub(super) fn validate(&self, config: &Value) -> Result<(), String> {
         let mut misfits = Vec::new();
         self.validate_at(self.root, config, "", &mut misfits);

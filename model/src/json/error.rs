@@ -19,9 +19,9 @@ struct Details {
 pub enum Problem {
     /// The text is not JSON. serde_json's error has its own location.
     Syntax(serde_json::Error),
-    /// A value of another type. Of a list or map that was found, only the type is known: it is empty here.
+    /// A value of the wrong type. If it is a list or map, `found` is an empty one, since only its type is known.
     WrongType { found: Value, expected: String },
-    /// A value that the type does not have, such as an integer that is too large.
+    /// A value that is invalid for its type, such as an integer out of range.
     WrongValue { found: Value, expected: String },
     /// The type's own error message, such as for a string that is not a valid time.
     Refused(String),
@@ -32,7 +32,7 @@ pub enum Problem {
 pub struct ErrorLocation {
     /// The path of the field, such as `spec.containers[0].image`.
     pub path: String,
-    /// The offset in bytes after the value; before it, if it is a list or a map.
+    /// The byte offset of the value's end, or of its start for a list or map.
     pub offset: usize,
     pub(super) line: usize,
     pub(super) column: usize,
@@ -143,7 +143,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A value in serde_json's words.
+/// Formats a value as serde_json's errors do.
 struct Shown<'a>(&'a Value);
 
 impl fmt::Display for Shown<'_> {

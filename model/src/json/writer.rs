@@ -347,7 +347,8 @@ mod tests {
         }
     }
 
-    /// All of serde's data types, although the API uses only half of them: then new types need no new tests.
+    /// Covers all of serde's data types, although the API uses only half of them, so that new API types need no new
+    /// tests.
     #[test]
     fn types_are_written_as_serde_json_writes_them() {
         #[derive(Serialize)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The first and the last address of a range, of the same family.
 pub type AddressRange = (IpAddr, IpAddr);
 
-/// A set of addresses: ranges in order, which neither overlap nor touch.
+/// A set of IP addresses, as sorted ranges that are neither overlapping nor adjacent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressSet(Vec<AddressRange>);
 
@@ -39,7 +39,8 @@ impl FromIterator<AddressRange> for AddressSet {
     }
 }
 
-/// The addresses of a block without its exceptions. Empty if the block is invalid, which the API server prevents.
+/// The address ranges of an `ipBlock`, minus its `except` list. Empty if the block is invalid, which the API server
+/// prevents.
 pub(super) fn ranges_of(block: &IPBlock) -> Vec<AddressRange> {
     let Ok(cidr) = block.cidr.parse::<IpNet>() else { return Vec::new() };
     let exceptions = block.except.iter().flatten().filter_map(|except| except.parse::<IpNet>().ok());

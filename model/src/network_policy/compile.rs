@@ -29,22 +29,22 @@ pub type Labels = BTreeMap<String, String>;
 /// Namespace and name.
 pub type Key = (String, String);
 
-/// A pod, as far as it matters to policies.
+/// The fields of a pod that NetworkPolicies need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
     pub uid: Box<str>,
     pub template: Arc<PodTemplate>,
     /// Empty if the pod has no addresses of its own, or no longer uses them.
     pub addresses: Box<[IpAddr]>,
-    /// Whether the pod itself gets rules: it is on the node for which they are made.
+    /// Whether rules are compiled for this pod, because it runs on the node that the table is for.
     pub is_ruled: bool,
 }
 
-/// The properties that many pods have in common.
+/// The labels and named ports of a pod, which many pods share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct PodTemplate {
     pub labels: Labels,
-    /// The ports of its containers that have names.
+    /// The named container ports.
     pub ports: NamedPorts,
 }
 
@@ -78,7 +78,7 @@ impl Names {
     }
 }
 
-/// The table of rules.
+/// The rule table compiled from the NetworkPolicies.
 #[derive(Debug, Default)]
 pub struct Compiled {
     pub parts: BTreeMap<String, Part>,
@@ -90,7 +90,7 @@ pub struct Compiled {
 }
 
 impl<'a> Cluster<'a> {
-    /// `names` are those of the last call.
+    /// Compiles the policies. Pass the `names` from the previous call, so that table entries keep their names.
     pub fn compile(self, names: &mut Names) -> Compiled {
         let mut compiler =
             Compiler { cluster: self, contested: contested(self.pods), names, parts: BTreeMap::new() };
@@ -237,7 +237,7 @@ impl Compiler<'_, '_> {
         Some(name)
     }
 
-    /// The pods among these peers that have a port with one of the names, by the port's number.
+    /// Resolves named ports: for each port number, the addresses of the peer pods on which one of `names` maps to it.
     fn servers(
         &self,
         namespace: &str,
@@ -311,7 +311,7 @@ impl Ports {
         Self { is_any: ports.is_empty(), ranges, names }
     }
 
-    /// The ports as a rule has them, together with those that names stand for. `None` if there is no port.
+    /// The rule's numeric port ranges, merged with the resolved named ports. `None` if there is no port.
     fn with(&self, named: impl IntoIterator<Item = PortRange>) -> Option<Vec<PortRange>> {
         let mut ranges = self.ranges.clone();
         ranges.extend(named);
@@ -329,7 +329,7 @@ impl Ports {
     }
 }
 
-/// An absent selector selects everything in policies.
+/// Converts a NetworkPolicy selector. An absent one selects everything.
 fn selector(selector: Option<&LabelSelector>) -> Selector {
     match selector {
         None => Selector::everything(),

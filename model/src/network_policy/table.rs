@@ -67,13 +67,13 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// Connections that are allowed.
+/// A rule that allows connections by peer and port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// The other side: the clients of an ingress rule, the servers of an egress rule. It is the name of a [`Part::Peers`], or `None`
-    /// for everybody.
+    /// The sources of an ingress rule or the destinations of an egress rule: the name of a [`Part::Peers`], or `None`
+    /// for any peer.
     pub peers: Option<String>,
-    /// The server's ports, which do not overlap. Empty for all ports of all protocols.
+    /// The destination ports, which do not overlap. Empty for all ports of all protocols.
     pub ports: Vec<PortRange>,
 }
 
@@ -89,18 +89,18 @@ impl Rule {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodRules {
     pub uid: String,
-    /// The addresses that the API server knows.
+    /// The pod's IPs according to the API server.
     pub addresses: Vec<IpAddr>,
-    /// `None` if no policy restricts the pod's clients.
+    /// `None` if the pod is not isolated for ingress.
     pub ingress: Option<BTreeSet<String>>,
-    /// `None` if no policy restricts where the pod connects.
+    /// `None` if the pod is not isolated for egress.
     pub egress: Option<BTreeSet<String>>,
 }
 
 /// An entry of the table. Agents send only the entries that change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// There are policies in the cluster, maybe only for pods of other nodes.
+    /// Marks that the cluster has NetworkPolicies, even if they only select pods on other nodes.
     InUse,
     /// The addresses that a list of peers selects. Rules with the same list share them.
     Peers(AddressSet),
@@ -110,7 +110,7 @@ pub enum Part {
     Pod(PodRules),
 }
 
-/// The rules for all pods that a node has to know of.
+/// The NetworkPolicy rules that one node needs.
 #[derive(Debug, Clone, Default)]
 pub struct PolicyTable {
     parts: BTreeMap<String, Arc<Part>>,
@@ -137,7 +137,7 @@ impl PolicyTable {
         self.find_addresses();
     }
 
-    /// From now on, the rules for the pod `uid` hold for `address`.
+    /// Applies the rules of the pod `uid` to `address` from now on.
     pub fn start_pod(&mut self, uid: &str, address: Ipv4Addr) {
         let name = pod_part(uid);
         let earlier = self.started.insert(uid.to_owned(), address).into_iter().map(IpAddr::from);

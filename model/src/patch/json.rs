@@ -195,13 +195,13 @@ fn items_after(document: &Value, list: &str, at: usize) -> usize {
     items.map_or(0, |items| items.len().saturating_sub(at))
 }
 
-/// Clients test for null where they expect no field at all (finalizers, owners). The RFC does not allow that,
-/// but Kubernetes does.
+/// Whether the operation tests for null. Clients use that to assert that a field is absent (finalizers, owners), which
+/// Kubernetes allows and the RFC does not.
 fn tests_for_absence(operation: &PatchOperation) -> bool {
     matches!(operation, PatchOperation::Test(test) if test.value.is_null())
 }
 
-/// Whether the parent is a map without this member.
+/// Whether the parent of `path` is a map that lacks the final key.
 fn is_absent(document: &Value, path: &str) -> bool {
     let parent = path.rsplit_once('/').and_then(|(parent, _)| document.pointer(parent));
     parent.is_some_and(Value::is_object) && document.pointer(path).is_none()
@@ -242,7 +242,7 @@ fn drop_nulls_in_lists(value: &mut Value, is_in_list: bool) {
     }
 }
 
-/// Why an operation does not apply to a document, in Kubernetes' words, which clients look for.
+/// Why an operation does not apply to a document. Worded as in Kubernetes, because clients match on the message.
 fn explain(document: &Value, operation: &PatchOperation, kind: &PatchErrorKind) -> String {
     let path = operation.path();
     let name = match operation {

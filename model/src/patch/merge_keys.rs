@@ -64,7 +64,7 @@ pub fn of(type_name: &str, field: &str) -> Option<MergeKey> {
     Some(MergeKey { strategy, key: Some(key).filter(|key| !key.is_empty()) })
 }
 
-/// The type of `field`, or of its items if it is a list. `None` if everything below it is merged by default.
+/// The type of `field`, or of its items if it is a list. `None` if all its nested fields use the default strategy.
 pub fn type_of(type_name: &str, field: &str) -> Option<Cow<'static, str>> {
     if field == "metadata" {
         return Some(OBJECT_META.into());

@@ -24,7 +24,7 @@ pub enum PatchError {
     /// Too many operations (HTTP 413).
     #[error("The allowed maximum operations in a JSON patch is {limit}, got {count}")]
     TooMany { count: usize, limit: usize },
-    /// The copies of the patch would make the document too large (HTTP 413).
+    /// The patch's `copy` operations would make the document too large (HTTP 413).
     #[error(
         "Unable to complete the copy, the accumulated size increase of copy is {size}, exceeding the limit {limit}"
     )]

@@ -139,8 +139,8 @@ fn merge_field(object: &mut Object, name: &str, patch: &Value, type_name: Option
     }
 }
 
-/// The value without its directives and nulls, for a place where the document has nothing yet. `None` if only
-/// a directive was there.
+/// Strips directives and nulls from a patch value, for a field that the document lacks. `None` if the value is itself a
+/// directive.
 fn without_directives(patch: &Value) -> Option<Value> {
     match patch {
         Value::Object(map) if map.contains_key(PATCH) => None,
@@ -280,7 +280,7 @@ fn key_of<'a>(item: &'a Value, key: &str) -> Result<&'a Value> {
     item.get(key).map_or_else(|| fails(format!("map: {item} does not contain declared merge key: {key}")), Ok)
 }
 
-/// An item with its key only, which is enough to sort by.
+/// An item reduced to its merge key, which is enough for sorting.
 fn key_only(item: &Value, key: &str) -> Value {
     let value = item.get(key).cloned().unwrap_or_default();
     Value::Object(std::iter::once((key.to_owned(), value)).collect())
@@ -366,8 +366,8 @@ fn positions<'a>(
     positions
 }
 
-/// Sorts `merged`: the items in `wanted` have that order, and the others keep the server's. An item that is
-/// only on the server stays before the first wanted item that it preceded there.
+/// Sorts `merged`: items in `wanted` follow its order, and the others keep the live order. A live-only item stays
+/// before the first wanted item that it preceded in the live list.
 fn in_order(merged: Vec<Value>, wanted: &[&Value], server: &[Value], key: Option<&str>) -> Vec<Value> {
     let (wanted, server) = (positions(wanted.iter().copied(), key), positions(server.iter(), key));
     let wanted_position = |item: &Value| wanted.get(&identity(item, key)).copied();

@@ -64,7 +64,7 @@ impl Selector {
         Self::of(labels.iter().map(requirement).collect())
     }
 
-    /// Converts the API form. `None` matches nothing, an empty selector everything.
+    /// Converts a `LabelSelector`. `None` matches nothing, an empty selector everything.
     pub fn from_api(selector: Option<&LabelSelector>) -> Result<Self, SelectorError> {
         let Some(selector) = selector else { return Ok(Self::nothing()) };
         let mut requirements = Vec::new();
@@ -234,7 +234,7 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Evaluates the API form directly, without converting it. Invalid operators match nothing.
+/// Evaluates a `LabelSelector` directly, without converting it. Invalid operators match nothing.
 pub fn matches_api<'a>(
     selector: &LabelSelector,
     labels: impl Into<Option<&'a BTreeMap<String, String>>>,
@@ -260,7 +260,7 @@ fn holds(expression: &LabelSelectorRequirement, value: Option<&str>) -> bool {
     operator.holds(value, expression.values.as_deref().unwrap_or_default())
 }
 
-/// The API form as text, as in `kubectl` and the `scale` subresource: "<none>" if it is empty or absent.
+/// Formats a `LabelSelector` as `kubectl` and the `scale` subresource do: "<none>" if it is empty or absent.
 pub fn format_api(selector: Option<&LabelSelector>) -> String {
     match Selector::from_api(selector) {
         Ok(selector) if selector.requirements.is_empty() => "<none>".into(),

@@ -30,7 +30,7 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     checks.into_iter().find(|(is_met, _)| !is_met).map(|(_, reason)| reason)
 }
 
-/// Whether the volume can be used on a node with this name and these labels.
+/// Whether the volume's node affinity matches a node with this name and these labels.
 pub fn is_reachable(
     volume: &PersistentVolume,
     node: &str,
@@ -42,9 +42,8 @@ pub fn is_reachable(
     })
 }
 
-/// The volume to which the claim should be bound: one that is already reserved for it, or else the smallest
-/// available one that `is_free`. Of equally large ones, the one with the fewest access modes is taken, so that
-/// the others stay for claims that need more.
+/// The volume to bind the claim to: one that is already reserved for it, or else the smallest available one that
+/// satisfies `is_free`. Ties go to the fewest access modes, leaving the other volumes for claims that need more.
 pub fn best_match(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = Arc<PersistentVolume>>,

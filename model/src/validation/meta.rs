@@ -118,7 +118,8 @@ fn maps_and_owners(path: &Path, meta: &ObjectMeta, errors: &mut FieldErrors) {
     );
 }
 
-/// Checks that keys are qualified names, in any case, and that all annotations together are within the limit.
+/// Checks that keys are qualified names (ignoring case), and that the total size of the annotations is within the
+/// limit.
 pub fn annotations(path: &Path, annotations: &BTreeMap<String, String>, errors: &mut FieldErrors) {
     for key in annotations.keys() {
         errors.problems(path, key, names::qualified_name(&key.to_lowercase()));

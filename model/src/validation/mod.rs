@@ -105,7 +105,7 @@ pub fn summary(errors: &[FieldError]) -> String {
     }
 }
 
-/// Errors that are kept per object. A large object could have hundreds of thousands.
+/// The maximum number of errors kept per object. A large object could have hundreds of thousands.
 const MOST_ERRORS: usize = 1000;
 
 /// The errors found in an object so far.
@@ -158,7 +158,7 @@ impl FieldErrors {
     pub fn not_found(&mut self, path: &Path, value: impl Into<serde_json::Value>) {
         self.push(FieldErrorKind::NotFound, path, format!("Not found: {}", value.into()));
     }
-    /// `Internal error: detail`, for errors that Kubernetes reports as its own.
+    /// `Internal error: detail`, for errors that Kubernetes reports as internal.
     pub fn internal(&mut self, path: &Path, detail: &str) {
         self.push(FieldErrorKind::Internal, path, format!("Internal error: {detail}"));
     }
@@ -182,7 +182,7 @@ impl FieldErrors {
     }
 }
 
-/// Checks a name with a domain in front: `example.com/ingress-controller`.
+/// Checks a domain-prefixed path: `example.com/ingress-controller`.
 pub fn domain_prefixed_path(text: &str, path: &Path, errors: &mut FieldErrors) {
     if text.is_empty() {
         return errors.required(path, "");

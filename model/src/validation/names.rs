@@ -24,7 +24,7 @@ pub fn dns1035_name(name: &str, is_prefix: bool) -> Problems {
     dns1035_label(&mask_trailing_dash(name, is_prefix))
 }
 
-/// The rule for `metadata.name` of kinds whose names only have to fit into a URL, such as those of RBAC.
+/// The rule for `metadata.name` of kinds whose names only need to be valid URL path segments, such as the RBAC kinds.
 pub fn path_segment_name(name: &str, is_prefix: bool) -> Problems {
     if !is_prefix && matches!(name, "." | "..") {
         return vec![format!("may not be '{name}'")];

@@ -7,12 +7,12 @@ use ipnet::IpNet;
 
 use super::{FieldErrors, Path};
 
-/// Checks an IP address in a newer field, which must be canonical.
+/// Checks an IP address strictly: it must be in canonical form, as newer API fields require.
 pub fn ip(path: &Path, text: &str, errors: &mut FieldErrors) {
     canonical(path, text, ip_in_any_form(path, text, errors), errors);
 }
 
-/// Checks a network such as `10.9.8.0/24` in a newer field, which must be canonical.
+/// Checks a CIDR such as `10.9.8.0/24` strictly: it must be in canonical form, as newer API fields require.
 pub fn cidr(path: &Path, text: &str, errors: &mut FieldErrors) {
     canonical(path, text, cidr_in_any_form(path, text, errors), errors);
 }
@@ -23,8 +23,8 @@ fn canonical(path: &Path, text: &str, form: Option<String>, errors: &mut FieldEr
     }
 }
 
-/// Checks an IP address in an older field and returns its canonical form. IPv6 may have any spelling, but
-/// IPv4 addresses mapped into IPv6 are refused.
+/// Checks an IP address in a legacy field and returns its canonical form. IPv6 may have any spelling, but IPv4-mapped
+/// addresses are rejected.
 pub fn ip_in_any_form(path: &Path, text: &str, errors: &mut FieldErrors) -> Option<String> {
     let detail = match text.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
@@ -38,7 +38,7 @@ pub fn ip_in_any_form(path: &Path, text: &str, errors: &mut FieldErrors) -> Opti
     None
 }
 
-/// As [`ip_in_any_form`], for a network. Its host bits must be 0.
+/// As [`ip_in_any_form`], for a CIDR. Its host bits must be 0.
 pub fn cidr_in_any_form(path: &Path, text: &str, errors: &mut FieldErrors) -> Option<String> {
     const LEADING_ZEROS: &str = "must not have leading 0s in IP or prefix length";
     let (start, length) = text.split_once('/').unwrap_or_default();
@@ -58,7 +58,7 @@ pub fn cidr_in_any_form(path: &Path, text: &str, errors: &mut FieldErrors) -> Op
     None
 }
 
-/// The warning for a valid IPv6 address in an older field that is not canonical.
+/// The warning for a valid but non-canonical IPv6 address in a legacy field.
 pub fn ip_warning(path: &Path, text: &str) -> Option<String> {
     let form = text.parse::<Ipv6Addr>().ok()?.to_string();
     let path = path.as_str();
@@ -66,7 +66,7 @@ pub fn ip_warning(path: &Path, text: &str) -> Option<String> {
         .then(|| format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format ({form:?})"))
 }
 
-/// As [`ip_warning`], for a network.
+/// As [`ip_warning`], for a CIDR.
 pub fn cidr_warning(path: &Path, text: &str) -> Option<String> {
     let IpNet::V6(network) = parse_cidr(text)? else { return None };
     let (path, form) = (path.as_str(), network.to_string());

@@ -122,7 +122,7 @@ impl FakeCluster {
     }
 }
 
-/// A deleted object stays until its last finalizer is gone.
+/// Whether the volume is being deleted and has no finalizers left.
 fn is_over(volume: &PersistentVolume) -> bool {
     let metadata = &volume.metadata;
     metadata.deletion_timestamp.is_some() && metadata.finalizers.as_ref().is_none_or(Vec::is_empty)
@@ -383,7 +383,7 @@ impl FakeRuntime {
         self.state.lock().written.insert(container.into(), bytes);
     }
 
-    /// All calls that change something, such as `start web`, `stop web 30` or `pull x`.
+    /// All mutating calls so far, such as `start web`, `stop web 30` or `pull x`.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
     }
@@ -419,7 +419,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Real time, and never the same twice.
+    /// The wall-clock time in nanoseconds, strictly increasing between calls.
     fn tick(&self) -> i64 {
         let now = Timestamp::now().as_nanosecond() as i64;
         self.clock

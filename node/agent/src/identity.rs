@@ -19,7 +19,7 @@ pub const ANNOTATION_MESSAGE_POLICY: &str = "io.kubernetes.container.termination
 pub const ANNOTATION_IMAGES: &str = "naru.dev/images";
 pub const ANNOTATION_POD_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 
-/// The names and the uid of a pod. Only the uid tells it from a later pod with the same names.
+/// A pod's namespace, name and uid. Only the uid distinguishes it from a later pod with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PodIdentity {
     pub namespace: String,
@@ -67,7 +67,8 @@ impl PodIdentity {
 #[derive(Debug, Clone)]
 pub struct Directories {
     root: PathBuf,
-    /// The directory of volumes with text from the API, in memory if possible (see `naru_files::memory_dir`).
+    /// The directory for volumes filled from the API, such as ConfigMaps and Secrets. In memory if possible (see
+    /// `naru_files::memory_dir`).
     texts: PathBuf,
 }
 
@@ -106,12 +107,12 @@ impl Directories {
         volume_below(&self.pods(), uid, plugin, name)
     }
 
-    /// The path of a volume with text from the API.
+    /// The path of a volume filled from the API, such as a ConfigMap or Secret volume.
     pub fn text_volume(&self, uid: &str, plugin: &str, name: &str) -> PathBuf {
         volume_below(&self.texts.join("pods"), uid, plugin, name)
     }
 
-    /// All volumes of a pod.
+    /// The directories that hold a pod's volumes.
     pub fn volumes(&self, uid: &str) -> [PathBuf; 2] {
         self.homes().map(|home| home.join(uid).join("volumes"))
     }
@@ -130,7 +131,7 @@ impl Directories {
         self.volume_uses(uid).join(format!("{volume}.json"))
     }
 
-    /// The termination messages of all containers of a pod.
+    /// The directory with the termination messages of a pod's containers.
     pub fn messages(&self, uid: &str) -> PathBuf {
         self.pod(uid).join("containers")
     }

@@ -11,14 +11,15 @@ use crate::cluster::ApiServers;
 /// socket.
 pub struct AgentSettings {
     pub api: kube::Config,
-    /// All API servers, if the agent may use any of them, and not just that of `api`.
+    /// The API servers that the agent may choose from. If `None`, it uses only the server in `api`.
     pub api_servers: Option<ApiServers>,
-    /// The agent's certificate if that is renewed while the agent runs, in place of the one in `api`.
+    /// A client certificate that is rotated while the agent runs. Overrides the one in `api`.
     pub client_certificate: Option<Arc<dyn ResolvesClientCert>>,
     pub node_name: String,
     /// Reported as `InternalIP`, in this order; node ports are served here.
     pub node_addresses: Vec<String>,
-    /// Further addresses for node and host ports, which the Node object does not name. Ports that are taken there are left out.
+    /// Extra addresses for node ports and host ports, not listed in the Node object. Ports already in use on them are
+    /// skipped.
     pub more_node_port_addresses: Vec<String>,
     /// The directory for pods' volumes and logs.
     pub data_dir: PathBuf,

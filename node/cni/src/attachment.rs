@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use crate::{NetworkConfig, config::has_capability};
 
-/// A pod's connection, or an attempt to make it. It can be kept as a file.
+/// A pod's attachment to a CNI network, possibly incomplete. It can be saved to a file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
     pub(crate) network: NetworkConfig,

@@ -12,11 +12,11 @@ use crate::CniError;
 
 /// The extensions of configuration files.
 const ENDINGS: [&str; 3] = ["conflist", "conf", "json"];
-/// The first version whose results have a list of addresses.
+/// The first CNI version whose results have a list of addresses.
 const OLDEST: Version = Version(0, 3, 0);
 const NEWEST: Version = Version(1, 1, 0);
 
-/// A version of the specification.
+/// A version of the CNI specification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Version(pub u16, pub u16, pub u16);
 
@@ -34,7 +34,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// A network of pods: the plugins that connect each pod, one after the other.
+/// A CNI network configuration: the chain of plugins that runs for each pod.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NetworkConfig {
     name: String,
@@ -47,7 +47,7 @@ pub struct NetworkConfig {
 }
 
 impl NetworkConfig {
-    /// The first configuration in `dir`, by the names of the files. `None` if there is none.
+    /// The first configuration in `dir`, in file name order. `None` if there is none.
     pub(crate) fn find(dir: &Path) -> Result<Option<Self>, CniError> {
         let entries = match fs::read_dir(dir) {
             Ok(entries) => entries,
@@ -97,7 +97,7 @@ impl NetworkConfig {
         Ok(Self { name, version, allows_check, allows_gc, plugins })
     }
 
-    /// The configuration that a plugin gets. `capabilities` are the values for those that support them, by name.
+    /// The configuration passed to a plugin. It gets those of the named `capabilities` that it supports.
     pub(crate) fn input(
         &self,
         plugin: &Map<String, Value>,
@@ -116,7 +116,7 @@ impl NetworkConfig {
     }
 }
 
-/// The plugin's type, which is the name of its program.
+/// The plugin's type, which is the name of its executable.
 pub(crate) fn plugin_name(plugin: &Map<String, Value>) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or_default()
 }

@@ -19,7 +19,7 @@ use crate::{
 
 /// The name of a pod's interface, which Kubernetes' tools expect.
 const INTERFACE: &str = "eth0";
-/// The time limit of a call. Some plugins wait for a server that gives out addresses.
+/// The timeout of a plugin call. Some plugins wait for an IPAM server.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// The network plugins of this host.
@@ -81,7 +81,7 @@ impl Plugins {
         &self.program_dirs
     }
 
-    /// The network of new pods. `None` without a configuration.
+    /// The network configuration for new pods, if there is one.
     ///
     /// # Errors
     /// A configuration exists but cannot be used.
@@ -117,7 +117,7 @@ impl Plugins {
         done
     }
 
-    /// Finds out whether a pod's connection is as it was made, if plugins of its network can tell.
+    /// Runs CNI `CHECK` to verify a pod's attachment, if the network supports it.
     pub async fn check(&self, attachment: &Attachment, namespace: &Path) -> Result<(), CniError> {
         let network = &attachment.network;
         if network.version < Version(0, 4, 0) || !network.allows_check {
@@ -126,7 +126,7 @@ impl Plugins {
         self.call_all(&Call::about("CHECK", attachment, Some(namespace))).await
     }
 
-    /// Finds out whether plugins can connect pods now, if they can tell.
+    /// Runs CNI `STATUS` to check that the plugins are ready to attach pods, if the network supports it.
     pub async fn status(&self, network: &NetworkConfig) -> Result<(), CniError> {
         if network.version < Version(1, 1, 0) {
             return Ok(());

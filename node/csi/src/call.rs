@@ -19,7 +19,7 @@ const CONTROLLER: &str = "/csi.v1.Controller/";
 
 /// A request with its response type.
 pub trait Call: Message {
-    /// `/csi.v1.Node/NodeStageVolume`.
+    /// The gRPC method path, such as `/csi.v1.Node/NodeStageVolume`.
     const PATH: &'static str;
     type Response: Message + Default;
 }
@@ -77,7 +77,7 @@ pub struct CallError {
 }
 
 impl CallError {
-    /// Cuts the message, and replaces control characters: drivers write what they like.
+    /// Truncates the message and replaces control characters, since drivers may return arbitrary text.
     pub fn new(code: Code, message: &str) -> Self {
         let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
         Self { code, message: message.chars().take(MAX_MESSAGE).map(printable).collect() }
@@ -97,7 +97,7 @@ impl CallError {
     }
 }
 
-/// A connection to the socket of a driver, made with the first call and again after every loss.
+/// A gRPC client for a driver's socket. It connects on the first call and reconnects automatically.
 #[derive(Debug, Clone)]
 pub struct Client(Channel);
 
@@ -151,7 +151,7 @@ fn with_sources(error: &dyn std::error::Error) -> String {
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
-/// Takes messages as they are on the wire.
+/// A gRPC codec that passes encoded messages through unchanged.
 #[derive(Debug, Clone, Copy, Default)]
 struct Encoded;
 

@@ -5,8 +5,9 @@ use crate::v1::{
     volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume, access_mode::Mode},
 };
 
-/// A volume with a file system that is mounted as `mount` says, or without one (`None`). `access_mode` is one such as
-/// `ReadWriteOnce`. Older drivers know fewer modes; others have the capability `SINGLE_NODE_MULTI_WRITER`.
+/// The CSI capability of a file system volume with the options `mount`, or of a block volume (`None`). `access_mode` is
+/// a Kubernetes access mode such as `ReadWriteOnce`. Drivers without the capability `SINGLE_NODE_MULTI_WRITER` support
+/// fewer modes.
 pub fn capability(
     access_mode: &str,
     mount: Option<MountVolume>,

@@ -27,7 +27,7 @@ pub struct Driver {
     pub client: Client,
     /// The driver's name for this node.
     pub node_id: String,
-    /// The number of volumes that the node can have at the same time. `None` without a limit.
+    /// The maximum number of volumes attached to the node. `None` if unlimited.
     pub max_volumes: Option<i32>,
     /// The node's topology, by keys such as `topology.example.com/zone`.
     pub topology: BTreeMap<String, String>,
@@ -105,7 +105,8 @@ async fn controller(client: &Client) -> Result<Option<BTreeSet<ControllerRpc>>, 
     Ok(Some(rpcs.collect()))
 }
 
-/// Letters and digits, with dots and dashes between them. Names become parts of paths and labels.
+/// Whether the driver name is valid: letters and digits, with dots and dashes between them. Names are used in paths and
+/// labels.
 fn is_driver_name(name: &str) -> bool {
     is_word(name, MAX_NAME, ".-") && !name.contains("..")
 }

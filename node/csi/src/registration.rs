@@ -16,7 +16,7 @@ use crate::{CallError, Client, Driver, plugin};
 const DEADLINE: Duration = Duration::from_secs(10);
 const TYPE: &str = "CSIPlugin";
 
-/// Tells a socket from a later one at the same path.
+/// Identifies a socket file, to detect when it is recreated at the same path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SocketId {
     inode: u64,
@@ -64,7 +64,7 @@ pub async fn notify(socket: &Path, outcome: &Result<(), String>) -> Result<(), C
     Client::new(socket)?.call(&status, DEADLINE).await.map(drop)
 }
 
-/// `1`, `v1` and `1.2.3`.
+/// Whether this CSI version is supported, as `1`, `v1` and `1.2.3` are.
 fn is_supported(version: &str) -> bool {
     version.trim_start_matches('v').split('.').next() == Some("1")
 }

@@ -109,7 +109,7 @@ fn write_all(dir: &Path, lines: &Receiver<Value>) {
     }
 }
 
-/// Writes to the open file, of which the size is known, or opens it.
+/// Appends a line to the access log, opening or rotating it as needed. `file` holds the open file and its size.
 fn write_line(dir: &Path, file: &mut Option<(File, u64)>, line: &str) -> io::Result<()> {
     let path = dir.join(FILE);
     if file.take_if(|(_, size)| *size > MAX_SIZE).is_some() {

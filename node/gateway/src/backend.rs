@@ -35,9 +35,9 @@ use super::{
     resend::{BODY_TIMEOUT, Resendable},
 };
 
-/// The number of endpoints with HTTP/2 or TLS whose connections are kept for the next request.
+/// The maximum number of HTTP/2 or TLS endpoints with pooled connections.
 const MAX_CLIENTS: usize = 1024;
-/// The number of endpoints that are tried for a request.
+/// The maximum number of endpoints to try per request.
 const MAX_TRIES: usize = 5;
 
 #[derive(Debug)]
@@ -76,8 +76,8 @@ impl Backends {
         Self { network, local, pool: Arc::default(), plain, clients: Mutex::default() }
     }
 
-    /// An endpoint of the Service for a client's connection, and the Service's counter. `failed` have just refused it. If the
-    /// Service sleeps, waits until it is awake.
+    /// Chooses an endpoint of the Service for a client, and returns it with the Service's request counter. `failed`
+    /// lists endpoints that just refused the connection. If the Service is scaled to zero, waits until it wakes.
     pub async fn endpoint(
         &self,
         service: &BackendService,
@@ -250,8 +250,8 @@ fn failed(reason: String) -> NoResponse {
     NoResponse { is_refused: false, reason }
 }
 
-/// Makes the headers say where the body ends. The client would leave out the body of a `GET` that is not marked as chunked,
-/// and a backend would take the next request for a body that is announced and does not come.
+/// Makes `Content-Length` and `Transfer-Encoding` match the body. Otherwise the HTTP client would omit the body of a
+/// `GET` that is not chunked, and a backend would read the next request as a declared but missing body.
 fn name_encoding(request: &mut Request<Body>) {
     if request.body().is_end_stream() {
         if let Some(length) = request.headers_mut().get_mut(header::CONTENT_LENGTH) {
@@ -262,7 +262,7 @@ fn name_encoding(request: &mut Request<Body>) {
     }
 }
 
-/// gRPC has no other version than HTTP/2. gRPC-Web, `application/grpc-web`, works with any.
+/// Whether the request is gRPC, which requires HTTP/2. gRPC-Web, `application/grpc-web`, works with any HTTP version.
 fn is_grpc(request: &Parts) -> bool {
     let kind = request.headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
     let rest = kind.and_then(|kind| kind.strip_prefix(b"application/grpc"));

@@ -34,7 +34,7 @@ pub struct Observer(Arc<TcpStream>);
 
 impl BackendStream {
     /// # Errors
-    /// The reason why the endpoint accepts no connection.
+    /// Why connecting to the endpoint failed.
     pub async fn connect(endpoint: SocketAddr) -> Result<(Self, Observer), String> {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await;
         let stream =
@@ -57,7 +57,7 @@ impl BackendStream {
 }
 
 impl Observer {
-    /// Whether the connection is open, and the endpoint has sent nothing that was not read.
+    /// Whether the connection is open and has no unread data.
     pub fn is_at_rest(&self) -> bool {
         let peeked = SockRef::from(&*self.0).peek(&mut [MaybeUninit::uninit()]);
         peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)

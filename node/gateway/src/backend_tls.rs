@@ -21,8 +21,8 @@ use x509_parser::extensions::GeneralName;
 
 use super::tls::has_name;
 
-/// The certificate that a Gateway shows to backends, as an extension of its requests. Requests share a connection only if they
-/// have the same one.
+/// The client certificate that a Gateway presents to backends, stored as a request extension. Only requests with the
+/// same certificate share a connection.
 #[derive(Debug, Clone)]
 pub struct GatewayCertificate(pub Arc<CertifiedKey>);
 
@@ -40,7 +40,7 @@ impl Hash for GatewayCertificate {
     }
 }
 
-/// The settings for connections to a backend. Without `tls`, they trust nobody.
+/// The TLS client configuration for a backend. Without `tls`, it trusts no certificate.
 pub fn config(tls: Option<&BackendTls>, own: Option<&GatewayCertificate>) -> Result<ClientConfig, String> {
     let builder = naru_trust::tls_builder();
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
@@ -63,7 +63,8 @@ fn host_roots() -> Result<RootCertStore, String> {
     if roots.is_empty() { Err("this host trusts no certificate authorities".to_owned()) } else { Ok(roots) }
 }
 
-/// A backend's certificate is signed by one of `roots`, and has one of `hostnames` or `uris`.
+/// Requirements for a backend's certificate: it must be signed by one of `roots`, and name one of `hostnames` or
+/// `uris`.
 #[derive(Debug)]
 struct Expected {
     roots: RootCertStore,
@@ -98,7 +99,7 @@ impl Expected {
 
 #[derive(Debug)]
 struct Verifier {
-    /// `None` for any certificate.
+    /// `None` accepts any certificate.
     expected: Option<Expected>,
     algorithms: WebPkiSupportedAlgorithms,
 }

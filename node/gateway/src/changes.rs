@@ -185,7 +185,7 @@ fn with_braces(template: &str) -> String {
     text
 }
 
-/// An exact path has no groups, so `$1` stands for nothing.
+/// Removes references such as `$1` from a template, because an exact path has no capture groups.
 fn without_groups(template: &str) -> String {
     let mut parts = template.split('$');
     let first = parts.next();

@@ -23,7 +23,7 @@ use super::tls::{self, Identity};
 /// offer any certificate.
 const MAX_HINTS: usize = 16 << 10;
 
-/// The check of clients' certificates on one listener.
+/// Validates client certificates for one listener.
 #[derive(Debug)]
 pub struct Validator {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -40,7 +40,8 @@ impl Validator {
         Ok(Self { verifier: if of.is_optional { Arc::new(AnyClient(strict)) } else { strict } })
     }
 
-    /// The settings for one handshake. Sessions are not resumed: that would skip the check, also after a certificate has expired.
+    /// The TLS configuration for one handshake. Session resumption is disabled: it would skip validation, even of an
+    /// expired certificate.
     pub fn config(&self, identity: &Identity) -> Arc<ServerConfig> {
         let builder = tls::builder().with_client_cert_verifier(Arc::clone(&self.verifier));
         let mut config = builder.with_cert_resolver(Arc::clone(&identity.http.cert_resolver));
@@ -56,7 +57,7 @@ impl Validator {
     }
 }
 
-/// The certificates of a connection's client.
+/// The certificate chain that a client presented.
 #[derive(Debug)]
 pub struct ClientChain {
     /// Empty unless the client has proven that it has the key.
@@ -66,7 +67,7 @@ pub struct ClientChain {
 }
 
 impl ClientChain {
-    /// The result of a handshake with the settings of `validator`.
+    /// Records the chain from a handshake that used the configuration of `validator`.
     pub fn new(shown: Option<&[CertificateDer<'static>]>, validator: Option<&Arc<Validator>>) -> Self {
         let is_proven = validator.is_some_and(|validator| validator.verifier.client_auth_mandatory());
         Self {

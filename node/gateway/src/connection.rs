@@ -37,7 +37,7 @@ pub const MAX_CONNECTIONS: usize = 4096;
 /// The interval between keep-alive pings to idle HTTP/2 clients.
 const PING: Duration = Duration::from_secs(30);
 
-/// The connections to a port of the node.
+/// Serves the gateway connections that arrive on one node port.
 pub struct Entrance {
     pub gateways: Gateways,
     pub node_port: u16,
@@ -47,7 +47,7 @@ pub struct Entrance {
 #[derive(Clone)]
 pub struct Client {
     pub address: SocketAddr,
-    /// The IP address, as backends get it.
+    /// The client's IP address, as a header value for backends.
     pub address_header: HeaderValue,
     pub node_port: u16,
     /// `None` without TLS.
@@ -58,7 +58,7 @@ pub struct Client {
     pub connection: Arc<Connection>,
 }
 
-/// A client's part of the TLS handshake.
+/// The server name and certificates that a client sent in the TLS handshake.
 pub struct Handshake {
     /// The server name (SNI) that the client requested, in lower case.
     pub server_name: String,
@@ -152,7 +152,8 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
     }
 }
 
-/// Ports that have only TLS listeners close without an alert: the conformance tests of the Gateway API expect that.
+/// Rejects a connection with an unknown server name (SNI). Ports with only TLS listeners close without an alert, as the
+/// Gateway API conformance tests expect.
 async fn refuse_name(gateways: &Gateways, client: &Client, stream: tls::Replayed) {
     let is_https =
         gateways.shared.router.load().port(client.node_port).is_some_and(|port| port.has_https_listener);

@@ -23,7 +23,7 @@ pub struct ReceivedTable {
     identities: HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
     /// The node ports that the gateways serve.
     node_ports: HashSet<u16>,
-    /// The number of the newest stream; older ones are ignored.
+    /// The sequence number of the newest update stream; older streams are ignored.
     stream: u64,
 }
 

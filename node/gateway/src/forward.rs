@@ -37,7 +37,7 @@ use super::{
     time_limits::TimeLimits,
 };
 
-/// The time that a backend of a TLS route has to accept a connection.
+/// The connect timeout for backends of a TLS route.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of attempts at a request, whatever its route says.
 const MAX_ATTEMPTS: u32 = 10;
@@ -58,7 +58,7 @@ const INVALID_BODY: RouteError =
     RouteError(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
 const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
 
-/// A request whose rule is found.
+/// A request that has matched a rule.
 struct Exchange<'a> {
     gateways: &'a Gateways,
     client: &'a Client,
@@ -320,7 +320,7 @@ fn watched(body: Incoming, max: Option<u64>) -> (Body, Option<Arc<OnceLock<Route
     (Limited::new(body, max).map_err(record_fault).boxed_unsync(), Some(fault))
 }
 
-/// Joins a connection that is not HTTP with one of the route's backends.
+/// Proxies a non-HTTP connection to one of the route's backends.
 pub async fn stream(
     gateways: &Gateways,
     client: &Client,
@@ -483,7 +483,7 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Leaves one of several equal lengths, as RFC 9110 allows in section 8.6. Different ones were refused.
+/// Merges duplicate `Content-Length` values into one (RFC 9110, section 8.6). Conflicting values were rejected earlier.
 fn merge_lengths(headers: &mut HeaderMap) {
     let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter();
     if let (Some(length), Some(_)) = (lengths.next().cloned(), lengths.next()) {

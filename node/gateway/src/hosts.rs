@@ -2,7 +2,7 @@
 
 use ahash::AHashMap;
 
-/// Values for hostnames, for all names below a domain, and for all names.
+/// A map by hostname, with exact, wildcard and catch-all entries.
 #[derive(Debug)]
 pub struct Hosts<T> {
     exact: AHashMap<String, T>,
@@ -32,7 +32,7 @@ impl<T: Default> Hosts<T> {
 }
 
 impl<T> Hosts<T> {
-    /// The values that cover `host`, which is in lower case. The most specific one comes first.
+    /// The entries that match the lower-case `host`, most specific first.
     pub fn covering(&self, host: &str) -> impl Iterator<Item = &T> {
         let domains = host.match_indices('.').map(move |(at, _)| &host[at..]);
         let below = domains.enumerate().flat_map(move |(index, domain)| {

@@ -71,7 +71,7 @@ pub trait LocalServices: Send + Sync + 'static {
     /// received it.
     ///
     /// # Errors
-    /// Gives the request back if no server of this process has the address.
+    /// Returns the request if no in-process server has the address.
     #[allow(clippy::result_large_err, reason = "the request comes back as it was")]
     fn call(
         &self,
@@ -116,7 +116,7 @@ impl Gateways {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The requests of each route until now.
+    /// The request counts of each route so far.
     pub fn traffic_of_routes(&self) -> Vec<RouteTraffic> {
         self.shared.routes.report()
     }

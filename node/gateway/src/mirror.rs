@@ -27,11 +27,11 @@ use super::{Body, BoxError, Gateways, resend::Resendable};
 pub const MAX_COPIES: usize = 256;
 /// The maximum number of copies in flight for one filter, so that a mirror that hangs leaves capacity for others.
 const MAX_COPIES_OF_MIRROR: usize = 128;
-/// Bytes of a body that may wait for its mirror.
+/// The maximum number of body bytes buffered for a mirror.
 const MAX_BACKLOG: usize = 1 << 20;
 /// Bytes charged for each queued frame in addition to its data.
 const PART_OVERHEAD: usize = 128;
-/// The time that a copy has after the real backend is done with the request's body.
+/// The timeout of a mirrored request, counted from when the primary backend has finished with the request body.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A backend that gets copies of a share of the requests.
@@ -44,7 +44,7 @@ pub struct Mirror {
     copies: Arc<Semaphore>,
 }
 
-/// The body of the real request. If that leaves some of it unread, the task of the copy gets the rest.
+/// The body of the primary request. Any unread remainder is handed to the mirror's task.
 struct RealBody(Option<(Tee, oneshot::Sender<Tee>)>);
 
 /// Reads a body, and also sends each frame to its copy.
@@ -52,7 +52,7 @@ struct Tee {
     body: Body,
     /// `None` when the copy is complete or aborted.
     copy: Option<mpsc::UnboundedSender<CopiedPart>>,
-    /// A permit for each byte that may still wait. It bounds the channel.
+    /// One permit per free byte of the mirror's buffer. Bounds the channel.
     backlog: Arc<Semaphore>,
 }
 
@@ -64,7 +64,7 @@ enum CopiedPart {
 /// The body that the mirror gets.
 struct CopiedBody {
     parts: mpsc::UnboundedReceiver<CopiedPart>,
-    /// Bytes still to come, if the client has announced them.
+    /// The remaining bytes, if the client declared the body's length.
     left: Option<u64>,
     is_ended: bool,
 }
@@ -113,7 +113,7 @@ impl Mirror {
     }
 }
 
-/// The body for the real request, its copy, and the rest that the real request leaves unread.
+/// Tees a body. Returns the primary request's body, the mirror's copy, and a receiver for any unread remainder.
 fn split(body: Body) -> (Body, Body, oneshot::Receiver<Tee>) {
     let (heir, unread) = oneshot::channel();
     if body.is_end_stream() {
@@ -172,7 +172,8 @@ impl Tee {
         copy.send(CopiedPart::Frame(frame, permit)).ok()
     }
 
-    /// Reads at the client's pace, as its next request may wait behind this body.
+    /// Reads the rest of the body as fast as the client sends it, because the client's next request may be queued
+    /// behind it.
     async fn drain(mut self) {
         while self.copy.is_some() {
             std::future::poll_fn(|context| self.poll_frame(context)).await;

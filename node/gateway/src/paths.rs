@@ -16,7 +16,7 @@ pub struct Paths {
     regexes: Vec<(Regex, Candidate)>,
     /// Rules by path prefix, without the trailing slash.
     prefixes: AHashMap<String, Vec<Candidate>>,
-    /// The number of elements of the longest prefix.
+    /// The number of path segments in the longest prefix.
     depth: usize,
 }
 
@@ -33,7 +33,7 @@ struct Candidate {
     order: Order,
 }
 
-/// Age and name of the route, and the place of the rule in it.
+/// The tie-breaker between rules: route age, route name and rule index.
 type Order = (String, String, usize);
 
 #[derive(Debug, Clone)]
@@ -68,7 +68,7 @@ impl Paths {
         }
     }
 
-    /// To be called after the last rule.
+    /// Sorts the rules by precedence. Call it after adding the last rule.
     pub fn sort(&mut self) {
         for candidates in self.exact.values_mut().chain(self.prefixes.values_mut()) {
             candidates.sort_by(|a, b| a.rank().cmp(&b.rank()));
@@ -76,7 +76,7 @@ impl Paths {
         self.regexes.sort_by(|(_, a), (_, b)| a.rank().cmp(&b.rank()));
     }
 
-    /// The best rule for a request with this path: an exact path, else the longest of the expressions and prefixes.
+    /// The best rule for a request with this path: an exact match, otherwise the longest regular expression or prefix.
     pub fn find<B>(&self, path: &str, request: &Request<B>) -> Option<(&Arc<Rule>, MatchedPath)> {
         if let Some(candidate) = self.exact.get(path).and_then(|candidates| best(candidates, request)) {
             return Some((&candidate.rule, MatchedPath::Whole));
@@ -90,7 +90,7 @@ impl Paths {
         }
     }
 
-    /// The best rule with a prefix, and where that ends in the request's path.
+    /// The best prefix rule, and the offset in the request's path at which the prefix ends.
     fn by_prefix<B>(&self, path: &str, request: &Request<B>) -> Option<(&Candidate, usize)> {
         let path = path.trim_end_matches('/');
         let longest = path.match_indices('/').nth(self.depth).map_or(path.len(), |(at, _)| at);

@@ -2,7 +2,8 @@
 //!
 //! Backends get paths as clients wrote them. So a request is refused if the other reading could get past its route's checks.
 
-/// The path with single slashes, and with letters, digits and `-._~/` decoded. `None` if it is like that already.
+/// Normalizes a path: merges repeated slashes, and percent-decodes letters, digits and `-._~/`. `None` if nothing
+/// changes.
 pub fn plain(path: &str) -> Option<String> {
     if !path.contains('%') && !path.contains("//") {
         return None;

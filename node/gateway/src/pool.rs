@@ -49,7 +49,7 @@ pub struct Pool {
 #[derive(Default)]
 struct Idle {
     connections: AHashMap<SocketAddr, Vec<(Box<Connection>, Instant)>>,
-    /// Whether a task closes connections that nobody uses.
+    /// Whether the task that closes idle connections is running.
     is_swept: bool,
 }
 
@@ -65,7 +65,7 @@ pub struct Connection {
 }
 
 impl Pool {
-    /// A connection that was used before. The endpoint may close it at any moment.
+    /// Takes an idle connection from the pool. The endpoint may close it at any moment.
     fn kept(&self, endpoint: SocketAddr) -> Option<Box<Connection>> {
         loop {
             let (connection, since) = self.lock().connections.get_mut(&endpoint)?.pop()?;
@@ -79,7 +79,7 @@ impl Pool {
         self.idle.lock()
     }
 
-    /// Keeps a connection for the next request.
+    /// Returns a connection to the pool.
     fn keep(self: &Arc<Self>, connection: Box<Connection>) {
         let mut idle = self.lock();
         let of_endpoint = idle.connections.entry(connection.endpoint).or_default();
@@ -91,7 +91,7 @@ impl Pool {
         }
     }
 
-    /// Closes the connections that were not used for too long. Returns false if none is left.
+    /// Closes connections that exceeded the idle timeout. Returns false if the pool is now empty.
     fn close_old(&self) -> bool {
         let mut idle = self.lock();
         let mut old = Vec::new();
@@ -124,7 +124,8 @@ pub struct Unsent {
 }
 
 impl Unsent {
-    /// The failure of a request that was sent as a copy. If the endpoint refused it, `copy` can go to another one.
+    /// The failure of a resendable request. If the endpoint refused it and the body is unread, `copy` can be sent to
+    /// another endpoint.
     pub fn after_copy(why: NoResponse, copy: Resendable) -> Box<Self> {
         let request = (why.is_refused && copy.is_whole()).then(|| copy.into_request());
         Box::new(Self { why, request })
@@ -136,7 +137,7 @@ impl Unsent {
 }
 
 impl Pool {
-    /// Sends a request whose path is its whole URI, and whose host is a header.
+    /// Sends a request in origin form: the URI is only the path, and the host is in the `Host` header.
     ///
     /// # Errors
     /// The endpoint refuses or aborts the connection.
@@ -214,7 +215,7 @@ impl Connection {
         Ok(Box::new(Self { endpoint, observer, sender, driver: Some(driver), detached: None }))
     }
 
-    /// Reads and writes what is possible now.
+    /// Drives the connection's I/O without blocking.
     fn drive(&mut self, context: &mut Context<'_>) {
         // Any error has already been delivered to the request or its response.
         if self.driver.as_mut().is_some_and(|driver| Pin::new(driver).poll(context).is_ready()) {
@@ -239,7 +240,7 @@ impl Connection {
 
 /// A response body. When it is read or dropped, the connection can be reused.
 pub struct PooledBody {
-    /// `None` when it is dropped.
+    /// `None` once the body is dropped.
     body: Option<Incoming>,
     connection: Option<Box<Connection>>,
     pool: Arc<Pool>,

@@ -16,7 +16,7 @@ const MAX_REST: usize = 4096;
 /// Reads the header, and returns the client's address. `None` if the connection is the load balancer's own.
 ///
 /// # Errors
-/// The connection does not begin with a header.
+/// The connection does not begin with a PROXY protocol header.
 pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut first = [0; SIGNATURE.len()];
     stream.read_exact(&mut first).await?;

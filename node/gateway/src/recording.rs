@@ -18,7 +18,7 @@ use super::{Body, BoxError};
 /// A request is not retried once more than this many bytes of its body have been sent.
 const MAX_RECORDED: usize = 64 << 10;
 
-/// A body that can be read from its beginning again. Locked for one poll of the client's body.
+/// A replayable request body. Locked for one poll of the client's body.
 #[derive(Clone)]
 pub struct Recording(Arc<Mutex<RecordingState>>);
 
@@ -27,9 +27,9 @@ struct RecordingState {
     is_ended: bool,
     /// All data until now. `None` if it is too long, or the body has trailers or has failed.
     recorded: Option<Vec<u8>>,
-    /// The number of the only playback that may read.
+    /// The sequence number of the newest playback. Only that playback may read.
     newest: u32,
-    /// Wakes that playback, if it waits for the client.
+    /// Wakes the newest playback if it is waiting for the client.
     waker: Option<Waker>,
 }
 
@@ -37,7 +37,7 @@ struct RecordingState {
 struct Playback {
     recording: Recording,
     number: u32,
-    /// The data that earlier attempts have read. It comes first.
+    /// The data that earlier attempts read, which is replayed first.
     earlier: Bytes,
 }
 

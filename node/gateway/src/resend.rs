@@ -26,8 +26,7 @@ pub struct Resendable {
     body: Untouched,
 }
 
-/// A body before it is read; `None` if there is nothing to read. The lock is held for a few statements, and each attempt comes
-/// after the last one.
+/// An unread request body; `None` if it is empty. The lock is held briefly, and attempts never overlap.
 #[derive(Clone)]
 struct Untouched(Option<Arc<Mutex<Option<Body>>>>);
 
@@ -45,7 +44,7 @@ impl Resendable {
         Self { parts, body: Untouched(body) }
     }
 
-    /// Whether nobody has read from the body yet, or there is nothing to read.
+    /// Whether the body is unread or empty.
     pub fn is_whole(&self) -> bool {
         self.body.0.as_ref().is_none_or(|body| lock(body).is_some())
     }

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 /// The maximum number of counted routes. Beyond that, a new route evicts the least recently used one.
 const MAX_ROUTES: usize = 10_000;
 
-/// The requests by the names of routes. Locked for a look-up, never over `.await`.
+/// Request counters by route name. Locked for a look-up, never over `.await`.
 #[derive(Default)]
 pub struct RouteCounters(RwLock<AHashMap<String, Arc<Traffic>>>);
 

@@ -28,14 +28,14 @@ use super::{
 
 #[derive(Debug, Default)]
 pub struct Router {
-    /// By the port of the node.
+    /// Gateway ports by node port.
     ports: AHashMap<u16, Port>,
 }
 
 /// A port of a gateway, which several listeners may share.
 #[derive(Debug)]
 pub struct Port {
-    /// The port that clients know.
+    /// The port number as clients see it.
     pub number: u16,
     pub is_tls: bool,
     pub has_https_listener: bool,
@@ -63,7 +63,7 @@ struct StreamRoute {
     rule: Arc<Rule>,
 }
 
-/// A rule of a route: its changes, backends and limits.
+/// A rule of a route: its filters, backends and limits.
 #[derive(Debug)]
 pub struct Rule {
     /// The route's name, for logs.
@@ -74,7 +74,7 @@ pub struct Rule {
     pub backend_timeout: Option<Duration>,
     pub read_timeout: Option<Duration>,
     pub retry: Option<Retry>,
-    /// `None` for all clients.
+    /// The allowed client address ranges. `None` allows all clients.
     pub source_ranges: Option<Vec<IpNet>>,
     pub max_body_bytes: Option<u64>,
     /// The number of requests until now.
@@ -92,7 +92,7 @@ pub struct Target {
 pub struct ReadyPart {
     part: Part,
     rules: Vec<Arc<Rule>>,
-    /// For a listener that checks its clients.
+    /// The client certificate validator, if this is a listener that has one.
     validator: Result<Option<Arc<Validator>>, String>,
 }
 
@@ -224,7 +224,8 @@ impl Listener {
         self.streams.covering(host).flatten().next().map(|route| &route.rule)
     }
 
-    /// Of the certificates for the most specific hostname: the first one that has the name, else the first one.
+    /// Selects a certificate among those of the most specific matching hostname: the first that is valid for the name,
+    /// otherwise the first.
     pub fn identity(&self, name: &str) -> Option<&Arc<Identity>> {
         let Some(candidates) = self.identities.covering(name).find(|of| !of.is_empty()) else {
             return self.has_default_certificate.then(Identity::self_signed).flatten();
@@ -251,8 +252,8 @@ impl Rule {
         }
     }
 
-    /// The backend for the next request, and its index. The shares come close to the weights after few requests, as each
-    /// request takes the place that is farthest from those of the last ones.
+    /// Picks the backend for the next request, and returns it with its index. A golden-ratio sequence spreads requests
+    /// evenly, so the split approaches the weights after only a few.
     pub fn choose(&self) -> Option<(&Target, usize)> {
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
         let total: u64 = self.backends.iter().map(|target| u64::from(target.weight)).sum();

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{Body, BoxError};
 
-/// The limits of one request, or of one attempt at it.
+/// The timeouts of one request or attempt.
 pub struct TimeLimits {
     /// The deadline for the end of the response.
     deadline: Option<Instant>,
@@ -44,7 +44,7 @@ struct TimedBody {
 }
 
 impl TimeLimits {
-    /// `None` without any limit.
+    /// Starts the timeouts. `None` if neither is set.
     pub fn from_now(total: Option<Duration>, idle_timeout: Option<Duration>) -> Option<Self> {
         let deadline = total.map(|total| Instant::now() + total);
         (deadline.is_some() || idle_timeout.is_some()).then_some(Self {

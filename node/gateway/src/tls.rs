@@ -25,12 +25,13 @@ const MAX_HELLO: usize = 64 << 10;
 /// A TLS record with the fatal alert `unrecognized_name` (RFC 6066, section 3).
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
-/// A certificate, with what a server needs to use it. Resumed sessions belong to it, so it lives as long as the certificate.
+/// A certificate with its TLS server configurations. It owns the session resumption state, so it is kept as long as the
+/// certificate.
 #[derive(Debug)]
 pub struct Identity {
     pub certificate: Arc<CertifiedKey>,
     pub http: Arc<ServerConfig>,
-    /// For connections whose content is not HTTP.
+    /// The TLS configuration for non-HTTP connections.
     pub stream: Arc<ServerConfig>,
 }
 
@@ -43,7 +44,7 @@ impl Identity {
         Self { certificate, http: Arc::new(http), stream: Arc::new(stream) }
     }
 
-    /// The certificate for names that have none. Each process makes its own when a client first needs it.
+    /// The self-signed fallback for hostnames without a certificate. Each process generates it on first use.
     pub fn self_signed() -> Option<&'static Arc<Self>> {
         static OWN: LazyLock<Option<Arc<Identity>>> = LazyLock::new(|| {
             let made = self_signed_certificate();
@@ -83,7 +84,7 @@ pub fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     verify_server_name(&parsed, &name).is_ok()
 }
 
-/// A connection whose first bytes have been read, and are read again.
+/// A connection that replays the bytes already read from it.
 pub struct Replayed {
     first: Cursor<Vec<u8>>,
     stream: TcpStream,
@@ -114,7 +115,7 @@ pub async fn read_hello(mut stream: TcpStream) -> io::Result<(String, Replayed)>
 }
 
 impl Replayed {
-    /// Tells the client that its name is not served here, and closes the connection.
+    /// Sends the TLS alert `unrecognized_name`, and closes the connection.
     pub async fn refuse_name(mut self) {
         // Nothing was sent before, so this does not wait for the client.
         let _ = self.stream.write_all(&UNRECOGNIZED_NAME).await;

@@ -52,14 +52,14 @@ fn tunnel_of(cluster: Block, address: Ipv4Addr) -> Tunnel {
     Tunnel { number: u32::from(u16::from_be_bytes([first, second])), address }
 }
 
-/// The hardware address of a node's end of the tunnel.
+/// The MAC address of a node's tunnel interface.
 fn hardware_address(node: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = node.octets();
     // The first byte marks the address as locally administered.
     [0x02, 0x6e, a, b, c, d]
 }
 
-/// The next hop in the tunnel for IPv6. It is never configured: a neighbour entry gives it the node's hardware address.
+/// The IPv6 next hop in the tunnel. No interface has this address: a neighbour entry maps it to the node's MAC address.
 fn next_hop_v6(node: Ipv4Addr) -> Ipv6Addr {
     let [high, low] = [0, 2].map(|at| u16::from_be_bytes([node.octets()[at], node.octets()[at + 1]]));
     Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, high, low)
@@ -132,7 +132,7 @@ impl HostNetwork {
     /// Checks that the cluster's tunnel can be made here. Changes nothing.
     ///
     /// # Errors
-    /// [`NetworkError::Foreign`] if somebody else has an interface of its name.
+    /// [`NetworkError::Foreign`] if an interface that is not Naru's has the tunnel's name.
     pub async fn check_tunnel_name(cluster: Block) -> Result<(), NetworkError> {
         let (name, number) = (tunnel_name(cluster), tunnel_of(cluster, Ipv4Addr::UNSPECIFIED).number);
         match Netlink::open()?.find(&name).await? {
@@ -147,7 +147,8 @@ impl HostNetwork {
     /// its interface. Pods that are connected from now on have its MTU.
     ///
     /// # Errors
-    /// [`NetworkError::Foreign`] if somebody else has an interface of its name, which stays as it is.
+    /// [`NetworkError::Foreign`] if an interface that is not Naru's has the tunnel's name. That interface is left
+    /// unchanged.
     pub async fn open_tunnel(&self, cluster: Block, address: Ipv4Addr) -> Result<u32, NetworkError> {
         let (name, wanted) = (tunnel_name(cluster), tunnel_of(cluster, address));
         let uplink = self.netlink.find_by_address(address).await?;
@@ -170,10 +171,11 @@ impl HostNetwork {
         Ok(tunnel.index)
     }
 
-    /// Makes the pods of all other `nodes` reachable, and forgets those that are not named.
+    /// Adds routes to the pods of all other `nodes`, and removes the routes to unlisted nodes.
     ///
     /// # Errors
-    /// Without a tunnel, nodes on the same segment are reached all the same, by IPv4. Routes of an earlier tunnel stay.
+    /// Even if the tunnel fails, nodes on the same segment are reachable over IPv4, and the routes of an earlier tunnel
+    /// are kept.
     pub async fn connect_nodes(&self, own: NodeRange, nodes: &[NodeRange]) -> Result<(), NetworkError> {
         let Some(cluster) = Block::of(own.pods.network()) else { return Ok(()) };
         let mut others = Vec::new();

@@ -34,8 +34,8 @@ pub use namespace::Namespace;
 use netlink::Netlink;
 pub use nft::{nft, remove_table};
 
-/// The next hop of every pod. The address is never configured: a neighbour entry gives it the host's side of the pod's
-/// interface.
+/// The default gateway of every pod. No interface has this address: a neighbour entry maps it to the host end of the
+/// pod's veth pair.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
@@ -46,7 +46,7 @@ pub enum NetworkError {
     Kernel { action: String, source: rtnetlink::Error },
     #[error("{action}: {source}")]
     Io { action: String, source: io::Error },
-    /// Naru does not change what it has not made.
+    /// An interface that Naru did not create, and so will not change, has the tunnel's name.
     #[error(
         "there is a network interface {0} that is not Naru's, which needs this name for its tunnel to other hosts; \
          rename or remove it"
@@ -64,12 +64,14 @@ impl NetworkError {
 /// The part of the host's network that belongs to one node.
 pub struct HostNetwork {
     netlink: Netlink,
-    /// The node's address among those of the cluster. It is the source of connections from the node to its own pods.
+    /// The node's address in the cluster's range. It is the source address of connections from the node to its own
+    /// pods.
     node_address: Ipv4Addr,
 }
 
 impl HostNetwork {
-    /// The node's address among those of the cluster. It is the source of connections from the node to its own pods.
+    /// The node's address in the cluster's range. It is the source address of connections from the node to its own
+    /// pods.
     pub fn node_address(&self) -> Ipv4Addr {
         self.node_address
     }
@@ -166,7 +168,8 @@ impl HostNetwork {
         self.netlink.remove_local_range(range.into()).await
     }
 
-    /// Connects the pod `id` and its network namespace under `address`. A pod that is connected stays so.
+    /// Connects the network namespace of the pod `id`, and assigns it `address`. Does nothing if the pod is already
+    /// connected.
     pub async fn add_pod(
         &self,
         id: &str,
@@ -227,7 +230,7 @@ impl HostNetwork {
         Netlink::inside(namespace)?.set_up("lo").await.map(drop)
     }
 
-    /// Disconnects the pod, also from processes that are still in its namespace.
+    /// Disconnects the pod, even if processes remain in its namespace.
     pub async fn remove_pod(&self, id: &str) -> Result<(), NetworkError> {
         match self.netlink.find(&interface_name(id)).await? {
             Some(interface) => self.netlink.remove(interface.index).await,
@@ -241,7 +244,7 @@ fn ipv6_range(range: Ipv4Net) -> Option<Ipv6Net> {
     ipv6(range.network()).and_then(|_| loopback::ipv6_range(range))
 }
 
-/// The name of the host's side of a pod's interface: interfaces have at most 15 characters.
+/// The name of the host end of a pod's veth pair. Interface names are limited to 15 characters.
 fn interface_name(id: &str) -> String {
     let digits: String = id.chars().filter(char::is_ascii_alphanumeric).take(11).collect();
     format!("naru{digits}")

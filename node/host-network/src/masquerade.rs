@@ -12,12 +12,12 @@ use crate::{
 /// The name suffix of a node's tables for NetworkPolicies.
 const POLICIES: &str = "-policies";
 
-/// The name of the tables of a cluster, by its first address, or of a node.
+/// The nftables table name for a node's address, or for the first address of a cluster's range.
 pub fn table_name(address: Ipv4Addr) -> String {
     format!("naru-{}", address.to_string().replace('.', "-"))
 }
 
-/// The name of a node's tables for NetworkPolicies.
+/// The name of a node's nftables tables for NetworkPolicies.
 pub fn policy_table_name(node: Ipv4Addr) -> String {
     table_name(node) + POLICIES
 }
@@ -41,7 +41,7 @@ table ip {table} {{
     nft(&rules).await.map(drop).map_err(NetworkError::io("cannot set up masquerading with nft"))
 }
 
-/// Removes the tables of the cluster, and those that its nodes may have left.
+/// Removes the cluster's nftables tables, including any left behind by its nodes.
 pub async fn stop(range: Ipv4Net) {
     let tables = nft("list tables\n").await.unwrap_or_default();
     for line in tables.lines() {

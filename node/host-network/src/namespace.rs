@@ -15,15 +15,15 @@ use crate::NetworkError;
 /// The network namespace of the calling thread.
 const OWN: &str = "/proc/thread-self/ns/net";
 
-/// An open network namespace. Clones are the same one.
+/// An open network namespace. Clones refer to the same namespace.
 #[derive(Debug, Clone)]
 pub struct Namespace(Arc<File>);
 
 impl Namespace {
-    /// Opens the namespace that the file `path` keeps.
+    /// Opens the namespace file at `path`.
     ///
     /// # Errors
-    /// There is no such file, or it keeps none (any more).
+    /// The file is missing, or does not refer to a namespace (any more).
     pub fn open(path: &Path) -> Result<Self, NetworkError> {
         let open = || -> io::Result<File> {
             let file = File::open(path)?;
@@ -43,8 +43,8 @@ impl Namespace {
         Self::open(Path::new(OWN))
     }
 
-    /// Runs `action` inside the namespace, on this thread. Sockets that it makes belong to the namespace for good. It must not
-    /// wait: other tasks of this thread would be inside, too.
+    /// Runs `action` inside the namespace, on this thread. Sockets that it creates stay in the namespace. It must not
+    /// yield, or this thread's other tasks would run in the namespace too.
     ///
     /// # Errors
     /// The process may not enter the namespace.

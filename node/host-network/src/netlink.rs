@@ -39,7 +39,7 @@ pub struct Netlink {
 /// A network interface.
 pub struct Interface {
     pub index: u32,
-    /// Empty where there is none, as for interfaces of VPNs.
+    /// The MAC address. Empty for interfaces without one, such as VPNs.
     pub hardware_address: Vec<u8>,
     pub mtu: u32,
     /// Set if the interface is a VXLAN tunnel.
@@ -88,7 +88,7 @@ impl HostRoute {
         route.protocol(TO_HOSTS).table_id(LOCAL).build()
     }
 
-    /// `None` for all other routes.
+    /// Parses one of Naru's routes to other hosts. `None` for any other route.
     fn read(message: &RouteMessage) -> Option<Self> {
         let header = &message.header;
         if header.protocol != TO_HOSTS || u32::from(header.table) != LOCAL {
@@ -163,8 +163,7 @@ impl Netlink {
         find(self.handle.link().get().match_index(index)).await
     }
 
-    /// The interface that leads to `address` without a router between. VPNs do not count: most carry only the addresses that they
-    /// were told.
+    /// The interface on which `address` is on-link. Excludes VPNs, because most carry only their configured addresses.
     pub async fn segment_of(&self, address: Ipv4Addr) -> Option<u32> {
         let query = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build();
         let mut found = std::pin::pin!(self.handle.route().get(query).execute());
@@ -188,7 +187,7 @@ impl Netlink {
         Ok(interface)
     }
 
-    /// Makes a pair of interfaces: `name` here, `peer` in `namespace`. Without `mtu`, both have the kernel's default.
+    /// Creates a veth pair: `name` here, `peer` in `namespace`. Without `mtu`, both use the kernel's default.
     pub async fn add_veth(
         &self,
         name: &str,
@@ -472,7 +471,7 @@ fn failed(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Network
     move |source| NetworkError::Kernel { action, source }
 }
 
-/// Whether the kernel refused with this error number (negative, as netlink has it).
+/// Whether the error has this errno (negative, as netlink reports it).
 fn is(error: &rtnetlink::Error, code: i32) -> bool {
     matches!(error, rtnetlink::Error::NetlinkError(message) if message.raw_code() == code)
 }

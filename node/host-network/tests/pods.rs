@@ -30,7 +30,7 @@ fn alone<T: Send + 'static>(test: impl AsyncFnOnce() -> T + Send + 'static) -> T
     thread.join().expect("the test passes")
 }
 
-/// Makes a network namespace, and the file `path` that keeps it.
+/// Creates a network namespace, and pins it at `path`.
 fn make_namespace(path: &Path) {
     std::fs::File::create(path).expect("a file");
     let path = path.to_owned();

@@ -43,7 +43,7 @@ impl AddressPool {
         Self { begin: RandomState::new().hash_one(()) as u32, ..Self::default() }
     }
 
-    /// Takes addresses from `cidr` from now on. Those that are in use stay valid.
+    /// Allocates from `cidr` from now on. Addresses in use stay valid.
     pub(super) fn set_range(&mut self, cidr: &str) -> Result<(), AddressError> {
         // In a dual-stack cluster the ranges come as a list; the first is the primary one.
         let first = cidr.split(',').next().unwrap_or_default().trim();
@@ -59,7 +59,7 @@ impl AddressPool {
         self.range.is_some()
     }
 
-    /// Any address of the range: it tells the cluster's block in loopback mode.
+    /// An arbitrary address in the range, used to identify the cluster's address block in loopback mode.
     pub(super) fn sample(&self) -> Option<Ipv4Addr> {
         self.range.map(|range| Ipv4Addr::from(range.first))
     }
@@ -85,7 +85,7 @@ impl AddressPool {
     }
 }
 
-/// The usable addresses of a range: not the network's own and not the broadcast address.
+/// Parses a CIDR into its usable addresses, excluding the network and broadcast addresses.
 fn parse(cidr: &str) -> Option<Range> {
     let range: Ipv4Net = cidr.parse().ok()?;
     if !(8..=30).contains(&range.prefix_len()) || range != range.trunc() {

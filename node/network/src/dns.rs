@@ -221,7 +221,7 @@ pub async fn exchange_framed(stream: &mut TcpStream, query: &[u8]) -> io::Result
     read_framed(stream).await
 }
 
-/// The name servers of `/etc/resolv.conf`, without this one.
+/// The name servers in `/etc/resolv.conf`, excluding this server's own address.
 fn host_servers(own: IpAddr) -> Vec<SocketAddr> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse().ok());

@@ -14,12 +14,11 @@ use super::{
     table::{Change, Settings},
 };
 
-/// After the first Synced, changes that are not followed by another one are applied after this time.
+/// The debounce delay: after the first Synced, changes are applied once nothing more has arrived for this long.
 const QUIET: Duration = Duration::from_millis(20);
-/// Updates that have waited for this long are applied, however many others arrive.
+/// The maximum delay before an update is applied, even if more keep arriving.
 const MAX_DELAY: Duration = Duration::from_millis(50);
-/// The first delay before taken ports are tried again. It is short, because a socket may just be closing, and
-/// grows with each attempt.
+/// The back-off for binding ports that are in use. It starts short, because the other socket may be about to close.
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(5));
 
 type ResponseSender = mpsc::Sender<Result<UpdateResponse, Status>>;

@@ -29,23 +29,23 @@ pub struct Frontend {
     clients: Mutex<HashMap<IpAddr, (SocketAddr, Instant)>>,
     /// Notified when the endpoints change.
     changed: Notify,
-    /// When the Service last got endpoints after it had slept.
+    /// When the Service last got endpoints after being scaled to zero.
     woke_at: Mutex<Option<Instant>>,
-    /// The requests to the Service, of all its ports.
+    /// The Service's request counters, shared by all its ports.
     traffic: Arc<Traffic>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Targets {
     pub endpoints: Arc<[SocketAddr]>,
-    /// Clients in the cluster get other endpoints, with `externalTrafficPolicy: Local`.
+    /// Separate endpoints for in-cluster clients, with `externalTrafficPolicy: Local`.
     pub inside: Option<Inside>,
     pub affinity: Option<Duration>,
-    /// The clients that may connect; empty for all.
+    /// The allowed source ranges. Empty allows all clients.
     pub sources: Arc<[IpNet]>,
-    /// The Service, if connections wait for endpoints while there are none.
+    /// The Service to wake, if it scales to zero. Connections then wait for endpoints.
     pub sleeper: Option<Arc<ServiceKey>>,
-    /// Whether this process must see the requests.
+    /// Whether requests must pass through this process to be counted.
     pub is_counted: bool,
     /// The response to health checks, if this is a health check port. Its endpoint is then the port itself, for pods of
     /// this node.
@@ -97,7 +97,7 @@ impl Targets {
         self.by_side().iter().any(|endpoints| endpoints.contains(&endpoint))
     }
 
-    /// Whether there are endpoints for anybody.
+    /// Whether there are endpoints for any client, inside or outside the cluster.
     pub(super) fn has_endpoints(&self) -> bool {
         self.by_side().iter().any(|endpoints| !endpoints.is_empty())
     }
@@ -117,12 +117,12 @@ impl Targets {
 }
 
 impl Frontend {
-    /// A port without endpoints, of the Service with this counter.
+    /// Creates a frontend without endpoints, which uses the Service's request counters.
     pub(super) fn new(traffic: &Arc<Traffic>) -> Self {
         Self { traffic: Arc::clone(traffic), ..Self::default() }
     }
 
-    /// The requests to the Service.
+    /// The Service's request counters.
     pub fn traffic(&self) -> &Arc<Traffic> {
         &self.traffic
     }
@@ -140,13 +140,13 @@ impl Frontend {
         self.changed.notify_waiters();
     }
 
-    /// Whether connections are accepted: without endpoints, only a sleeping Service does that.
+    /// Whether connections are accepted: the Service has endpoints, or is scaled to zero and can be woken.
     pub(super) fn accepts(&self) -> bool {
         let targets = self.targets();
         targets.has_endpoints() || targets.sleeper.is_some()
     }
 
-    /// Whether this process must see the requests.
+    /// Whether requests must pass through this process to be counted.
     pub(super) fn is_counted(&self) -> bool {
         self.targets().is_counted
     }
@@ -157,7 +157,7 @@ impl Frontend {
         if targets.has_endpoints() { None } else { targets.sleeper }
     }
 
-    /// Whether the Service slept until less than `time` ago.
+    /// Whether the Service scaled up from zero less than `time` ago.
     pub(super) fn has_woken_within(&self, time: Duration) -> bool {
         self.woke_at.lock().is_some_and(|at| at.elapsed() < time)
     }

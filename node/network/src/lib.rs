@@ -102,7 +102,7 @@ struct NetworkInner {
     on_node: RwLock<AHashMap<u16, Arc<dyn ServesConnections>>>,
     /// Locked while sockets are opened and closed, never over `.await`.
     listeners: Mutex<Listeners>,
-    /// In network mode `host`: the node's address, and those of the cluster.
+    /// In network mode `host`: the node's address, and the cluster's address ranges per IP family.
     host: OnceLock<(Ipv4Addr, Vec<Family>)>,
     /// Not set while nftables cannot be used.
     nftables: OnceLock<Nftables>,
@@ -110,16 +110,16 @@ struct NetworkInner {
     is_nftables_outdated: AtomicBool,
     pods: Mutex<AddressPool>,
     supervisor: Supervisor,
-    /// Whether too few file descriptors are left for more connections. `None` if nobody counts them.
+    /// Reports whether too few file descriptors are left for more connections. `None` if they are not tracked.
     is_short: Option<fn() -> bool>,
     /// The number of the newest stream of updates; older ones are ignored.
     feed: AtomicU64,
     sleepers: Sleepers,
     /// Locked for a look-up or a change, never over `.await`.
     policies: RwLock<Policies>,
-    /// The namespaces of pods that have one.
+    /// Network namespaces by pod address, for pods that have one.
     namespaces: Mutex<HashMap<Ipv4Addr, Namespace>>,
-    /// The requests of pods, by address.
+    /// Request counters by pod address.
     traffic: RwLock<AHashMap<IpAddr, Arc<Traffic>>>,
 }
 
@@ -180,7 +180,7 @@ impl Network {
         Some(message)
     }
 
-    /// Whether connections to services go where they should.
+    /// Whether the Service proxy is forwarding connections correctly.
     fn is_proxy_healthy(&self) -> bool {
         !self.shared.is_nftables_outdated.load(Relaxed)
     }
@@ -196,7 +196,7 @@ impl Network {
         &self.shared.supervisor
     }
 
-    /// Takes pod addresses from this range from now on.
+    /// Allocates pod addresses from this range from now on.
     pub fn set_pod_cidr(&self, cidr: &str) -> Result<(), AddressError> {
         self.pods().set_range(cidr)
     }
@@ -205,12 +205,12 @@ impl Network {
         self.pods().has_range()
     }
 
-    /// An address for a pod, until it is released.
+    /// Allocates a pod address, which stays in use until released.
     pub fn allocate(&self) -> Result<Ipv4Addr, AddressError> {
         self.pods().allocate()
     }
 
-    /// Marks the address of a pod that was there before this process, until it is released.
+    /// Reserves the address of a pod that predates this process, until it is released.
     pub fn keep(&self, address: Ipv4Addr) {
         self.pods().keep(address);
     }
@@ -221,7 +221,7 @@ impl Network {
         self.pods().release(address);
     }
 
-    /// The address of pods that share the node's.
+    /// The node's primary address, which `hostNetwork` pods share.
     pub fn node_address(&self) -> Option<IpAddr> {
         self.table().settings.node_addresses.first().copied()
     }
@@ -239,12 +239,12 @@ impl Network {
         Some(table.settings.api_ca_certs.clone()).filter(|known| is_api && !known.is_empty())
     }
 
-    /// From now on connections to `address` are a function call.
+    /// Registers an in-process container, so that connections to `address` are handed to it by a function call.
     pub fn serve_locally(&self, address: SocketAddr, container: Arc<dyn ServesConnections>) {
         self.shared.local.write().insert(address, container);
     }
 
-    /// New connections to `address` go over TCP again, or are refused there.
+    /// Unregisters the in-process container. New connections to `address` use TCP again, and may be refused.
     pub fn stop_serving_locally(&self, address: SocketAddr) {
         self.shared.local.write().remove(&address);
     }
@@ -276,7 +276,7 @@ impl Network {
         self.table().frontend(listen)
     }
 
-    /// The addresses of a name for a pod: the cluster's names first, then the host's.
+    /// Resolves a name for a pod: in the cluster's DNS first, then with the host's resolver.
     pub async fn resolve(&self, view: &DnsView, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
         let response = resolver::resolve(&self.table(), view, name);
         let outside = match response {
@@ -312,8 +312,9 @@ impl Network {
         if self.may_reach(address.ip()) { Route::To(address) } else { Route::Denied }
     }
 
-    /// Whether a pod should connect to the Service's own address, and not to an endpoint: if its workload can sleep, or an autoscaler
-    /// follows its requests, this process has to see them. Without root it has no listener on ports below 1024, and sees none there.
+    /// Whether a pod must connect to the Service's address instead of an endpoint, so that this process can count its
+    /// requests for scale-to-zero or an autoscaler. Without root, this process cannot listen on ports below 1024, and
+    /// counts nothing there.
     pub fn must_count(&self, frontend: &Frontend, listen: Listen) -> bool {
         frontend.is_counted() && self.listeners().has(listen)
     }
@@ -374,7 +375,7 @@ impl Network {
         }
     }
 
-    /// Applies a batch and opens and closes listeners; returns which ports could not be taken.
+    /// Applies a batch of changes and reconciles the listeners. Returns the errors for ports that could not be bound.
     fn commit(&self, settings: Option<Settings>, changes: Vec<Change>) -> Vec<String> {
         {
             let mut table = self.shared.table.write();

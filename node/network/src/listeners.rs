@@ -17,7 +17,7 @@ use super::{
     tcp, udp,
 };
 
-/// The kernel lowers this to its own limit.
+/// The listen backlog. The kernel caps it at its own limit.
 const BACKLOG: i32 = 4096;
 
 #[derive(Debug, Default)]
@@ -43,8 +43,8 @@ struct BindFailure {
 }
 
 impl Listeners {
-    /// Opens and closes sockets as the table wants it now, as far as that may have changed, and tries again what failed before.
-    /// Returns the errors of all that cannot be opened.
+    /// Opens and closes sockets to match the table's changes, and retries earlier failures. Returns an error for each
+    /// socket that cannot be opened.
     pub(super) fn reconcile(
         &mut self,
         network: &Network,

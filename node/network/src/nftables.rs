@@ -47,7 +47,7 @@ const MAX_PORTS: usize = 16;
 pub(super) struct Nftables {
     /// Whether an earlier process has left rules of NetworkPolicies.
     pub had_policies: bool,
-    /// Locked while rules are written, so that of two changes the later one comes last.
+    /// Locked while rules are written, so that changes are applied in order.
     state: Mutex<RulesState>,
     /// Locked while NetworkPolicy rules are written, so that changes are applied in order.
     policies: Mutex<PolicyRules>,
@@ -57,7 +57,7 @@ pub(super) struct Nftables {
     flows_to_end: Mutex<mpsc::Receiver<Vec<String>>>,
 }
 
-/// The UDP flows from an address of a service to an endpoint that it has lost.
+/// The UDP flows from a Service address to an endpoint that was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LostFlows {
     service: IpAddr,
@@ -224,7 +224,7 @@ impl Nftables {
     }
 }
 
-/// Forgets the clients of endpoints that are gone.
+/// Deletes the session affinity entries for removed endpoints.
 async fn forget_clients(rules: &Rules) {
     for (family, table) in rules.tables() {
         for _ in 0..ATTEMPTS {
@@ -242,7 +242,8 @@ async fn forget_clients(rules: &Rules) {
     }
 }
 
-/// Reads `10.5.0.1 . 10.4.0.9 . tcp . 80 timeout 3h expires 2h59m : 10.5.0.2 . 8080`, many of them with commas between.
+/// Parses comma-separated session affinity entries, such as `10.5.0.1 . 10.4.0.9 . tcp . 80 timeout 3h expires 2h59m :
+/// 10.5.0.2 . 8080`.
 fn clients(text: &str) -> impl Iterator<Item = Client> {
     let elements = text.split_once("elements = {").and_then(|(_, rest)| rest.split_once('}'));
     elements.map(|(elements, _)| elements).unwrap_or_default().split(',').filter_map(|element| {
@@ -257,7 +258,7 @@ fn clients(text: &str) -> impl Iterator<Item = Client> {
     })
 }
 
-/// The flows of `lost` endpoints. The ports of a service that still lead to the same pod keep theirs.
+/// The UDP flows to delete for `lost` endpoints. Service ports that still forward to the same pod keep their flows.
 fn lost_flows(lost: &[(Listen, SocketAddr)], known: &HashMap<Listen, Targets>) -> Vec<LostFlows> {
     let mut lost_ports = BTreeMap::<_, BTreeSet<u16>>::new();
     for (listen, endpoint) in lost.iter().filter(|(listen, _)| listen.protocol == Protocol::Udp) {

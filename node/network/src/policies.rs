@@ -27,7 +27,7 @@ pub(super) struct Policies {
     table: PolicyTable,
     /// Whether an agent has sent the policies. Until then, the nftables rules of an earlier process stay.
     is_told: bool,
-    /// Whether every pod has a network namespace, because network plugins connect them.
+    /// Whether every pod has a network namespace, as is the case with CNI plugins.
     has_namespaces: bool,
     /// Whether the table has changed since the nftables rules were generated.
     is_changed: bool,
@@ -89,8 +89,8 @@ impl PolicyChanges {
 }
 
 impl Network {
-    /// Whether the policies of both pods allow a connection, or a first datagram, from `client` to `endpoint`, which is that of a
-    /// pod and not of a Service. What begins or ends at the node itself is always allowed.
+    /// Whether the NetworkPolicies of both pods allow a connection or first datagram from `client` to `endpoint` (a
+    /// pod's address, not a Service's). Traffic from or to the node itself is always allowed.
     pub fn may_connect(&self, client: IpAddr, protocol: Protocol, endpoint: SocketAddr) -> bool {
         let is_known = self.are_policies_known();
         is_known && !self.has_policies()
@@ -138,13 +138,13 @@ impl Network {
         self.change_policies(|table| table.end_pod(address));
     }
 
-    /// From now on, the pod's address is in this namespace.
+    /// Registers the network namespace of the pod with this address.
     pub fn set_namespace(&self, address: Ipv4Addr, namespace: Namespace) {
         self.namespaces().insert(address, namespace);
     }
 
-    /// Makes a socket for what a client sends to an endpoint through this process. `create` gets the address that the endpoint sees:
-    /// the client's while there are policies, since the kernel and other nodes have to know which pod it is.
+    /// Creates the socket for proxying a client's traffic to an endpoint. `create` gets the source address. While
+    /// NetworkPolicies exist, that is the client's own, so that the kernel and other nodes can identify the pod.
     pub(super) fn socket_for<T>(
         &self,
         client: IpAddr,

@@ -26,10 +26,10 @@ use naru_model::{
 
 use super::rules::Family;
 
-/// Pods by the names of the policies with their rules.
+/// Pod addresses, grouped by the names of the policies that apply to them.
 type Profiles<'a> = BTreeMap<&'a BTreeSet<String>, BTreeSet<IpAddr>>;
 
-/// The rules that this process has written.
+/// The nftables rules that this process has installed for NetworkPolicies.
 #[derive(Debug)]
 pub(super) struct PolicyRules {
     table: String,
@@ -38,10 +38,10 @@ pub(super) struct PolicyRules {
     written: Option<Vec<Ruleset>>,
 }
 
-/// The rules of one family.
+/// The nftables rules for one IP family.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Ruleset {
-    /// The table without its elements. Empty if no pod has rules.
+    /// The table definition, without map and set elements. Empty if no pod has rules.
     frame: String,
     /// The elements of each map and set.
     elements: BTreeMap<String, BTreeSet<String>>,
@@ -61,7 +61,7 @@ impl PolicyRules {
         self.families.iter().map(|family| (family.name(), self.table.as_str()))
     }
 
-    /// Whether the kernel has the rules that it should have.
+    /// Whether the installed nftables rules are up to date.
     pub(super) fn is_written(&self) -> bool {
         self.written.is_some()
     }
@@ -188,7 +188,7 @@ impl Ruleset {
     }
 }
 
-/// The conditions for a rule's ports, one for each protocol.
+/// The nftables match expressions for a rule's ports, one per protocol.
 fn ports(ranges: &[PortRange]) -> Vec<String> {
     if ranges.is_empty() {
         return vec![String::new()];

@@ -24,7 +24,7 @@ pub struct DnsView {
     pub searches: Vec<String>,
     /// A name with fewer dots is tried with the search domains first.
     pub ndots: usize,
-    /// Names of the pod's own, in lower case. They come before all others.
+    /// The pod's hosts entries, in lower case. They take precedence over DNS.
     pub hosts: Vec<(String, IpAddr)>,
 }
 
@@ -39,7 +39,7 @@ impl DnsView {
         Self { searches, ndots: 5, ..Self::default() }
     }
 
-    /// The addresses of a name that needs no server: an address as text, or a name of the pod or of its hosts file.
+    /// Resolves a name without a DNS query: an IP literal, the pod's own name, or an entry in its hosts file.
     pub fn own_addresses(&self, name: &str) -> Option<Vec<IpAddr>> {
         let lower = name.to_ascii_lowercase();
         if let Ok(address) = lower.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -85,14 +85,14 @@ pub(super) enum Resolution {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     Address(IpAddr),
-    /// Another name, outside of the cluster.
+    /// A CNAME record that points outside the cluster.
     Alias(String),
-    /// A port of a service, at the name `target`.
+    /// An SRV record: a Service port at the host `target`.
     Service {
         port: u16,
         target: String,
     },
-    /// The name of an address.
+    /// A PTR record.
     Name(String),
 }
 
@@ -151,7 +151,7 @@ pub(super) fn records(table: &Table, name: &str) -> Option<Vec<Record>> {
     })
 }
 
-/// The ports called `name` of a service: at its own address, or at those of its pods where it has none.
+/// The SRV records for a Service's ports called `name`. They point to the Service, or to its pods if it is headless.
 fn ports(entry: &Entry, name: &str, protocol: &str, base: &str) -> Vec<Record> {
     let Some(service) = &entry.service else { return Vec::new() };
     let is_requested = |port_name: &str, port_protocol: &str| {
@@ -243,7 +243,7 @@ fn of_service(entry: &Entry) -> LookupResult {
     if own.is_empty() { addresses(ready(entry, |_, _| true)) } else { LookupResult::Addresses(own) }
 }
 
-/// A pod of a service by its hostname, or by its address with dashes when it has none.
+/// Looks up a Service's pod by hostname, or by its dashed IP address if it has no hostname.
 fn of_host(entry: &Entry, host: &str) -> LookupResult {
     addresses(ready(entry, |hostname, address| {
         if hostname.is_empty() {

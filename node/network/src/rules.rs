@@ -31,25 +31,25 @@ use super::{
 /// The maximum number of clients whose session affinity is remembered, per address family.
 const MAX_CLIENTS: u32 = 65_536;
 
-/// The number of the first endpoint for clients in the cluster, if they get others.
+/// The index of the first endpoint for in-cluster clients, when they have separate endpoints.
 const FIRST_INSIDE: usize = 32_768;
 
-/// The addresses of one family.
+/// The node's address and the cluster's address ranges for one IP family.
 #[derive(Debug, Clone, Copy)]
 pub struct Family {
     /// The node's address.
     pub node: IpAddr,
-    /// All addresses of the cluster.
+    /// The cluster's whole address range.
     pub cluster: IpNet,
-    /// The addresses of services.
+    /// The Service address range.
     pub services: IpNet,
-    /// The addresses of load balancers.
+    /// The load balancer address range.
     pub balancers: IpNet,
-    /// The addresses of pods, on all nodes.
+    /// The pod address ranges, for all nodes.
     pub pods: [IpNet; 3],
 }
 
-/// The rules that this process has written.
+/// The nftables rules that this process has installed for Services.
 #[derive(Debug)]
 pub(super) struct Rules {
     table: String,
@@ -174,7 +174,8 @@ impl Rules {
         }
     }
 
-    /// Makes the chains that lead to such a group. They stay: there is one for each number of endpoints.
+    /// Adds any missing chains that pick an endpoint from the group. There is one per endpoint count, and they are
+    /// never removed.
     fn need_chains(&mut self, text: &mut String, group: &Group<'_>, affinity: Option<Duration>) {
         let Group { size, first, endpoints, .. } = group;
         let choice = format!("mod {} offset {first}", endpoints.len());
@@ -240,7 +241,7 @@ impl Family {
         if self.node.is_ipv4() { "ip" } else { "ip6" }
     }
 
-    /// Makes the table, or empties the one that is there, and writes the rules that never change.
+    /// The commands that create or flush the table, and add the static rules.
     fn frame(self, table: &str) -> String {
         let Self { node, cluster, .. } = self;
         let services = format!("{{ {}, {} }}", self.services, self.balancers);
@@ -311,7 +312,7 @@ ct state new {ip} daddr {all_served} socket wildcard 1 reject
     }
 }
 
-/// The rule for each protocol: `nft` does not know the type of ports that may be of any.
+/// Repeats a rule for each protocol, because `nft` cannot infer a port's type without one.
 fn by_protocol(rule: &str) -> String {
     Protocol::ALL.map(|protocol| format!("meta l4proto {} {rule}", protocol.name())).join("\n")
 }
@@ -333,7 +334,7 @@ fn groups(targets: &Targets) -> impl Iterator<Item = Group<'_>> {
     [outside].into_iter().chain(inside).filter(|group| !group.endpoints.is_empty())
 }
 
-/// The elements of one port of a service; to delete some, `nft` wants to know their keys only.
+/// Collects the map and set elements of one Service port. For deletion, `nft` takes only their keys.
 fn collect(listen: Listen, targets: &Targets, with_values: bool, elements: &mut Elements) {
     if !targets.has_endpoints() {
         return;

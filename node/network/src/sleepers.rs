@@ -17,14 +17,14 @@ use super::{Frontend, Network};
 
 /// The maximum number of waiting connections; more are refused. Data from their clients stays in the kernel's buffers.
 const MAX_WAITING_CONNECTIONS: usize = 16_384;
-/// Connections that can wait for the same Service.
+/// The maximum number of connections that may wait for one Service to wake.
 const MAX_WAITING_FOR_SERVICE: usize = 1024;
 /// How long after a Service woke up endpoints that refuse connections are retried. Without a readiness probe, a pod is
 /// ready before its server listens.
 const STARTING: Duration = Duration::from_secs(10);
 /// The back-off after the first, second, … refused connection, in milliseconds.
 const BACKOFFS: [u64; 4] = [20, 100, 500, 2500];
-/// The time after which a connection is refused. A new image may have to be pulled first.
+/// How long a connection waits for a Service to wake before it is refused. Allows for an image pull.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) struct Sleepers {
@@ -40,7 +40,7 @@ impl Default for Sleepers {
     }
 }
 
-/// Tells the control plane that a Service is wanted, until it is dropped.
+/// Signals the control plane to wake a Service, until this value is dropped.
 struct WakeRequest {
     network: Network,
     service: Arc<ServiceKey>,
@@ -87,7 +87,7 @@ impl Network {
         frontend.choose(client, &[])
     }
 
-    /// Wakes the Service, if it sleeps, without waiting.
+    /// Wakes the Service if it is scaled to zero. Does not wait.
     pub(super) fn wake_for_datagram(&self, frontend: &Arc<Frontend>, client: IpAddr) {
         let Some(service) = frontend.asleep().filter(|_| frontend.admits(client)) else { return };
         let is_wanted = self.shared.sleepers.wanted.borrow().contains_key(&*service);

@@ -18,14 +18,14 @@ use super::{
     traffic::{RequestDetector, Traffic},
 };
 
-/// The time that an endpoint has to accept a connection before the next one is tried.
+/// The connect timeout per endpoint, after which the next endpoint is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of endpoints that are tried for a connection.
+/// The maximum number of endpoints to try per connection.
 const MAX_TRIES: usize = 5;
 /// The delay before the next connection is accepted when file descriptors or memory have run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Accepts for as long as the service has endpoints; its connections outlive it.
+/// Accepts connections while the Service has endpoints. Accepted connections outlive this task.
 pub(super) async fn accept(network: Network, listener: Arc<TcpListener>, listen: Listen) {
     loop {
         match listener.accept().await {

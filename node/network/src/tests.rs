@@ -66,7 +66,7 @@ impl Plane {
         self.updates.send(Ok(UpdateRequest { update: Some(update) })).await.unwrap();
     }
 
-    /// Sends the changes and waits until the listeners follow; returns what could not be opened.
+    /// Sends the changes and waits until the listeners are updated. Returns the bind errors.
     async fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Vec<String> {
         for change in changes {
             let update = match change {
@@ -129,7 +129,7 @@ fn routed(network: &Network, own: IpAddr, protocol: Protocol, address: &str) -> 
     }
 }
 
-/// An address that no other test has, also in another process, outside of every cluster's block.
+/// An address that is unique across tests and processes, and outside every cluster's address block.
 fn address() -> IpAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = (std::process::id() * 101 + NEXT.fetch_add(1, Ordering::Relaxed)) % 64_000;
@@ -526,7 +526,7 @@ async fn udp_datagrams_are_forwarded_both_ways() {
     assert_eq!(known, ["dns-1"]);
 }
 
-/// The change of a slice, with this pod as its endpoint.
+/// Makes the endpoint in an EndpointSlice change refer to this pod.
 fn of_pod(namespace: &str, name: &str, mut change: Change) -> Change {
     if let Change::Slice(slice) = &mut change {
         let endpoint = &mut slice.endpoints[0];

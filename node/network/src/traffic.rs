@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 
 use super::Network;
 
-/// The requests of one pod, Service or route.
+/// The request counters of one pod, Service or route.
 #[derive(Debug, Default)]
 pub struct Traffic {
     begun: AtomicU64,
     ended: AtomicU64,
     errors: AtomicU64,
     response_micros: AtomicU64,
-    /// The last sign of a request, in milliseconds since [`START`]; 0 before the first one.
+    /// The time of the last request activity, in milliseconds since [`START`]; 0 if there was none.
     seen_at: AtomicU64,
     /// Whether a container of the pod counts its requests here.
     has_counting_container: AtomicBool,
@@ -84,7 +84,7 @@ impl Traffic {
         self.seen_at.store((now.duration_since(*START).as_millis() as u64).max(1), Relaxed);
     }
 
-    /// The time of the last sign of a request, for comparisons; 0 before the first one.
+    /// The time of the last request activity, only for comparisons; 0 if there was none.
     pub fn last_seen(&self) -> u64 {
         self.seen_at.load(Relaxed)
     }
@@ -147,7 +147,7 @@ impl Drop for ActiveRequest {
     }
 }
 
-/// Finds the requests in the bytes of a connection.
+/// Detects requests in a connection's byte stream.
 pub(super) struct RequestDetector {
     counters: Arc<[Arc<Traffic>]>,
     /// The request that waits for its response. Locked for single statements.
@@ -198,7 +198,8 @@ impl Network {
         Arc::new([self.traffic(endpoint.ip()), Arc::clone(service)])
     }
 
-    /// The requests of all pods of which something is known. `here` has namespace and name of this node's pods by address.
+    /// The request counts of all pods for which there is data. `here` maps the addresses of this node's pods to their
+    /// namespace and name.
     pub fn traffic_of_pods(&self, here: &HashMap<IpAddr, (String, String)>) -> Vec<PodTraffic> {
         let behind_services = self.table().pods_by_address();
         let mut all = self.shared.traffic.write();

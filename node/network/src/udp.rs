@@ -25,7 +25,7 @@ struct Session {
     upstream: Arc<UdpSocket>,
     endpoint: SocketAddr,
     was_used: Arc<AtomicBool>,
-    /// Each datagram is a sign that the pod is in use.
+    /// The pod's request counters. Each datagram counts as activity.
     traffic: Arc<Traffic>,
     responses: JoinHandle<()>,
 }

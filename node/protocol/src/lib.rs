@@ -20,7 +20,7 @@ pub const LINUX_UNAVAILABLE: &str = "naru-linux-unavailable";
 /// An annotation of sandboxes: `true` if the node's DNS server comes before those of the pod's DNS configuration.
 pub const USES_NODE_DNS: &str = "naru.dev/uses-node-dns";
 
-/// An annotation of containers: `true` if the groups that the image has for the user do not count.
+/// A container annotation: `true` to ignore the user's supplementary groups from the image.
 pub const STRICT_GROUPS: &str = "naru.dev/strict-groups";
 
 /// An annotation of `UpdateContainerResources`: the limits of the whole pod once all its containers are resized. The value is

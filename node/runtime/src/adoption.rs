@@ -52,7 +52,7 @@ impl Pods {
         }
     }
 
-    /// Does nothing if the sandbox does not exist any more.
+    /// Adopts a pod of an earlier runtime process. Does nothing if its sandbox no longer exists.
     async fn adopt_pod(
         self: &Arc<Self>,
         linux: &Arc<Linux>,
@@ -86,7 +86,7 @@ impl Pods {
         self.take_in(sandbox, adopted);
     }
 
-    /// `None` if the container was never started: kubelet then makes it anew.
+    /// Adopts a container of an earlier runtime process. `None` if it was never started; kubelet then recreates it.
     async fn adopt_container(
         &self,
         linux: &Arc<Linux>,

@@ -37,10 +37,10 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// Prepares a container so that it can start at once. If this fails, or the result is dropped, nothing is left of it.
     async fn create(&self, request: CreateRequest<'_>) -> Result<Box<dyn CreatedContainer>, PodError>;
 
-    /// Removes what a container has on disk apart from its log. It does not run any more, and may never have.
+    /// Removes a stopped or never-started container's files, except its log.
     async fn remove(&self, container_id: &str) -> Result<(), PodError>;
 
-    /// Bytes that a container has on disk apart from mounts and its log. Takes long if it has many files; ends early when
+    /// A container's disk usage in bytes, excluding mounts and its log. Slow if it has many files; returns early when
     /// `stop` is cancelled.
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64;
 
@@ -99,7 +99,7 @@ pub(super) trait CreatedContainer: Send {
     /// Starts the container with these limits.
     ///
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     async fn start(
         self: Box<Self>,
         resources: Option<&LinuxContainerResources>,
@@ -123,7 +123,7 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// Changes the limits.
     ///
     /// # Errors
-    /// A text for the user. Nothing has changed then.
+    /// A user-facing message. The limits stay unchanged.
     async fn set_resources(&self, resources: &LinuxContainerResources) -> Result<(), String>;
 
     async fn usage(&self) -> Usage;
@@ -132,11 +132,11 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     async fn checkpoint(&self, record: &Container, archive: &Path, timeout: Duration)
     -> Result<(), PodError>;
 
-    /// Listens in the pod's network namespace, which was made after the container started. With `is_of_node`, it is the
-    /// namespace that the container is in already.
+    /// Listens in the pod's network namespace, which was created after the container started. `is_of_node` means that
+    /// the container is already in that namespace.
     ///
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     fn join_namespace(&self, _is_of_node: bool) -> Result<(), String> {
         Ok(())
     }
@@ -150,7 +150,7 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// Starts another program in the container.
     async fn exec(&self, request: ExecRequest) -> Result<Session, PodError>;
 
-    /// Connects to the streams of the container's own program. Output begins with the current line.
+    /// Attaches to the streams of the container's main process. Output begins with the current line.
     async fn attach(&self) -> Result<Session, PodError>;
 
     /// Continues in a new log file, after the old one was renamed.
@@ -161,7 +161,7 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
 pub(super) enum ExitReason {
     /// Exit code 0.
     Completed,
-    /// Another exit code, or a signal.
+    /// A non-zero exit code, or a signal.
     Error,
     /// The container needed more memory than its limit.
     OutOfMemory,
@@ -179,16 +179,17 @@ pub(super) struct ExitStatus {
     pub finished_at: SystemTime,
 }
 
-/// The resource usage of a container. Times and counts are since its start; what its kind does not count is `None`.
+/// The resource usage of a container. Times and counts are cumulative since its start. Values that its backend does not
+/// measure are `None`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
     pub cpu_time: Duration,
     /// The periods in which the container reached its CPU limit, and the time for which it was throttled.
     pub throttled_periods: u64,
     pub throttled: Duration,
-    /// All memory, with the file cache.
+    /// Total memory, including the page cache.
     pub total_bytes: u64,
-    /// Memory without the file cache that can be dropped at once.
+    /// Memory excluding the immediately reclaimable page cache.
     pub working_set_bytes: u64,
     pub anonymous_bytes: u64,
     pub page_faults: Option<u64>,
@@ -222,7 +223,7 @@ pub(super) struct ExecRequest {
     pub command: Vec<String>,
     /// Whether the program's stdin is connected. Otherwise it is empty.
     pub stdin: bool,
-    /// The program's streams are a terminal, where the container's kind has terminals.
+    /// Whether to allocate a TTY, if the backend supports it.
     pub terminal: bool,
 }
 
@@ -235,7 +236,7 @@ pub(super) struct Session {
     pub resize: Option<Resize>,
 }
 
-/// Takes the number of columns and rows.
+/// Resizes a terminal to the given columns and rows.
 pub(super) type Resize = Box<dyn Fn(u16, u16) + Send>;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -249,13 +250,14 @@ pub(super) enum Output {
 /// The standard input of a program.
 #[async_trait]
 pub(super) trait Input: Send {
-    /// Waits while the program does not read.
+    /// Writes to the input. Waits while the program is not reading.
     ///
     /// # Errors
     /// The program takes no more input.
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// The client has no more input. With `stdin` but not `stdinOnce`, a container's own program waits for the next client.
+    /// Signals the end of the client's input. With `stdin` but not `stdinOnce`, the main process's input stays open for
+    /// the next client.
     async fn close(&mut self);
 }
 

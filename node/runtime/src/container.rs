@@ -39,11 +39,11 @@ pub(super) struct Container {
     pub log_path: PathBuf,
     pub backend: Arc<dyn Backend>,
     pub created_at: i64,
-    /// The CPU time in its last sample.
+    /// The container's CPU time at the last sample.
     pub cpu_nanoseconds: AtomicU64,
-    /// Held while the limits are changed, so that changes are made one after the other.
+    /// Serializes updates of the limits.
     updating: tokio::sync::Mutex<()>,
-    /// Each guards a few lines without `.await`.
+    /// These locks are held briefly, never over `.await`.
     resources: Mutex<Option<LinuxContainerResources>>,
     phase: Mutex<Phase>,
     written: Mutex<Option<(i64, u64)>>,
@@ -104,7 +104,7 @@ impl Container {
         }
     }
 
-    /// A container that an earlier runtime process started, as that one described it.
+    /// Restores a container from the status that an earlier runtime process recorded.
     pub(super) fn adopted(
         status: cri::ContainerStatus,
         sandbox: Arc<Sandbox>,
@@ -142,10 +142,10 @@ impl Container {
         }
     }
 
-    /// Hands the created container out, once.
+    /// Takes the created container in order to start it. Succeeds only once.
     ///
     /// # Errors
-    /// The state that the container has instead.
+    /// The container's actual state, if it cannot be started.
     pub(super) fn begin_start(&self) -> Result<Box<dyn CreatedContainer>, &'static str> {
         let mut phase = self.phase();
         match std::mem::replace(&mut *phase, Phase::Starting) {
@@ -240,8 +240,8 @@ impl Container {
         *self.written.lock()
     }
 
-    /// Measures what the container has on disk apart from mounts and its log. Takes long if it has many files, until `stop` is
-    /// cancelled.
+    /// Measures the container's disk usage, excluding mounts and its log. Slow if it has many files; returns early when
+    /// `stop` is cancelled.
     pub(super) async fn measure_written(&self, stop: CancellationToken) {
         let bytes = self.backend.disk_usage(&self.id, stop).await;
         *self.written.lock() = Some((now(), bytes));
@@ -254,7 +254,7 @@ impl Container {
     /// Changes the limits that `update` has; the others stay as they are.
     ///
     /// # Errors
-    /// A text for the user. Nothing has changed then.
+    /// A user-facing message. The limits stay unchanged.
     pub(super) async fn update_resources(&self, update: &LinuxContainerResources) -> Result<(), String> {
         let _turn = self.updating.lock().await;
         let updated = merged(self.resources().unwrap_or_default(), update);
@@ -313,7 +313,7 @@ pub(super) fn image_name(spec: &ImageSpec) -> &str {
     if spec.user_specified_image.is_empty() { &spec.image } else { &spec.user_specified_image }
 }
 
-/// Nanoseconds since 1970, as CRI counts.
+/// The current Unix time in nanoseconds, as CRI uses it.
 pub(super) fn now() -> i64 {
     nanoseconds(SystemTime::now())
 }

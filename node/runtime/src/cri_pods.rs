@@ -18,7 +18,7 @@ use super::{
     streaming_server::StreamingServer,
 };
 
-/// The time limit of a checkpoint whose request names none, and the longest one that it may name.
+/// The default and maximum timeouts of a checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_CHECKPOINT_TIMEOUT: Duration = Duration::from_hours(24);
 

@@ -53,7 +53,7 @@ pub(super) enum PodError {
     SlowReader,
     #[error("command {command:?} timed out after {seconds}s")]
     TimedOut { command: String, seconds: u64 },
-    /// Why there is no checkpoint.
+    /// Why the checkpoint failed.
     #[error("{0}")]
     Checkpoint(String),
 }
@@ -103,7 +103,7 @@ impl From<PodError> for Status {
     }
 }
 
-/// The beginning and the end of a long text, which may quote an image, a registry or a pod.
+/// Shortens a long message to its beginning and end. Messages may quote an image, a registry or a pod.
 ///
 /// gRPC sends an error in a header, with up to three bytes for each byte of text. A header that is too long for the
 /// client (often 8 KiB) closes the connection, and with it the calls for all other pods.

@@ -24,7 +24,7 @@ impl Events {
         receiver
     }
 
-    /// `make` is called only if somebody listens.
+    /// Broadcasts an event. `make` is called only if there are subscribers.
     pub(super) fn send(&self, make: impl FnOnce() -> ContainerEventResponse) {
         let mut listeners = self.listeners();
         listeners.retain(|listener| !listener.is_closed());

@@ -16,12 +16,12 @@ use naru_oci_fallback::PullError;
 
 use super::pods::Pods;
 
-/// The time between two cleanings of a disk that stays too full.
+/// The interval between image garbage collections while the disk stays too full.
 const PERIOD: Duration = Duration::from_mins(5);
 /// The interval between disk checks. Also between clean-ups while the disk is so full that the agent evicts pods, which
 /// it does only if the clean-up was not enough.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
-/// The part of the disk that must always be free, in percent. The agent's threshold may be higher.
+/// The minimum free disk space, in percent. The agent's threshold may be higher.
 const LEAST_FREE: u64 = 10;
 /// A margin above the minimum free space, in percent of the disk. Images are removed when less than this margin is
 /// free, until twice as much is.
@@ -56,7 +56,7 @@ pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshol
     }
 }
 
-/// The size of the disk and what is free of it, in bytes.
+/// The disk's total and free space, in bytes.
 fn disk_space(dir: &Path) -> io::Result<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir)?;
     Ok((disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize))

@@ -70,7 +70,7 @@ const LAST_GRACE: Duration = Duration::from_secs(2);
 const LAST_CALLS: Duration = Duration::from_secs(1);
 /// The time limit for the runtime of a dead parent to exit: twice the two limits above.
 const PREDECESSOR: Duration = Duration::from_secs(6);
-/// The time for which another process may hold the lock just to check it.
+/// How long to wait for the lock, because another process may hold it briefly to probe it.
 const GLANCE: Duration = Duration::from_millis(100);
 const NO_HOST_NETWORK: &str = "they need the network mode `host`; as root, create a cluster with --network host \
                                (for another kubelet, start the runtime with --node-ip)";
@@ -89,8 +89,8 @@ pub struct RuntimeSettings {
     pub agent_dir: Option<PathBuf>,
     /// Exit when the parent process has exited.
     pub exit_with_parent: bool,
-    /// The limit of wasm instances that exist at once. `None` for as many as fit below the kernel's limit of mappings,
-    /// up to a default.
+    /// The maximum number of concurrent wasm instances. `None` for as many as `vm.max_map_count` allows, up to a
+    /// default.
     pub max_instances: Option<u32>,
     /// As in [`EngineSettings`].
     pub harden_guests: bool,
@@ -100,9 +100,9 @@ pub struct RuntimeSettings {
     /// The host's address, if the runtime serves a kubelet other than Naru's agent. Pods then have Linux containers,
     /// too, and only `network_plugins` connect them. Services and DNS are left to that cluster.
     pub kubelet_address: Option<Ipv4Addr>,
-    /// The program that runs Linux containers, unless a RuntimeClass names another. `None` for `runc` or `crun`.
+    /// The OCI runtime binary, unless a RuntimeClass names another. `None` for `runc` or `crun`.
     pub oci_runtime: Option<PathBuf>,
-    /// The addresses of load balancers in network mode `host`. `None` for those of the cluster's block.
+    /// The load balancer address range in network mode `host`. `None` takes it from the cluster's address block.
     pub load_balancer_range: Option<Ipv4Net>,
     /// CNI plugins. In network mode `host`, they connect pods as soon as they have a configuration.
     pub network_plugins: Option<Plugins>,

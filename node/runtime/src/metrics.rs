@@ -25,10 +25,10 @@ use super::{
 
 /// The delay between two measurements of all containers' files.
 const DISK_PERIOD: Duration = Duration::from_secs(10);
-/// Containers whose files are measured at the same time. One with millions of files must not hold up the others.
+/// The maximum number of concurrent disk usage scans. A container with millions of files must not hold up the others.
 const MAX_MEASUREMENTS: usize = 4;
 const NANOSECONDS: u64 = 1_000_000_000;
-/// The labels of all metrics. Those of networks have `interface`, too.
+/// The labels of all metrics. Network metrics also have `interface`.
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
 /// The network interface that has the pod's address.
 const MAIN_INTERFACE: &str = "eth0";
@@ -113,8 +113,8 @@ const OF_INTERFACES: [Definition<Interface>; 8] = [
     }),
 ];
 
-/// Measures the files of all running containers again and again. A kubelet takes their size from the list
-/// of stats, which cannot wait for that.
+/// Periodically measures the disk usage of all running containers. A kubelet reads it from the stats list, which cannot
+/// wait for a scan.
 pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
@@ -135,12 +135,13 @@ pub(super) async fn measure_disks(pods: &Pods) -> Infallible {
     }
 }
 
-/// The container's present usage; zeros if it does not run. Its files count as they were last measured, on the disk of `dir`.
+/// The container's current usage; zeros if it is not running. Disk usage is the last measured value, reported for the
+/// file system of `dir`.
 pub(super) async fn container_stats(container: &Arc<Container>, dir: &Path) -> cri::ContainerStats {
     Sample::of(Arc::clone(container)).await.stats(dir)
 }
 
-/// The usage of a pod's running containers, each and together, and that of its network.
+/// A pod's stats: the usage of each running container, their total, and network usage.
 pub(super) async fn sandbox_stats(pods: &Pods, sandbox: &Sandbox, dir: &Path) -> cri::PodSandboxStats {
     let samples = Sample::all(pods, sandbox).await;
     let mut total = samples.iter().fold(Usage::default(), |total, sample| total + sample.usage);
@@ -247,7 +248,7 @@ impl Sample {
 }
 
 impl Interface {
-    /// A line of `/proc/net/dev`: the name, eight numbers about what was received, and eight about what was sent.
+    /// Parses a line of `/proc/net/dev`: the interface name, eight receive counters and eight transmit counters.
     fn parse(line: &str) -> Option<Self> {
         let (name, numbers) = line.rsplit_once(':')?;
         let numbers: Vec<u64> = numbers.split_whitespace().map_while(|word| word.parse().ok()).collect();
@@ -284,7 +285,7 @@ fn interfaces(sandbox: &Sandbox) -> Vec<Interface> {
     text.lines().filter_map(Interface::parse).filter(is_shown).take(MAX_INTERFACES).collect()
 }
 
-/// `None` without the main interface: a kubelet crashes on a network that lacks it.
+/// A pod's network stats. `None` if the main interface is missing, because such stats crash a kubelet.
 fn network_usage(interfaces: &[Interface]) -> Option<cri::NetworkUsage> {
     let (mut main, others): (Vec<_>, _) =
         interfaces.iter().map(Interface::usage).partition(|interface| interface.name == MAIN_INTERFACE);

@@ -45,7 +45,7 @@ pub(super) enum Source {
 pub(super) struct BoundMount(PathBuf);
 
 impl BoundMount {
-    /// Mounts what `handle` leads to at `path`, which must not exist.
+    /// Bind-mounts the target of `handle` at `path`, which must not exist.
     pub(super) fn new(handle: &File, path: PathBuf) -> io::Result<Self> {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         if handle.metadata()?.is_dir() {
@@ -79,10 +79,10 @@ pub(super) fn is_whole_volume(mount: &cri::Mount) -> bool {
     mount.host_path.split_once(ROOT_ENDS).is_none_or(|(_, inside)| inside.is_empty())
 }
 
-/// If `mount` is the file for the container's termination message, creates it: empty, and for any user to write to.
+/// If `mount` is the container's termination message file, creates it empty and world-writable.
 ///
 /// # Errors
-/// A text for the user.
+/// A user-facing message.
 pub(super) fn make_message_file(config: &cri::ContainerConfig, mount: &cri::Mount) -> Result<(), String> {
     if config.annotations.get(MESSAGE_PATH) != Some(&mount.container_path) {
         return Ok(());
@@ -100,7 +100,7 @@ pub(super) fn make_message_file(config: &cri::ContainerConfig, mount: &cri::Moun
 
 impl Mounted {
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     pub(super) fn resolve(mount: &cri::Mount) -> Result<Self, String> {
         let path = &mount.host_path;
         let resolve = || {
@@ -119,8 +119,8 @@ impl Mounted {
         Ok(Self { container_path, read_only: mount.readonly, is_file, source })
     }
 
-    /// A handle to the file, which is not opened: a container that can write there may have put a device or a FIFO in its
-    /// place.
+    /// An `O_PATH` handle to the file. It is not opened for I/O, because a container with write access may have
+    /// replaced it with a device or a FIFO.
     fn file(&self) -> io::Result<File> {
         let handle = match &self.source {
             Source::Path(path) => {
@@ -162,12 +162,12 @@ impl Mounted {
     }
 }
 
-/// Mounts what `handle` holds at `place`, without the mounts below it.
+/// Bind-mounts the target of `handle` at `place`, non-recursively.
 fn bind(handle: &File, place: &Path) -> io::Result<()> {
     Ok(nix::mount::mount(Some(&path_of(handle)), place, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// A path that leads to what `handle` holds, as long as that is open.
+/// A path to the target of `handle`, valid while the handle is open.
 fn path_of(handle: &File) -> PathBuf {
     format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }

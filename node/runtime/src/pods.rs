@@ -87,12 +87,13 @@ impl Pods {
         self.linux.as_ref().err().map(String::as_str)
     }
 
-    /// The network plugins, if new pods are connected by them.
+    /// The CNI plugins, if they set up the network of new pods.
     pub(super) fn plugins(&self) -> Option<&PodPlugins> {
         self.plugins.as_deref().filter(|plugins| plugins.are_in_charge())
     }
 
-    /// Why pods cannot be connected now; `None` if they can. Hands the pods' network over as soon as plugins are in charge.
+    /// Why the pod network is not ready; `None` if it is. Also hands pod networking over to CNI plugins once they are
+    /// in use.
     pub(super) async fn network_obstacle(&self) -> Option<String> {
         let Some(plugins) = self.plugins() else {
             return (!self.network.has_pod_cidr()).then(|| "the node has no pod CIDR yet".to_owned());
@@ -175,7 +176,8 @@ impl Pods {
         Ok(id)
     }
 
-    /// A sandbox that plugins have connected. It has a namespace, whatever its containers are.
+    /// Creates a sandbox whose network is set up by CNI plugins. It has a network namespace regardless of its container
+    /// types.
     async fn connect_by_plugins(
         &self,
         id: String,
@@ -213,14 +215,15 @@ impl Pods {
         }
     }
 
-    /// Tells the network where the pod's address is, if it has a namespace.
+    /// Registers the pod's network namespace, if any, with the data plane.
     fn record_namespace(&self, sandbox: &Sandbox) {
         if let (Some(address), Some(namespace)) = (sandbox.own_address, sandbox.namespace.get()) {
             self.network.set_namespace(address, namespace.clone());
         }
     }
 
-    /// Makes the namespaces of the pod's Linux containers, unless it has them or there can be none here.
+    /// Creates the namespaces for the pod's Linux containers, unless they exist or the node cannot run Linux
+    /// containers.
     async fn open_linux(&self, sandbox: &Sandbox) -> Result<(), PodError> {
         let Ok(linux) = &self.linux else { return Ok(()) };
         let network = sandbox.own_address.map_or(SandboxNetwork::Node, SandboxNetwork::Own);
@@ -346,7 +349,8 @@ impl Pods {
         }
     }
 
-    /// `of_pod` are the limits of the whole pod, which change when a container restarts with another size.
+    /// Creates a container. `of_pod` holds the pod-level limits, which change when a container restarts with different
+    /// resources.
     pub(super) async fn create_container(
         &self,
         sandbox_id: &str,
@@ -449,7 +453,7 @@ impl Pods {
         self.resize_pod(&container.sandbox, of_pod, update).await
     }
 
-    /// Carries out `change`, and gives the cgroup of the pod these limits if it has one.
+    /// Runs `change`, and applies these limits to the pod's cgroup if it has one.
     async fn resize_pod<T>(
         &self,
         sandbox: &Sandbox,
@@ -468,7 +472,7 @@ impl Pods {
         running.reopen_log().await.map_err(|source| PodError::Log { path: path(), source })
     }
 
-    /// Saves a running container in the new file `archive`, within `timeout`.
+    /// Checkpoints a running container to the new file `archive`, within `timeout`.
     pub(super) async fn checkpoint(
         &self,
         id: &str,
@@ -625,7 +629,7 @@ impl Pods {
         Ok(Reservation { pods: self, name: Some(name) })
     }
 
-    /// Tells the listeners what happened to a container, or to the sandbox itself.
+    /// Sends a container or sandbox event to the subscribers.
     fn tell(&self, sandbox: &str, subject: &str, what: ContainerEventType) {
         self.events.send(|| match self.sandbox(sandbox) {
             Ok(sandbox) => event(&sandbox, &self.members(&sandbox.id), subject, what),
@@ -686,7 +690,7 @@ fn container_name(sandbox: &Sandbox, metadata: &ContainerMetadata) -> String {
     format!("{}_{}_{}", sandbox.id, metadata.name, metadata.attempt)
 }
 
-/// Returns when the container is not running any more.
+/// Stops the container, and waits until it has exited.
 async fn terminate(container: Arc<Container>, grace: Duration) {
     container.wait_started().await;
     if let Some(running) = container.running() {
@@ -710,7 +714,7 @@ fn event(
     }
 }
 
-/// `None` if the output is to be dropped.
+/// The path of a container's log. `None` if its output is discarded.
 fn log_path(dir: &str, file: &str) -> Option<PathBuf> {
     (!dir.is_empty() && !file.is_empty()).then(|| PathBuf::from(dir).join(file))
 }
@@ -729,7 +733,7 @@ fn find<T>(map: &HashMap<String, Arc<T>>, id: &str) -> Option<Arc<T>> {
     }
 }
 
-/// 64 hexadecimal digits, as other runtimes have them.
+/// A new ID of 64 hexadecimal digits, as in other runtimes.
 fn new_id() -> String {
     hex::encode(rand::random::<[u8; 32]>())
 }

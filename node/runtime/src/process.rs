@@ -25,7 +25,7 @@ impl Lock {
     /// Waits until `deadline` for another holder to exit.
     ///
     /// # Errors
-    /// [`RuntimeError::Taken`] when another process still holds it then.
+    /// [`RuntimeError::Taken`] if another process still holds the lock at the deadline.
     pub(super) async fn take(path: &Path, what: &Path, deadline: Instant) -> Result<Self, RuntimeError> {
         let failed = |source| RuntimeError::Io { path: path.to_owned(), source };
         let file = File::options().create(true).append(true).open(path).map_err(failed)?;

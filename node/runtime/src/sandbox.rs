@@ -26,19 +26,19 @@ pub(super) struct Sandbox {
     pub config: PodSandboxConfig,
     pub runtime_handler: String,
     pub created_at: i64,
-    /// The address of all containers.
+    /// The pod IP, which all its containers share.
     pub address: IpAddr,
     /// The IPv6 address of all containers, if their first address is IPv4.
     pub ipv6: Option<Ipv6Addr>,
     pub dns: Arc<DnsView>,
     /// The pod's own address; none with `hostNetwork`.
     pub own_address: Option<Ipv4Addr>,
-    /// Namespaces and cgroup of its Linux containers. Not set while it has WebAssembly containers only, unless plugins have
-    /// connected it.
+    /// The namespaces and cgroup for the pod's Linux containers. Unset while it has only WebAssembly containers, unless
+    /// it uses CNI plugins.
     pub linux: OnceCell<LinuxSandbox>,
     /// The network namespace of `linux`.
     pub namespace: Arc<OnceLock<Namespace>>,
-    /// The CPU time of all containers that the pod ever had, as far as it was sampled.
+    /// The total sampled CPU time of the pod's current and past containers.
     pub cpu_nanoseconds: AtomicU64,
     network: Network,
     is_ready: AtomicBool,
@@ -92,7 +92,7 @@ impl Sandbox {
         self.linux = linux.into();
     }
 
-    /// Whether plugins have connected the pod.
+    /// Whether CNI plugins set up the pod's network.
     pub(super) fn has_plugins(&self) -> bool {
         self.linux.get().is_some_and(|linux| linux.attachment.is_some())
     }
@@ -123,7 +123,7 @@ impl Sandbox {
         self.is_ready.swap(false, Ordering::AcqRel)
     }
 
-    /// Delays the removal of the sandbox while the guard lives. `None` if it is stopped.
+    /// Returns a guard that blocks the sandbox's removal. `None` if the sandbox is stopped.
     pub(super) async fn begin_creation(&self) -> Option<RwLockReadGuard<'_, ()>> {
         Some(self.creations.read().await).filter(|_| self.is_ready())
     }
@@ -147,7 +147,7 @@ impl Sandbox {
         }
     }
 
-    /// To be called after host ports were opened or closed.
+    /// Updates the forwarding of host ports. Call it after opening or closing any.
     pub(super) async fn forward_host_ports(&self) {
         if self.host_ports().any(|(place, _)| place.protocol == naru_network::Protocol::Sctp) {
             self.network.forward_host_ports().await;
@@ -192,7 +192,7 @@ pub(super) fn host_name(sandbox: &PodSandboxConfig) -> String {
     }
 }
 
-/// Whether the node's DNS server is the pod's first one.
+/// Whether the node's DNS server is the pod's first name server.
 pub(super) fn uses_node_dns(config: &PodSandboxConfig) -> bool {
     config.dns_config.as_ref().is_none_or(|dns| dns.servers.is_empty())
         || config.annotations.get(USES_NODE_DNS).is_some_and(|value| value == "true")
@@ -216,7 +216,7 @@ fn dns_view(config: &PodSandboxConfig, address: IpAddr, cluster_domain: &str) ->
     view
 }
 
-/// As the resolver library reads the option: 1 by default, 15 at most.
+/// The `ndots` option, as the resolver library reads it: 1 by default, 15 at most.
 fn ndots(dns: &DnsConfig) -> usize {
     let mut values =
         dns.options.iter().filter_map(|option| option.strip_prefix("ndots:")?.parse::<usize>().ok());

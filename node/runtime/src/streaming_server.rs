@@ -29,9 +29,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{error::PodError, pods::Pods, sandbox::Sandbox};
 
-/// The time limit for a client to open its URL.
+/// How long an unused streaming URL stays valid.
 const VALIDITY: Duration = Duration::from_mins(1);
-/// The largest number of URLs that wait for their clients.
+/// The maximum number of unused streaming URLs.
 const MAX_WAITING: usize = 1000;
 
 pub(super) struct StreamingServer {
@@ -53,7 +53,7 @@ impl StreamingServer {
         Arc::new(Self { pods, closing, port: OnceCell::new(), waiting: Mutex::default() })
     }
 
-    /// The URL that runs a program.
+    /// Returns the streaming URL for an exec request.
     pub(super) async fn exec(self: &Arc<Self>, request: cri::ExecRequest) -> Result<String, PodError> {
         let cri::ExecRequest { container_id, cmd: command, tty, stdin, stdout, stderr } = request;
         let options = checked(Options { stdin, stdout, stderr, tty })?;
@@ -176,7 +176,8 @@ fn checked(options: Options) -> Result<Options, PodError> {
     }
 }
 
-/// A pod with a network namespace is reached at its localhost, where programs may listen that other pods must not reach.
+/// The port-forward target for a pod. With a network namespace, that is its localhost, where programs may listen that
+/// other pods must not reach.
 fn target(sandbox: &Sandbox) -> Target {
     let metadata = sandbox.metadata();
     let namespace = sandbox.namespace.get().cloned();

@@ -94,7 +94,7 @@ async fn collect(mut session: Session) -> Result<cri::ExecSyncResponse, PodError
     Ok(response)
 }
 
-/// Connects a program with its client until one of them is gone.
+/// Relays streams between a program and its client until the program exits or the client disconnects.
 async fn serve(
     session: Session,
     requests: Requests,

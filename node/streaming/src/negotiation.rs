@@ -7,14 +7,15 @@ const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-v
 const ACCEPTED_PROTOCOLS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
 const SPDY: &str = "SPDY/3.1";
 
-/// The transport of the streams, with the protocol inside. That is "" if a WebSocket client names none.
+/// The transport of the streams, with the negotiated subprotocol. The subprotocol is "" if a WebSocket client offers
+/// none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Carrier {
     WebSocket(String),
     Spdy(String),
 }
 
-/// The protocols of one kind of connection.
+/// The supported subprotocols for one kind of streaming request.
 #[derive(Debug, Clone, Copy)]
 pub struct KnownProtocols {
     pub websocket: &'static [&'static str],
@@ -26,7 +27,7 @@ pub struct KnownProtocols {
 pub struct UpgradeError {
     pub status: StatusCode,
     pub message: String,
-    /// The protocols that are open to SPDY clients.
+    /// The protocols that SPDY clients may use.
     pub accepted: &'static [&'static str],
 }
 

@@ -24,7 +24,8 @@ use super::{
     websocket::{self, Dialect},
 };
 
-/// SPDY, alone or in a WebSocket, as kubectl has it; WebSockets with channels, as most client libraries do.
+/// The port-forward protocols: SPDY, plain or tunnelled in a WebSocket (kubectl), and WebSocket channels (most client
+/// libraries).
 pub const PROTOCOLS: KnownProtocols = KnownProtocols {
     websocket: &[SPDY_IN_WEBSOCKET, "v4.channel.k8s.io", "v4.base64.channel.k8s.io", "portforward.k8s.io"],
     spdy: &["portforward.k8s.io"],
@@ -38,7 +39,7 @@ const PIECE: usize = 32 << 10;
 #[derive(Clone)]
 pub struct Target {
     pub address: IpAddr,
-    /// Makes the sockets if `address` is one in another network namespace.
+    /// Creates the sockets if `address` is in another network namespace.
     pub new_socket: Option<NewSocket>,
     /// `name_namespace`, as the kubelet calls pods.
     pub pod: String,
@@ -91,9 +92,9 @@ pub async fn over_spdy(reader: impl AsyncRead + Unpin, writer: impl AsyncWrite +
     }
 }
 
-/// Streams whose other half has not come yet, by the client's request id.
+/// Data or error streams that are not paired yet, by the client's request id.
 type Waiting = HashMap<String, Stream>;
-/// The largest number of streams that may wait for their other half. Honest clients stay far below it.
+/// The maximum number of unpaired streams. Well-behaved clients stay far below it.
 const MAX_WAITING: usize = 256;
 
 async fn pair(waiting: &mut Waiting, stream: Stream) -> Option<Connection> {
@@ -122,7 +123,7 @@ async fn pair(waiting: &mut Waiting, stream: Stream) -> Option<Connection> {
     }
 }
 
-/// Serves a client that named its ports when it connected: one connection each.
+/// Serves a WebSocket client that listed its ports in the request, with one connection per port.
 pub async fn over_websocket<S: AsyncRead + AsyncWrite + Unpin>(
     connection: S,
     dialect: Dialect,

@@ -91,7 +91,7 @@ struct Session {
     stdout: Option<Output>,
     stderr: Option<Output>,
     error: Output,
-    /// The error channel has a `Status`, and not only the message of a failure.
+    /// Whether the error channel carries a `Status` instead of a plain error message.
     has_status: bool,
 }
 

@@ -26,7 +26,7 @@ const GOODBYE: Duration = Duration::from_secs(2);
 /// In protocol v5, closes the channel whose number follows.
 const CLOSE_CHANNEL: u8 = 255;
 
-/// The encoding of a message's channel.
+/// How a WebSocket message encodes its channel and data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     /// A byte with the channel's number, then the data.
@@ -147,7 +147,7 @@ fn payload(message: Message) -> Option<Bytes> {
     }
 }
 
-/// The messages as one stream of bytes, each way: SPDY in a WebSocket.
+/// Adapts a WebSocket to a byte stream in each direction, for tunnelling SPDY.
 pub fn bytes<S>(socket: WebSocketStream<S>) -> (impl AsyncRead + Send + Unpin, impl AsyncWrite + Send + Unpin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -333,7 +333,7 @@ fn node(source: &Path, destination: &Path) -> Result<LinuxDevice, Error> {
     Ok(device)
 }
 
-/// The devices below `/dev`, without the ones that each container has of its own.
+/// The host's devices under `/dev`, except those that every container gets separately.
 fn all_devices() -> Vec<LinuxDevice> {
     const OWN: [&str; 12] =
         ["console", "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "tty", "urandom", "zero"];

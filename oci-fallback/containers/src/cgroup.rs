@@ -48,7 +48,7 @@ pub struct Usage {
     pub throttled_periods: u64,
     pub throttled_nanoseconds: u64,
     pub memory_bytes: u64,
-    /// Memory without the file cache that can be dropped at once.
+    /// Memory excluding the immediately reclaimable page cache.
     pub working_set_bytes: u64,
     pub anonymous_bytes: u64,
     pub page_faults: u64,
@@ -82,7 +82,7 @@ impl Cgroups {
         Cgroup { hierarchies: self.clone(), path: path.strip_prefix("/").unwrap_or(path).to_owned() }
     }
 
-    /// Version 2 alone, not hybrid.
+    /// Whether the host uses pure cgroup v2, not hybrid mode.
     pub fn is_v2(&self) -> bool {
         self.is_v2
     }
@@ -98,7 +98,7 @@ impl Cgroups {
 }
 
 impl Cgroup {
-    /// Makes the cgroup and those above it, unless they exist.
+    /// Creates the cgroup and its ancestors, unless they exist.
     pub fn create(&self) -> Result<(), Error> {
         for (controller, root) in &self.hierarchies.hierarchies {
             let mut dir = root.clone();
@@ -153,7 +153,7 @@ impl Cgroup {
         self.limit(&Resources { cpu_quota, cpu_period, memory_limit, ..Resources::default() })
     }
 
-    /// Gives the cgroup as much CPU weight as the cgroups right below it have together.
+    /// Sets the cgroup's CPU weight to the sum of its children's weights.
     ///
     /// Other processes may do the same at the same time. The sum is checked again after it is written, so the last one is right.
     pub fn weigh_as_children(&self) -> Result<(), Error> {
@@ -246,7 +246,7 @@ impl Cgroup {
         }
     }
 
-    /// How many processes the kernel has killed because the cgroup's memory was used up.
+    /// The number of OOM kills in the cgroup.
     pub(crate) fn oom_kills(&self) -> u64 {
         let file = if self.hierarchies.is_v2 { "memory.events" } else { "memory.oom_control" };
         field(&self.read("memory", file), "oom_kill")
@@ -352,7 +352,7 @@ impl Drop for LiftedQuotas {
     }
 }
 
-/// Processes cannot enter a cpuset that lists no CPUs.
+/// Copies the parent's cpuset, because processes cannot join a cpuset without CPUs.
 fn inherit_cpuset(parent: &Path, dir: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         if fs::read_to_string(dir.join(file))?.trim().is_empty() {
@@ -391,7 +391,8 @@ fn field(text: &str, name: &str) -> u64 {
 mod tests {
     use super::*;
 
-    /// Limits a group of a fake tree with these root files, and returns the content of a file of it.
+    /// Applies limits to a cgroup in a fake hierarchy with these root files, and checks that `file` contains
+    /// `expected`.
     fn check(root_files: &[&str], file: &str, expected: &str) {
         let root = tempfile::tempdir().unwrap();
         for file in root_files {

@@ -60,7 +60,7 @@ pub struct CheckpointSpec {
     pub annotations: Vec<(String, String)>,
 }
 
-/// A file that takes a limited number of bytes, until a deadline. A container can have sparse files of any size.
+/// A file writer with a size limit and a deadline, because a container can have sparse files of any size.
 struct LimitedFile<'a> {
     file: &'a File,
     bytes_left: u64,
@@ -101,7 +101,7 @@ pub(crate) fn save(container: &Container, spec: &CheckpointSpec) -> Result<(), E
     saved
 }
 
-/// The name that is claimed while a checkpoint of the container `id` is made.
+/// The claim key that is held while the container `id` is being checkpointed.
 pub(crate) fn claim_name(id: &str) -> String {
     format!("{id}/checkpoint")
 }
@@ -113,7 +113,7 @@ pub(crate) fn sweep(container: &Path) {
     }
 }
 
-/// The bytes that a checkpoint may take on the disk of `file`: half of what is free.
+/// The size limit of a checkpoint in bytes: half of the free space on the disk of `file`.
 fn free_space(file: &File) -> io::Result<u64> {
     let disk = rustix::fs::fstatvfs(file)?;
     Ok(disk.f_bavail * disk.f_frsize / 2)
@@ -257,7 +257,7 @@ fn append_changes(layer: &mut Builder<impl Write>, dir: &File, path: &Path, budg
     Ok(())
 }
 
-/// `None` if the file is gone, or of another type than it was.
+/// `None` if the file was deleted or changed its type.
 fn unless_changed<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
     use io::ErrorKind::{InvalidInput, NotADirectory, NotFound};
     match opened {
@@ -273,7 +273,7 @@ fn header_of(metadata: &Metadata) -> Header {
     header
 }
 
-/// The header of a file of `size` bytes that only root can read.
+/// The tar header for a file of `size` bytes that only root can read.
 fn plain_header(size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);

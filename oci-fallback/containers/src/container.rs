@@ -51,7 +51,7 @@ pub struct Container {
     known: Arc<Definition>,
 }
 
-/// The part of a container that is kept on disk besides its state.
+/// The data that is persisted for a container, apart from its state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Definition {
     pub spec: ContainerSpec,
@@ -87,7 +87,7 @@ pub struct ExitStatus {
     /// The exit code: 128 plus the signal's number if killed by a signal; 255 if unknown.
     pub code: i32,
     pub signal: Option<i32>,
-    /// The container failed after the kernel had killed one of its processes for want of memory.
+    /// Whether the container failed after one of its processes was OOM-killed.
     pub is_oom_killed: bool,
     /// The host or the container's monitor stopped first, so the exit was not observed. If the container still ran, it
     /// was killed, and `signal` says so.
@@ -200,7 +200,7 @@ impl Container {
         exec::start(self, spec).await
     }
 
-    /// Connects to the container's own streams; those that are not wanted are `None`.
+    /// Attaches to the main process's streams. Streams that were not requested are `None`.
     pub async fn attach(&self, stdin: bool, stdout: bool, stderr: bool) -> Result<Attached, Error> {
         let what = || format!("attach to container {}", self.id());
         let (mut files, mut attached) = (Vec::new(), Attached::default());
@@ -434,7 +434,7 @@ fn read_reply(mut user: &UnixStream) -> io::Result<Reply> {
     Ok(serde_json::from_slice(&line)?)
 }
 
-/// OCI runtimes know names and numbers, but no names of real-time signals.
+/// Formats a signal for the OCI runtime, which accepts names and numbers, but real-time signals only by number.
 fn signal_argument(signal: &str) -> String {
     let name = signal.trim().to_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);

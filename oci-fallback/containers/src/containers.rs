@@ -44,13 +44,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// The state directory. It must not be on an overlay file system.
     pub dir: PathBuf,
-    /// The OCI runtime's program. `None` for the first of `runc` and `crun` on `PATH`.
+    /// The OCI runtime binary. `None` for the first of `runc` and `crun` on `PATH`.
     pub oci_runtime: Option<PathBuf>,
-    /// The cgroup above containers whose spec names none.
+    /// The parent cgroup for containers whose spec names no cgroup.
     pub cgroup_parent: PathBuf,
     /// The command that calls [`monitor::run`](crate::monitor::run) with the directory that follows as an argument.
     pub monitor: Vec<PathBuf>,
-    /// The time limit of each call of the OCI runtime.
+    /// The timeout of each OCI runtime call.
     pub call_timeout: Duration,
 }
 
@@ -92,7 +92,7 @@ impl Containers {
         &self.0.cgroups
     }
 
-    /// Prepares a container, which then waits for [`Container::start`]. Nothing is left of one that fails.
+    /// Creates a container, which then waits for [`Container::start`]. A failure leaves nothing behind.
     pub async fn create(&self, spec: ContainerSpec) -> Result<Container, Error> {
         let shared = self.0.clone();
         blocking(move || shared.create(spec)).await
@@ -344,7 +344,7 @@ impl ContainersInner {
         dir::remove(&dir).tried(|| format!("remove {}", dir.display()))
     }
 
-    /// Waits for a monitor that is still creating the container for a process that is gone.
+    /// Whether the container was fully created. Waits if the monitor of an earlier process is still creating it.
     fn is_created(&self, dir: &Path) -> bool {
         let is_created = || dir.join(dir::STATUS).exists();
         dir::is_released_within(dir, self.settings.call_timeout, is_created);

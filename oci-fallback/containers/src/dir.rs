@@ -35,7 +35,7 @@ pub(crate) const EXIT: &str = "exit.json";
 /// The monitor's socket.
 pub(crate) const SOCKET: &str = "monitor.sock";
 pub(crate) const ROOTFS: &str = "rootfs";
-/// The container's changes to its image.
+/// The overlay's upper directory, which holds the container's changes to its image.
 pub(crate) const UPPER: &str = "upper";
 /// A directory for each volume of the image.
 pub(crate) const VOLUMES: &str = "volumes";
@@ -70,7 +70,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Resu
 
 /// Locks the directory until the file and all its duplicates are closed. `None` if it is already locked.
 ///
-/// A monitor inherits the file as its standard input, so there is no moment in between without an owner.
+/// Locks the directory; `None` if it is already locked. A monitor inherits the lock file as its standard input, so the
+/// lock is held throughout the handover.
 pub(crate) fn lock(dir: &Path) -> io::Result<Option<File>> {
     let file =
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(dir.join(LOCK))?;

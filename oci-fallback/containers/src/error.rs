@@ -42,7 +42,7 @@ impl Error {
 
 /// Adds the attempted operation to an I/O error as context.
 pub(crate) trait Tried<T> {
-    /// `what` continues the sentence "cannot …".
+    /// Adds context to an error. `what` completes the message "cannot …".
     fn tried(self, what: impl FnOnce() -> String) -> Result<T, Error>;
 }
 

@@ -35,13 +35,13 @@ const LAST_OUTPUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct ExecSpec {
     pub args: Vec<String>,
-    /// Added to the container's own variables.
+    /// Added to the container's environment.
     pub env: Vec<(String, String)>,
     /// The working directory. `None` for the container's own.
     pub cwd: Option<String>,
     pub user: Option<User>,
     pub stdin: bool,
-    /// A terminal of this size, with all streams on it.
+    /// If set, all streams use a TTY of this size.
     pub terminal: Option<TerminalSize>,
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn start(container: &Container, spec: ExecSpec) -> Result<ExecP
     Ok(ExecProcess { stdin, stdout, stderr, terminal, id: container.id().to_owned(), replies, exit: None })
 }
 
-/// Has the monitor start the process. Returns the connection that keeps it alive, and its terminal.
+/// Starts the process through the monitor. Returns the connection that keeps the process alive, and its terminal.
 fn run(
     container: &Container,
     spec: &ExecSpec,

@@ -18,7 +18,8 @@ const MAX_STEPS: usize = 1_000_000;
 /// The steps charged for a changed directory. Each takes 8 kB of disk, so all of them take 40 MB at most.
 const CHANGE_STEPS: usize = 200;
 
-/// `root` is the mounted overlay of `layers`, of which the highest is the first.
+/// Makes implicit directories inherit their attributes from lower layers. `root` is the mounted overlay of `layers`,
+/// which are listed topmost first.
 pub(crate) fn inherit(root: &OwnedFd, layers: &[OwnedFd]) -> io::Result<()> {
     let layer = |root: &OwnedFd| Ok(Layer { has_implicit: has(root, IMPLICIT_DIR), dir: root.try_clone()? });
     visit(root, &layers.iter().map(layer).collect::<io::Result<Vec<_>>>()?, 0, &mut 0)

@@ -28,7 +28,7 @@ use crate::{
 /// The size of `/dev/shm` that programs expect.
 const USUAL_SHM: u64 = 64 << 20;
 
-/// How long a helper may take. It needs milliseconds.
+/// The timeout of the helper process, which normally takes milliseconds.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which namespaces to make.

@@ -23,8 +23,9 @@ const LOG_TAIL: u64 = 16 << 10;
 /// How much of the output of `state` is read, in bytes. It repeats the container's annotations.
 const MAX_STATE: u64 = 4 << 20;
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// With a network stack of its own, the first container would take the pod's addresses from all others, and from its own next
-/// run. `host` means the kernel's stack, in the pod's namespace. Without the second flag, seccomp profiles are ignored.
+/// Flags for gVisor. `host` selects the kernel's network stack, in the pod's namespace. With gVisor's own stack, the
+/// first container would take the pod's addresses away from the others, and from itself after a restart. Without the
+/// second flag, seccomp profiles are ignored.
 const GVISOR_FLAGS: [&str; 2] = ["--network=host", "--oci-seccomp"];
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ impl OciRuntime {
         is_gvisor(&self.program)
     }
 
-    /// `call` is `create`, `start` and so on. Errors go to the file `log`.
+    /// Builds an OCI runtime command. `call` is the subcommand, such as `create` or `start`. Errors are written to the
+    /// file `log`.
     pub fn command(&self, log: &Path, call: &str) -> Command {
         let mut command = Command::new(&self.program);
         let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
@@ -89,7 +91,8 @@ impl OciRuntime {
         Ok(state.status == "stopped")
     }
 
-    /// `stderr` is the pipe to which the call writes its errors, too. That text is dropped: a full pipe would stop the call.
+    /// Waits for a call to finish. `stderr`, which also gets its errors, is drained and discarded, because a full pipe
+    /// would block the call.
     pub fn wait(
         &self,
         mut command: Command,

@@ -24,7 +24,7 @@ use crate::{
 
 /// The maximum size of a text file in bytes: larger than any image's `/etc/passwd`.
 const MAX_TEXT: u64 = 4 << 20;
-/// The number of layers that fits into a page with the options of `mount`; images have 127 at most.
+/// The maximum number of layers that fit into the one page of `mount` options. Images have at most 127.
 const MAX_LAYERS: usize = 150;
 
 /// Mounts the layers, the lowest first, and a writable directory above them on `target`.
@@ -129,7 +129,7 @@ pub(crate) fn make_dir(root: &Path, path: &Path) -> Result<(), Errno> {
     Ok(())
 }
 
-/// A file of a root file system; empty if there is none. Links are followed as in the container.
+/// Reads a file from a root file system; empty if it is missing. Symlinks are resolved as inside the container.
 pub(crate) fn read_text(root: &Path, path: &str) -> Result<String, Error> {
     let what = || format!("read /{path} of the image");
     let dir = rustix::fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());

@@ -132,7 +132,7 @@ fn allow(names: &str, argument: Option<LinuxSeccompArg>) -> LinuxSyscall {
     calls
 }
 
-/// A condition for a call's first argument.
+/// A seccomp condition on a system call's first argument.
 fn argument(is: Is, value: u64, masked: Option<u64>) -> LinuxSeccompArg {
     let argument = LinuxSeccompArgBuilder::default().index(0_usize).op(is).value(value);
     let argument = match masked {

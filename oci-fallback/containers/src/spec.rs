@@ -11,7 +11,7 @@ pub struct ContainerSpec {
     /// Unique among the containers of a state directory; letters, digits, `-`, `_` and `.`.
     pub id: String,
     pub rootfs: RootFs,
-    /// Nothing outside of mounts can be written.
+    /// Whether the root file system is read-only. Mounts are not affected.
     pub is_read_only: bool,
     /// The program and its arguments.
     pub args: Vec<String>,
@@ -21,7 +21,8 @@ pub struct ContainerSpec {
     /// The working directory, made if it is missing.
     pub cwd: PathBuf,
     pub user: User,
-    /// For a private UTS namespace, and for gVisor, which joins none. A shared one has the name that it was created with.
+    /// The hostname for a private UTS namespace, and for gVisor, which never joins one. A shared namespace keeps the
+    /// hostname it was created with.
     pub hostname: Option<String>,
     /// `/proc`, `/dev`, `/sys` and `/dev/shm` are there already; a mount with the same destination replaces them.
     pub mounts: Vec<Mount>,
@@ -32,7 +33,7 @@ pub struct ContainerSpec {
     pub capabilities: Capabilities,
     pub seccomp: Seccomp,
     pub no_new_privileges: bool,
-    /// The name of a profile that is loaded.
+    /// The name of a loaded AppArmor profile.
     pub apparmor_profile: Option<String>,
     pub masked_paths: Vec<String>,
     pub read_only_paths: Vec<String>,
@@ -53,7 +54,7 @@ pub struct ContainerSpec {
     pub cgroup: Option<PathBuf>,
     pub resources: Resources,
     pub oom_score_adj: Option<i32>,
-    /// The container gets a terminal, with its standard error on it.
+    /// Whether the container gets a TTY, which also carries its standard error.
     pub terminal: bool,
     pub stdin: Stdin,
     /// The log file in CRI's format. It is created with its parent directories.
@@ -63,7 +64,7 @@ pub struct ContainerSpec {
     pub log_root: Option<PathBuf>,
     /// The signal that stops the container gracefully, as `SIGQUIT`, `QUIT` or `3`. `None` for SIGTERM.
     pub stop_signal: Option<String>,
-    /// The OCI runtime's program, if it is not the one of the [`Settings`](crate::Settings).
+    /// Overrides the OCI runtime binary in the [`Settings`](crate::Settings).
     pub oci_runtime: Option<PathBuf>,
     /// Stored with the container, and passed to the OCI runtime.
     pub annotations: BTreeMap<String, String>,
@@ -136,10 +137,10 @@ pub enum RootFs {
 /// The user of the container's program.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct User {
-    /// A user name or number of the image, optionally with `:` and a group. Empty for root.
+    /// A user name from the image or a UID, optionally followed by `:` and a group. Empty for root.
     pub name: String,
     pub supplemental_groups: Vec<u32>,
-    /// The groups that the image's `/etc/group` has for the user do not count.
+    /// Whether to ignore the user's supplementary groups in the image's `/etc/group`.
     pub ignores_image_groups: bool,
 }
 
@@ -157,7 +158,7 @@ pub struct Mount {
 pub enum MountSource {
     /// A file or directory on the host.
     Path(PathBuf),
-    /// Files in memory, which count towards the container's memory.
+    /// A tmpfs, which counts towards the container's memory usage.
     Tmpfs { size: Option<u64> },
 }
 
@@ -195,7 +196,8 @@ pub enum Propagation {
     Bidirectional,
 }
 
-/// Changes to the usual capabilities. Names are `NET_ADMIN` or `CAP_NET_ADMIN`; `ALL` comes before single ones.
+/// Changes to the default capabilities. Names have the form `NET_ADMIN` or `CAP_NET_ADMIN`. `ALL` is applied before
+/// individual names.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Capabilities {
     pub add: Vec<String>,
@@ -216,7 +218,7 @@ pub enum Seccomp {
 pub struct Device {
     /// The device on the host.
     pub source: PathBuf,
-    /// Its path in the container.
+    /// The device's path in the container.
     pub destination: PathBuf,
     /// `r`, `w` and `m` (make device nodes).
     pub permissions: String,
@@ -235,7 +237,7 @@ pub enum Namespace {
     #[default]
     Private,
     Host,
-    /// A namespace file, as [`Namespaces`](crate::Namespaces) has them.
+    /// A namespace file, such as one from [`Namespaces`](crate::Namespaces).
     Path(PathBuf),
 }
 
@@ -257,9 +259,9 @@ pub struct Resources {
     pub memory_swap_limit: Option<i64>,
     /// Processes and threads; -1 for no limit.
     pub pids_limit: Option<i64>,
-    /// Bytes for each page size, which is written as `2MB`.
+    /// Huge page limits in bytes, by page size (such as `2MB`).
     pub hugepage_limits: BTreeMap<String, u64>,
-    /// Files of cgroup v2 and their content, as `memory.high`.
+    /// Raw cgroup v2 settings by file name, such as `memory.high`.
     pub unified: BTreeMap<String, String>,
 }
 

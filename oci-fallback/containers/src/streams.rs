@@ -32,7 +32,7 @@ pub struct Attached {
     pub stderr: Option<Reader>,
 }
 
-/// Both ends of a pipe, one of them for async code.
+/// Creates a pipe with an async writing end.
 pub(crate) fn input() -> io::Result<(OwnedFd, Writer)> {
     let (reader, writer) = io::pipe()?;
     Ok((reader.into(), Box::new(pipe::Sender::from_owned_fd(writer.into())?)))

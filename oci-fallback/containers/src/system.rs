@@ -55,7 +55,7 @@ pub(crate) fn unshare(flags: libc::c_int) -> io::Result<()> {
     check(unsafe { libc::unshare(flags) })
 }
 
-/// Lets the kernel discard the exit codes of all children of this process, so that none remains as a zombie.
+/// Makes the kernel reap this process's children automatically, so that none remains a zombie.
 pub(crate) fn discard_children() {
     // SAFETY: no handler is installed, and this process waits for no child.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };

@@ -16,7 +16,7 @@ pub struct Identity {
     pub(crate) home: Option<String>,
 }
 
-/// Looks the user up in the root file system. Names must exist there, numbers need not.
+/// Looks the user up in the root file system. Names must exist there; numeric IDs need not.
 pub(crate) fn resolve(user: &User, root: &Path) -> Result<Identity, Error> {
     let (users, groups) = (rootfs::read_text(root, "etc/passwd")?, rootfs::read_text(root, "etc/group")?);
     identify(user, &users, &groups)

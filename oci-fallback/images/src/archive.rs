@@ -47,7 +47,8 @@ pub fn is_archive(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Imports all images of a layout or archive. A single image gets the name `name` as it is, if that is given.
+/// Imports all images of an OCI layout or archive. If there is only one and `name` is given, it gets that name
+/// verbatim.
 pub(crate) fn import(store: &ImageStore, path: &Path, name: Option<&str>) -> Result<Vec<Image>, PullError> {
     let shown = name.map_or_else(|| path.display().to_string(), str::to_owned);
     let mut import = Import { store, path, shown, files: None, leases: Vec::new() };
@@ -166,7 +167,7 @@ impl Import<'_> {
         Ok(bytes)
     }
 
-    /// Finds the images of an OCI layout. Entries of one name are one image for several platforms.
+    /// Finds the images of an OCI layout. Entries with the same name form one multi-platform image.
     fn layout(&mut self, index: &[u8]) -> Result<Vec<ArchivedImage>, PullError> {
         let Document::Index(entries) = self.parse(index)? else {
             return Err(self.invalid("index.json is no index"));
@@ -289,7 +290,7 @@ impl Import<'_> {
     }
 }
 
-/// Stores a file under its digest, as downloads are stored until their image is complete.
+/// Stores a file under its digest, staged like a download until its image is complete.
 fn take(store: &ImageStore, from: &mut impl Read) -> io::Result<(Blob, Lease)> {
     let dirs = store.dirs();
     let temporary = dirs.temporary();

@@ -87,7 +87,7 @@ pub(crate) async fn fetch(
     blocking(move || partial.finish(&image, &blob, &complete)).await
 }
 
-/// Whether the file has all of the blob, from a pull whose image is not complete yet.
+/// Whether the file already holds the whole blob, left by an unfinished pull.
 async fn is_complete(path: PathBuf, blob: Descriptor) -> Result<bool, PullError> {
     blocking(move || {
         let Ok(mut file) = File::open(path) else { return Ok(false) };

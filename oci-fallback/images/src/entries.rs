@@ -17,8 +17,8 @@ const BLOCK: usize = 512;
 
 /// The PAX records of an entry, as keys and values.
 ///
-/// The crate `tar` splits records at line feeds, which values such as file capabilities may contain. It then loses these, and
-/// sometimes those that follow.
+/// The `tar` crate splits records at line feeds, which values such as file capabilities may contain. It then loses that
+/// record, and sometimes the following ones.
 #[derive(Default)]
 pub(crate) struct PaxRecords<'a>(pub Vec<(&'a [u8], &'a [u8])>);
 
@@ -80,8 +80,7 @@ impl<'a> PaxRecords<'a> {
     }
 }
 
-/// Calls `each` for all entries of an archive, compressed or not. Returns the digest of the archive without
-/// compression.
+/// Calls `each` for all entries of an archive, compressed or not. Returns the digest of the uncompressed archive.
 pub(crate) fn read_entries(
     archive: impl Read + 'static,
     limits: &Limits,

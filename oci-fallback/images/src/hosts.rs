@@ -36,9 +36,9 @@ use crate::reference::is_loopback;
 
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// `https://registry:5000`, in some mirrors with a path.
+    /// The base URL, such as `https://registry:5000`. Some mirrors add a path.
     pub url: String,
-    /// The address has the whole path of the API; nothing is added.
+    /// Whether the URL already includes the API path, so that none is appended.
     has_api_path: bool,
     pub tls: ClientConfig,
     /// Headers sent with each request to this host.
@@ -64,7 +64,7 @@ struct File {
 #[serde(default, deny_unknown_fields)]
 struct Entry {
     ca: OneOrMore<PathBuf>,
-    /// Each is a file with a certificate and its key, or two files.
+    /// Client certificates. Each is one file with both certificate and key, or a pair of files.
     client: OneOrMore<OneOrMore<PathBuf>>,
     skip_verify: bool,
     header: BTreeMap<String, OneOrMore<String>>,

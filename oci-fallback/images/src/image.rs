@@ -78,7 +78,7 @@ pub enum PullAuth {
         username: String,
         password: String,
     },
-    /// A token for the registry itself.
+    /// A bearer token that is sent directly to the registry.
     Bearer(String),
     /// An OAuth 2 refresh token for the registry's token server. `docker login` stores it as `identitytoken`. The password
     /// is for servers without OAuth 2, and may be empty.

@@ -45,7 +45,7 @@ struct ImageStoreInner {
     downloads: Turns<tokio::sync::Mutex<()>>,
     /// One lock per layer that is being unpacked.
     unpacking: Turns<Mutex<()>>,
-    /// Why layers can't be unpacked here, once that was tried.
+    /// The cached result of probing whether layers can be unpacked here: the reason if they can't.
     unpack_obstacle: OnceLock<Option<String>>,
 }
 
@@ -164,8 +164,8 @@ impl ImageStore {
         archive::import(self, path, name.as_deref())
     }
 
-    /// Writes an image as an archive that other container tools read: an OCI layout, with what `docker load`
-    /// wants beside it.
+    /// Exports an image as an archive for other container tools: an OCI layout, plus the metadata that `docker load`
+    /// needs.
     pub fn save(&self, reference: &str, to: impl std::io::Write) -> Result<(), PullError> {
         archive::save(self, reference, to)
     }
@@ -230,14 +230,14 @@ impl ImageStore {
         Ok(lease)
     }
 
-    /// Keeps the content of an image, for example for a container that outlived the process that started it.
+    /// Protects an image's content from removal, for example for a container that outlived the process that started it.
     pub fn lease(&self, image: &Image) -> Lease {
         self.index().touch(&image.digest);
         self.lease_all(vec![image.digest.clone()])
     }
 
-    /// Removes a name, and the image with its last name. Given a digest, removes the image with all names.
-    /// Content that a lease holds stays until the lease ends.
+    /// Removes a name, and the image too if that was its last name. Given a digest, removes the image with all its
+    /// names. Leased content stays until the lease is released.
     pub fn remove(&self, reference: &str) -> Result<(), PullError> {
         let (digest, left) = {
             let index = self.index();
@@ -252,9 +252,8 @@ impl ImageStore {
         if left.is_empty() { self.forget(&digest) } else { self.rename(&digest, left) }
     }
 
-    /// Removes images that nobody uses until the disk has `until_free_bytes` free, the least recently used
-    /// first, and returns them. Images with a lease, those that `in_use` names, and those that were added or
-    /// used within the time `least_age` stay.
+    /// Removes unused images, least recently used first, until the disk has `until_free_bytes` free. Returns the
+    /// removed images. Keeps images that are leased, listed in `in_use`, or were added or used within `least_age`.
     pub fn remove_unused<'a>(
         &self,
         in_use: impl IntoIterator<Item = &'a str>,
@@ -300,7 +299,7 @@ impl ImageStore {
         content.find(|(has, _)| *has == digest).map(|(_, size)| size)
     }
 
-    /// Removes all that failed pulls have left.
+    /// Removes the leftovers of failed pulls.
     pub(crate) fn remove_unfinished(&self) -> Result<(), PullError> {
         self.change(|index, dirs| remove_partials(index, dirs).and_then(|()| remove_orphans(dirs, index)))
     }
@@ -348,8 +347,8 @@ impl ImageStore {
         })
     }
 
-    /// Adds an image to the index. Its content is `content`, was downloaded, or is already stored. Other
-    /// images lose the names that this one has.
+    /// Adds an image to the index, taking over its names from any other images. Its blobs come from `content` or from
+    /// finished downloads, or are already stored.
     pub(crate) fn file(&self, mut record: Record, content: Option<VerifiedFile>) -> Result<Image, PullError> {
         self.change(|index, dirs| {
             content.map_or(Ok(()), VerifiedFile::move_into_store)?;
@@ -454,7 +453,7 @@ impl Index {
             .find(is_in_repository)
     }
 
-    /// Adds an image, and returns the digests of those that lost a name to it.
+    /// Adds an image. Returns the digests of the images whose names it took over.
     fn insert(&mut self, record: Record) -> Vec<String> {
         let mut losers = Vec::new();
         for name in &record.names {

@@ -20,10 +20,10 @@ pub(crate) const MANIFESTS: [&str; 4] = [
 /// Config types of ordinary container images, whose layers are tar archives.
 pub(crate) const IMAGE_CONFIGS: [&str; 2] =
     ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
-/// Config types of artifacts whose only layer is a Wasm file: the one of the CNCF, then an older one.
+/// Config media types of artifacts whose only layer is a Wasm file: the CNCF type, then an older one.
 pub(crate) const WASM_CONFIGS: [&str; 2] =
     ["application/vnd.wasm.config.v0+json", "application/vnd.wasm.config.v1+json"];
-/// Layer types of Wasm files: the one of the CNCF, an older one that Spin uses, and the one of runwasi.
+/// Layer media types of Wasm files: the CNCF type, an older one that Spin uses, and runwasi's.
 pub(crate) const WASM_LAYERS: [&str; 3] = [
     "application/wasm",
     "application/vnd.wasm.content.layer.v1+wasm",
@@ -31,7 +31,7 @@ pub(crate) const WASM_LAYERS: [&str; 3] = [
 ];
 /// The layer of a Spin application that lists its components.
 const SPIN_APPLICATION: &str = "application/vnd.fermyon.spin.application.v1+config";
-/// The largest number of layers that Linux can stack.
+/// The maximum number of layers in an overlayfs mount.
 const MAX_LAYERS: usize = 500;
 
 /// Refers to content by its digest.
@@ -102,7 +102,7 @@ impl Platform {
     }
 }
 
-/// The content that a registry or an archive has under a name.
+/// An image manifest or an image index.
 #[derive(Debug)]
 pub(crate) enum Document {
     Image(Manifest),
@@ -118,7 +118,7 @@ pub(crate) struct Manifest {
 
 impl Document {
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
@@ -164,7 +164,7 @@ fn check_digests<'a>(descriptors: impl IntoIterator<Item = &'a Descriptor>) -> R
 /// platform.
 ///
 /// # Errors
-/// A text that names the platforms there are.
+/// A message that lists the available platforms.
 pub(crate) fn choose<'a>(entries: &'a [Descriptor], host: &Platform) -> Result<&'a Descriptor, String> {
     let wasm = entries.iter().find(|entry| entry.platform.as_ref().is_some_and(Platform::is_wasm));
     let fitness = |entry: &&Descriptor| entry.platform.as_ref().and_then(|platform| platform.fitness(host));
@@ -212,9 +212,9 @@ pub(crate) struct LinuxConfig {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Layer {
-    /// The digest of the archive as it was pulled, mostly compressed.
+    /// The digest of the layer as pulled, which is usually compressed.
     pub digest: String,
-    /// The digest of the archive without compression.
+    /// The digest of the uncompressed layer.
     pub diff_id: String,
 }
 
@@ -279,10 +279,10 @@ impl Manifest {
         self.layers.iter().chain([&self.config]).find(|layer| layer.media_type == SPIN_APPLICATION)
     }
 
-    /// Decides what the image is. `config` is its config, `spin` the content of [`Self::spin_application`].
+    /// Determines the kind of image. `config` is its config blob, and `spin` the content of [`Self::spin_application`].
     ///
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     pub(crate) fn interpret(
         &self,
         config: &[u8],

@@ -13,7 +13,7 @@ use crate::{
 
 pub(crate) struct Package {
     pub record: Record,
-    /// The manifest as it is transferred.
+    /// The manifest's raw bytes.
     pub bytes: Vec<u8>,
     pub digest: String,
     pub manifest: Manifest,
@@ -42,7 +42,7 @@ impl Package {
         Ok(Self { record, bytes, digest, manifest, _lease: lease })
     }
 
-    /// Layers and config, each once.
+    /// The layers and the config, without duplicates.
     pub(crate) fn blobs(&self) -> Vec<Descriptor> {
         let mut blobs: Vec<Descriptor> = Vec::new();
         for blob in self.manifest.layers.iter().chain([&self.manifest.config]) {
@@ -54,8 +54,8 @@ impl Package {
     }
 }
 
-/// Makes the CNCF's artifact of an imported Wasm file. Returns its manifest, and the digest of its config,
-/// which is kept in the store for now. The same file always gives the same artifact.
+/// Wraps an imported Wasm file as a CNCF Wasm artifact, deterministically. Returns the manifest and the digest of the
+/// config, which is stored temporarily.
 fn wasm_artifact(store: &ImageStore, record: &Record) -> Result<(Vec<u8>, String), PullError> {
     let mut head = [0; 8];
     store.dirs().open(&record.content_digest)?.read_exact(&mut head)?;

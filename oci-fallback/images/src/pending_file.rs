@@ -55,7 +55,7 @@ impl PendingFile {
     /// Adds the received Wasm file, or the image of the received archive, to the store under `name`.
     ///
     /// # Errors
-    /// If it is neither, or its digest is not `expected`.
+    /// The file is neither Wasm nor an image archive, or its digest is not `expected`.
     pub fn finish(mut self, name: &str, expected: Option<&str>) -> Result<Image, PullError> {
         if self.head != MAGIC && archive::is_archive(&self.path)? {
             self.check_digest(name, expected)?;

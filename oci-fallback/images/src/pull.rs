@@ -15,7 +15,7 @@ use crate::{
     registry::{Access, MAX_DOCUMENT, Registry},
 };
 
-/// Layers that are downloaded at once.
+/// The maximum number of concurrent layer downloads.
 const PARALLEL: usize = 4;
 
 pub(crate) async fn pull(
@@ -118,7 +118,8 @@ impl Pull<'_> {
         stream::iter(layers).buffer_unordered(PARALLEL).try_collect().await
     }
 
-    /// Finds the image's manifest. Returns its digest last, after that of the index it was chosen from.
+    /// Fetches the image's manifest. The returned digests list the index it was chosen from first, and the manifest
+    /// last.
     async fn manifest(&self) -> Result<(Vec<u8>, Manifest, Vec<String>), PullError> {
         let wanted = self.reference.digest().or(self.reference.tag()).unwrap_or("latest");
         let (bytes, digest) = self.fetch_manifest(wanted).await?;

@@ -15,7 +15,7 @@ use crate::{
     registry::{Access, Registry, RegistryError},
 };
 
-/// Blobs that are uploaded at once.
+/// The maximum number of concurrent blob uploads.
 const PARALLEL: usize = 4;
 /// The base timeout of every upload, and the minimum speed in bytes per second for long ones.
 const TIMEOUT: Duration = Duration::from_mins(1);

@@ -23,11 +23,11 @@ use crate::{
 /// How long an interrupted download is kept for resuming.
 const PARTIAL_LIFETIME: Duration = Duration::from_hours(24);
 
-/// An image's entry. If two entries claim one name after a crash, the higher `sequence` has it.
+/// An image's record in the store. If two records claim the same name after a crash, the higher `sequence` wins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub digest: String,
-    /// The Wasm file, or a Linux image's config.
+    /// The digest of the Wasm file, or of a Linux image's config.
     pub content_digest: String,
     pub content_size: u64,
     pub size: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Record {
     pub run: RunConfig,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux: Option<LinuxConfig>,
-    /// Manifest, config and layers as they came, for pushing and saving. Empty for imported Wasm files.
+    /// The original manifest, config and layers, for pushing and saving. Empty for imported Wasm files.
     #[serde(default)]
     pub blobs: Vec<Blob>,
     pub sequence: u64,
@@ -134,7 +134,7 @@ impl Record {
 pub(crate) struct StoreDirs {
     pub records: PathBuf,
     pub blobs: PathBuf,
-    /// Downloads that aren't complete, or complete ones whose image isn't.
+    /// The directory for partial downloads, and for finished blobs of incomplete images.
     pub partials: PathBuf,
     /// A directory for each unpacked layer, named after its diff ID.
     pub layers: PathBuf,
@@ -181,12 +181,12 @@ impl StoreDirs {
         self.blobs.join(hexadecimal(digest))
     }
 
-    /// A verified blob whose image is not complete.
+    /// The path of a verified blob whose image is still incomplete.
     pub(crate) fn partial(&self, digest: &str) -> PathBuf {
         self.partials.join(hexadecimal(digest))
     }
 
-    /// The unverified beginning of a blob from the registry at `origin`.
+    /// The path of a partial, unverified download from the registry at `origin`.
     pub(crate) fn download(&self, digest: &str, origin: &str) -> PathBuf {
         self.partial(digest).with_extension(hex::encode(Sha256::digest(origin)))
     }
@@ -199,7 +199,7 @@ impl StoreDirs {
         self.records.join(format!("{}.json", hexadecimal(digest)))
     }
 
-    /// Opens content of an image, or of one that is being pulled.
+    /// Opens a blob of a stored image, or of an image that is being pulled.
     pub(crate) fn open(&self, digest: &str) -> io::Result<File> {
         let missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         match File::open(self.blob(digest)) {
@@ -213,7 +213,7 @@ impl StoreDirs {
     }
 }
 
-/// Writes a file and flushes it to disk, and only then gives it its name.
+/// Writes a file atomically: writes a temporary file, flushes it to disk, and renames it.
 pub(crate) fn write_file(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(temporary)?;
     file.write_all(bytes)?;

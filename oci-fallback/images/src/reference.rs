@@ -33,14 +33,14 @@ pub(crate) fn digest_of(reference: &str) -> Option<String> {
     is_digest(&long).then_some(long)
 }
 
-/// Whether two names differ in tag and digest at most.
+/// Whether two image names are equal, ignoring tag and digest.
 pub(crate) fn is_same_repository(one: &str, other: &str) -> bool {
     let (Ok(one), Ok(other)) = (normalize(one), normalize(other)) else { return false };
     (one.registry(), one.repository()) == (other.registry(), other.repository())
 }
 
-/// Refuses a name that pins another image than the one with `digest`. The API checks this too, but reads no archives, and so has to
-/// believe its client about their digests.
+/// Rejects a name that is pinned to a digest other than `digest`. The API server checks this too, but it does not read
+/// archives, so it has to trust the client about their digests.
 pub(crate) fn check_pin(name: &str, digest: &str) -> Result<(), PullError> {
     if naru_image_name::fits_digest(name, digest) {
         return Ok(());

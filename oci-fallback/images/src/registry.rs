@@ -34,9 +34,9 @@ const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Debug)]
 pub(crate) enum RegistryError {
     NotFound,
-    /// There is no connection.
+    /// Connecting to the registry failed.
     Unreachable(String),
-    /// Trying again may help.
+    /// A transient failure, which may be retried.
     Interrupted(String),
     Refused(String),
 }
@@ -170,8 +170,8 @@ impl Registry {
         }
     }
 
-    /// Streams a blob, from the byte `from` on if the registry can. Returns where it begins. The content is
-    /// not verified.
+    /// Streams a blob, starting at offset `from` if the registry supports range requests. Also returns the actual start
+    /// offset. The content is not verified.
     pub(crate) async fn blob(
         &self,
         digest: &str,

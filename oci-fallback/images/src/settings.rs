@@ -15,16 +15,16 @@ pub struct Settings {
     /// those of containerd, and are read again for each pull.
     pub registries: Vec<PathBuf>,
     pub limits: Limits,
-    /// For stores from which no container runs: layers are not unpacked.
+    /// Whether to skip unpacking layers, for stores that run no containers.
     pub keeps_layers_packed: bool,
 }
 
 /// Bounds for what registries and archives can do to this host.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The size of an image as it is transferred.
+    /// The maximum transfer size of an image.
     pub image_bytes: u64,
-    /// The size of a layer's files.
+    /// The maximum unpacked size of a layer.
     pub unpacked_bytes: u64,
     /// The maximum number of files, directories and links in a layer.
     pub entries: usize,

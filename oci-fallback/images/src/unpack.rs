@@ -37,7 +37,7 @@ const OVERLAY_OPAQUE: &str = "trusted.overlay.opaque";
 const SPACE_CHECK: u64 = 16 << 20;
 /// The space that a directory takes on most disks.
 const DIR_BYTES: u64 = 4096;
-/// The links that the kernel follows in one path at most.
+/// The maximum number of symlinks that the kernel follows in one path.
 const MAX_LINKS: u64 = 40;
 /// null, zero, full, random, urandom, tty. Other devices are left out: containers get theirs from the
 /// runtime.
@@ -493,7 +493,8 @@ impl<'a> Attributes<'a> {
         })
     }
 
-    /// Sets all but the times. The owner comes first: a new one takes away set-uid and capabilities.
+    /// Applies all attributes except timestamps. The owner is set first, because changing it clears set-uid and
+    /// capabilities.
     fn set(&self, file: &impl AsFd) -> io::Result<()> {
         rustix::fs::fchown(file, Some(self.owner), Some(self.group))?;
         rustix::fs::fchmod(file, self.mode)?;
@@ -517,7 +518,7 @@ fn is_harmless_attribute(name: &str) -> bool {
         || name == "security.capability"
 }
 
-/// Reads `1700000000.25`.
+/// Parses a timestamp such as `1700000000.25`.
 fn parse_time(text: &str) -> Option<Timespec> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let nanoseconds = format!("{fraction:0<9.9}").parse().ok()?;

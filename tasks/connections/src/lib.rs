@@ -30,7 +30,7 @@ const RESERVED_FILES: u64 = 512;
 /// The maximum number of connections, however many files the process may open.
 const MOST: u64 = 65_536;
 const FEWEST: u64 = 64;
-/// Connections that are checked in the search for an idle one.
+/// The maximum number of connections to scan for an idle one.
 const MOST_TRIED: usize = 1024;
 
 /// The idle time after which the kernel sends keep-alive probes.
@@ -42,7 +42,7 @@ const PEER_TIMEOUT: Duration = Duration::from_mins(1);
 pub struct Connections {
     limit: usize,
     began: Instant,
-    /// The oldest first. Closed connections are removed later. The lock is held for a few statements only.
+    /// Open connections, oldest first. Closed ones are removed lazily. The lock is held only briefly.
     open: Mutex<VecDeque<Weak<Connection>>>,
     count: Arc<AtomicU32>,
 }
@@ -50,7 +50,7 @@ pub struct Connections {
 /// An open connection.
 pub struct Connection {
     began: Instant,
-    /// Requests whose responses are not completely sent.
+    /// The number of requests whose responses are not fully sent.
     active: AtomicU32,
     requests: AtomicU32,
     /// The time at which the last request ended, in milliseconds since `began`.
@@ -61,7 +61,7 @@ pub struct Connection {
 }
 
 impl Connections {
-    /// Allows as many connections as the process may open files, after raising that limit as far as possible.
+    /// Raises the process's open file limit as far as possible, and derives the connection limit from it.
     pub fn for_process() -> Self {
         let files = getrlimit(Resource::Nofile);
         let wanted = files.maximum.unwrap_or(MOST).min(MOST + RESERVED_FILES);
@@ -79,8 +79,8 @@ impl Connections {
         Self { limit, began: Instant::now(), open: Mutex::default(), count: Arc::default() }
     }
 
-    /// Registers a new connection. The flag is true if the limit was reached. Then an idle connection is
-    /// closed, or, if all are busy, `None` means that the new one must be refused.
+    /// Registers a new connection. At the limit, the returned flag is true and an idle connection is evicted. If none
+    /// is idle, returns `None`, and the new connection must be refused.
     pub fn open(&self) -> (Option<Arc<Connection>>, bool) {
         let mut open = self.open.lock();
         let is_full = self.count.load(Ordering::Relaxed) as usize >= self.limit;
@@ -178,7 +178,7 @@ pub fn close_if_silent(stream: impl AsFd) -> rustix::io::Result<()> {
     sockopt::set_tcp_user_timeout(&stream, PEER_TIMEOUT.as_millis() as u32)
 }
 
-/// A request whose response is not completely sent. Its connection is not idle until it is dropped.
+/// A guard for an in-flight request. The connection counts as busy until the guard is dropped.
 pub struct Active(Arc<Connection>);
 
 impl Drop for Active {
@@ -189,7 +189,7 @@ impl Drop for Active {
     }
 }
 
-/// A body with a value that lives as long as it: a response body with its [`Active`] request, for example.
+/// A body that keeps a value alive, such as a response body with its [`Active`] request.
 pub struct BodyWith<B, T> {
     body: B,
     _value: T,

@@ -91,7 +91,7 @@ pub(crate) fn open_found(dir: &Path, found: (u64, u64)) -> Result<Option<File>, 
     Ok(((metadata.st_dev, metadata.st_ino) == found).then(|| File::from(opened)))
 }
 
-/// Limits the search to a quarter of a CPU: it is not urgent, and there may be millions of files.
+/// Throttles the scan to a quarter of a CPU: it is not urgent, and there may be millions of files.
 struct Pace {
     since: Instant,
 }

@@ -67,8 +67,8 @@ pub fn make_below(root: &Path, inside: &Path) -> io::Result<PathBuf> {
     Ok(resolved)
 }
 
-/// Opens a regular file to read it, and nothing else: no link, no FIFO, which could keep the reader waiting, and no
-/// device, some of which already do something when they are opened.
+/// Opens a regular file for reading. Rejects symlinks, FIFOs (which could block the reader) and devices (opening some
+/// has side effects).
 pub fn open_file(path: &Path) -> io::Result<File> {
     let found = File::from(openat(CWD, path, HANDLE, Mode::empty())?);
     if !found.metadata()?.is_file() {

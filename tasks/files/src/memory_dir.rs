@@ -26,7 +26,7 @@ const RUNTIME_LOCK: &str = "runtime/runtime.lock";
 /// running without agent and runtime.
 const LINUX_PODS: &str = "runtime/linux/sandboxes";
 
-/// An agent's directory, in use while this exists.
+/// An agent's in-memory directory, marked as in use until this value is dropped.
 #[derive(Debug)]
 pub struct MemoryDir {
     pub path: PathBuf,
@@ -82,7 +82,7 @@ fn make(root: &Path, data_dir: &Path) -> io::Result<MemoryDir> {
     }
 }
 
-/// Makes the directory if it isn't there, and locks it as one that is in use.
+/// Creates the directory if it is missing, and locks it to mark it as in use.
 fn claim(directory: &Path, data_dir: &Path) -> io::Result<File> {
     match fs::DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),

@@ -9,8 +9,8 @@ use std::{
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Mounts a file system in memory on `dir`, of at most `max_bytes`, or of half of the host's memory. A directory
-/// that is already a mount point stays as it is.
+/// Mounts a tmpfs on `dir`, limited to `max_bytes` or by default to half of the host's memory. Does nothing if the
+/// directory is already a mount point.
 ///
 /// # Errors
 /// The process may not mount.
@@ -50,7 +50,7 @@ fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(unescaped).collect())
 }
 
-/// Spaces and the like are written as `\040`, in octal.
+/// Decodes the octal escapes in a mount path, such as `\040` for a space.
 fn unescaped(text: &[u8]) -> PathBuf {
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text;

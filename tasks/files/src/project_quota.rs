@@ -75,7 +75,7 @@ pub fn limit(dir: &Path, first_project: u32, bytes: u64) -> io::Result<()> {
     quota(fd, SET_QUOTA, attributes.project, &mut limits).map(drop)
 }
 
-/// The first project from `first` on that has no files.
+/// The lowest project id, starting at `first`, that has no files.
 fn free_project(first: u32, files: impl Fn(u32) -> io::Result<u64>) -> io::Result<u32> {
     for project in first..u32::MAX {
         match files(project) {

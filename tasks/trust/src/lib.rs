@@ -45,7 +45,7 @@ pub fn unverified_tls() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     tls_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier))
 }
 
-/// The cryptography of every TLS client and server in Naru.
+/// The crypto provider of every TLS client and server in Naru.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to every first build"

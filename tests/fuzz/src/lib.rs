@@ -11,7 +11,7 @@ pub fn block_on(future: impl Future<Output = ()>) {
     RUNTIME.block_on(future);
 }
 
-/// Makes a tar archive of `input`, with the valid checksums that random changes would never find.
+/// Builds a tar archive from `input`, with valid checksums, which the fuzzer's mutations would never produce.
 ///
 /// An input that begins with `#` lists entries as `TYPE|PATH|LINK|CONTENT;`. Any other is an archive itself.
 pub fn archive(input: &[u8]) -> Vec<u8> {

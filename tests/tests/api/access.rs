@@ -17,7 +17,7 @@ use naru_tests::{
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Value, json};
 
-/// kubectl as a user with these credentials, lines below `user:` in a kubeconfig.
+/// kubectl with these credentials, given as the lines under `user:` in a kubeconfig.
 fn kubectl_as(cluster: &Cluster, name: &str, credentials: &str) -> Kubectl {
     let of = |path: &str| {
         let template = format!("jsonpath={{.clusters[0].cluster.{path}}}");
@@ -351,7 +351,7 @@ async fn an_unreachable_oidc_provider_is_reported_in_the_server_log() {
     .await;
 }
 
-/// The public half of a key as a provider publishes it.
+/// The public key as a JWK, as an identity provider publishes it.
 fn published(key: &KeyPair) -> Value {
     let (x, y) = key.der_bytes()[1..].split_at(32);
     let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));

@@ -17,7 +17,7 @@ fn pod(kubectl: &Kubectl, name: &str) {
     ));
 }
 
-/// A policy that only warns, of whatever matches `rule`.
+/// Applies a ValidatingAdmissionPolicy that only warns, for requests that match `rule`.
 fn warn_of(kubectl: &Kubectl, name: &str, rule: &str, expression: &str) {
     kubectl.apply(&format!(
         "\

@@ -419,7 +419,7 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     gone().await;
 }
 
-/// Clients keep documents by these hashes, on disk.
+/// Clients cache OpenAPI documents on disk by these hashes.
 #[test]
 fn openapi_v3_hashes_survive_a_restart() {
     let mut cluster = Cluster::start();

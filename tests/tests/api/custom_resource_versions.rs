@@ -6,7 +6,7 @@ use naru_tests::{
 };
 use serde_json::json;
 
-/// The old version is deprecated, and lacks the selectable fields of the new one.
+/// A CRD whose old version is deprecated and lacks the new version's selectable fields.
 const LAMPS: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -79,7 +79,7 @@ fn every_use_of_a_deprecated_crd_version_is_warned_of() {
     }
 }
 
-/// Boxes, whose versions have a default each; `stored` is one of them.
+/// A CRD for boxes, in which each version has its own defaulted field. `stored` is the storage version.
 fn boxes(stored: &str, are_served: bool) -> String {
     let version = |name: &str, own: &str, default: &str| {
         let fields = json!({ "shared": { "type": "string" }, own: { "type": "string", "default": default } });

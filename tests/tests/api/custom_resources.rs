@@ -24,7 +24,8 @@ use kube::{
 };
 use naru_tests::{Cluster, DEADLINE, eventually, https::HttpsServer};
 
-/// The shape of a certificate manager's definition: status, columns by filter, enums, defaults, a free-form part.
+/// A CRD modelled on a certificate manager's: status, printer columns with filters, enums, defaults and a free-form
+/// field.
 const CERTIFICATES: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -103,7 +104,7 @@ spec:
   port: 443
 ";
 
-/// The shape of a monitoring operator's definition: a scale, an embedded resource, a cluster scope.
+/// A cluster-scoped CRD modelled on a monitoring operator's, with a scale subresource and an embedded resource.
 const PROMETHEUSES: &str = r"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -402,7 +403,7 @@ spec:
     );
 }
 
-/// A user's operator: a derived definition, a typed client, a controller with a finalizer.
+/// A typical operator: a derived CRD, a typed client, and a controller with a finalizer.
 #[derive(kube::CustomResource, Clone, Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[kube(
     group = "toys.example.com",
@@ -522,7 +523,7 @@ async fn an_operator_written_with_kube_works() {
     run.abort();
 }
 
-/// Rules, and versions that a webhook converts between.
+/// A CRD with validation rules, and versions that a webhook converts between.
 const GAUGES: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -51,7 +51,7 @@ fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Checks that no file of the store has the Secret's text, plain or as in JSON.
+/// Checks that no file of the store contains the Secret's value, either plain or as encoded in JSON.
 fn is_hidden(cluster: &Cluster) -> Result<(), String> {
     let found = [holders(cluster, PLAIN), holders(cluster, &BASE64.encode(PLAIN))].concat();
     if found.is_empty() { Ok(()) } else { Err(format!("the secret is in {found:?}")) }

@@ -19,7 +19,7 @@ use kube::{Api, Client, api::PostParams};
 use naru_tests::{Cluster, eventually, raw_client::Target};
 use serde_json::json;
 
-/// A level of three seats that lends nothing and borrows nothing, for the accounts of namespace `shop`.
+/// Creates a priority level with three seats and no lending or borrowing, for the service accounts of namespace `shop`.
 fn tight_level(cluster: &Cluster, queuing: &str) {
     cluster.kubectl().apply(&format!(
         "apiVersion: flowcontrol.apiserver.k8s.io/v1
@@ -46,7 +46,7 @@ spec:
     ));
 }
 
-/// A client that acts as an account of `shop` which may edit there, by a token of its own.
+/// A client with the token of a service account in `shop` that may edit that namespace.
 async fn account(cluster: &Cluster, name: &str) -> Client {
     let admin = cluster.client().await;
     let accounts: Api<ServiceAccount> = Api::namespaced(admin, "shop");
@@ -78,7 +78,7 @@ fn map(name: &str) -> ConfigMap {
     serde_json::from_value(json!({ "metadata": { "generateName": format!("{name}-") } })).expect("a map")
 }
 
-/// The status of one create, sent as it is: kube's own clients try again after a 429.
+/// Sends one raw create request, and returns its status and headers. kube's own clients would retry after a 429.
 async fn create(client: &Client, name: &str) -> (StatusCode, http::HeaderMap) {
     let body = serde_json::to_vec(&map(name)).expect("JSON");
     let request = Request::post("/api/v1/namespaces/shop/configmaps")

@@ -29,7 +29,7 @@ fn get(kubectl: &Kubectl, args: &[&str]) -> Vec<String> {
     table(&kubectl.run(&[&["get"], args].concat()).ok())
 }
 
-/// The header of a table and the start of its first row, without the age.
+/// Checks a table's header and the start of its first row, without the age.
 fn check_table(kubectl: &Kubectl, args: &[&str], header: &str, row: &str) {
     let lines = get(kubectl, args);
     assert_eq!(lines[0], header, "{args:?}");
@@ -149,7 +149,7 @@ fn tables(kubectl: &Kubectl) {
     assert_eq!(etcd["metadata"].get("resourceVersion"), None);
 }
 
-/// The same autoscaler in both of its versions.
+/// Checks the same autoscaler in both of its API versions.
 fn versions(kubectl: &Kubectl) {
     let old = json(kubectl, &["horizontalpodautoscalers.v1.autoscaling", "web"]);
     assert_eq!(

@@ -240,7 +240,7 @@ fn policies_apply_to_custom_resources_and_to_deletions() {
     kubectl.run(&["delete", "widget", "cheap"]).ok();
 }
 
-/// A policy like those of shared clusters that forbid Services without an address.
+/// A policy that forbids headless Services, as some shared clusters have.
 const ADDRESSES: &str = r#"
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -39,7 +39,7 @@ fn managers(kubectl: &Kubectl, object: &str) -> Vec<Value> {
     }
 }
 
-/// The fields of one manager.
+/// The managed fields of one field manager.
 fn fields_of(kubectl: &Kubectl, object: &str, manager: &str, operation: &str) -> Value {
     let all = managers(kubectl, object);
     let is_wanted = |entry: &&Value| entry["manager"] == manager && entry["operation"] == operation;

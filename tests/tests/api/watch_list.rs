@@ -20,7 +20,7 @@ fn map(name: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name, "labels": { "app": name } }, "data": {} })
 }
 
-/// A cluster, and a namespace with nothing in it that changes by itself but its root certificates.
+/// Starts a cluster with a namespace in which only the root CA ConfigMap changes by itself.
 async fn start() -> (Cluster, Api) {
     let cluster = Cluster::start();
     let api = Api::of(&cluster).await;

@@ -27,7 +27,7 @@ const BACK_OFF: Duration = Duration::from_mins(2);
 const BROKEN_REGISTRY: &str = "127.0.0.1:5001";
 const NOT_PULLED: [&str; 2] = ["ErrImagePull", "ImagePullBackOff"];
 
-/// `more` is further fields of the container, which may mount the volume `data`.
+/// A pod manifest. `more` holds extra fields for the container, which may mount the volume `data`.
 fn pod(name: &str, image: &str, more: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  restartPolicy: Never\n  \
@@ -39,7 +39,7 @@ fn shell(name: &str, script: &str, more: &str) -> String {
     pod(name, &image("busybox"), &format!(", command: [sh, -c, '{script}']{more}"))
 }
 
-/// A web server on the same node, which nothing may harm.
+/// A web server on the same node, which must stay unaffected.
 struct Neighbour {
     url: String,
 }
@@ -64,7 +64,7 @@ impl Neighbour {
     }
 }
 
-/// Makes images by hand. Each has the layer of `busybox`, and over it one that a script makes.
+/// Builds hand-crafted images: the `busybox` layer, plus a layer that a script generates.
 struct Images {
     dir: PathBuf,
 }
@@ -78,7 +78,8 @@ impl Images {
         Self { dir }
     }
 
-    /// `script` writes `hostile.tar`. `config` is the image's own, such as its command.
+    /// Builds and pushes an image. `script` writes the layer `hostile.tar`. `config` is the image config, such as its
+    /// command.
     fn push(&self, name: &str, script: &str, config: &str) {
         let script = format!(
             "set -e; cd '{}'; rm -rf root hostile.tar; mkdir root; {script}
@@ -201,7 +202,7 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     neighbour.is_fine(&kubectl);
 }
 
-/// Creates the pod `slow`, whose two layers come with a thousand bytes a second.
+/// Creates the pod `slow`, whose two layers download at a thousand bytes per second.
 async fn begin_slow_pull(linux: &LinuxCluster, images: &Images) -> SlowRegistry {
     let script = "head -c 1000000 /dev/urandom > root/x; tar -C root -cf hostile.tar x";
     images.push("slow", script, r#"{"Cmd":["true"]}"#);

@@ -377,7 +377,7 @@ impl Stream {
         Self(client_async(request, connection).await.expect("an upgrade").0)
     }
 
-    /// Channel 0 is standard input, or the data of the first port.
+    /// Sends text on channel 0, which is standard input or the data of the first port.
     async fn send(&mut self, text: &str) {
         self.0.send([&[0], text.as_bytes()].concat().into()).await.expect("it is open");
     }

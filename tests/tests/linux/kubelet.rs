@@ -62,7 +62,7 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     .await;
 }
 
-/// `back` is on Naru's own node, all others are on the kubelet's.
+/// Creates `back` on Naru's own node, and all other pods on the kubelet's node.
 fn create_pods(kubectl: &Kubectl) {
     let on_naru = r#"--overrides={"spec": {"nodeName": "naru"}}"#;
     kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose", on_naru]).ok();
@@ -118,7 +118,7 @@ async fn streams_work(kubectl: &Kubectl) {
     assert!(response.expect("a response").contains("Hello from WebAssembly"));
 }
 
-/// The limits of `main` are not those of the whole pod, since `front` has none.
+/// The limits of `main` do not become pod-level limits, because `front` has none.
 async fn a_container_is_resized(kubectl: &Kubectl, kubelet: &Kubelet) {
     let patch = json!({"spec": {"containers": [{"name": "main", "resources": {"limits": {"cpu": "400m"}}}]}});
     kubectl.run(&["patch", "pod", "mixed", "--subresource=resize", "-p", &patch.to_string()]).ok();

@@ -101,7 +101,7 @@ fn put_on_overlay(cluster: &Cluster) {
     run("mount", &["-t", "overlay", "-o", &options, "overlay", &target.to_string_lossy()]);
 }
 
-/// Changes this test's own mounts only.
+/// Remounts the cgroups, in this test's mount namespace only.
 fn remount_cgroups(access: &str) {
     for point in run("findmnt", &["--list", "--noheadings", "-t", "cgroup,cgroup2", "-o", "TARGET"]).lines() {
         run("mount", &["-o", &format!("remount,bind,{access}"), point]);
@@ -112,7 +112,7 @@ fn output(cluster: &Cluster) -> String {
     fs::read_to_string(cluster.temp_dir().join("out")).expect("the output of naru up")
 }
 
-/// Waits until `naru up`, and a condition and an event of the pod `linux`, name the reason.
+/// Waits until the reason appears in the output of `naru up`, and in a condition and an event of the pod `linux`.
 async fn is_told(cluster: &Cluster, reason: &str) {
     eventually("naru up says why", async || {
         let output = output(cluster);

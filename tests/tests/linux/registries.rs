@@ -43,7 +43,7 @@ fn own_etc(cluster: &Cluster) {
     fs::write("/etc/hosts", "127.0.0.1 localhost registry.test mirror.test\n").expect("it is the test's own");
 }
 
-/// Writes a file of the settings for a registry. Only after [`own_etc`].
+/// Writes a configuration file for a registry. Call [`own_etc`] first.
 fn configure(registry: &str, file: &str, text: &str) {
     let dir = Path::new("/etc/naru/certs.d").join(registry);
     fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join(file), text)).expect("it is the test's own");
@@ -91,7 +91,8 @@ async fn start_secure_registry(linux: &mut LinuxCluster) -> String {
     ca.pem()
 }
 
-/// Anybody may pull `busybox`. The user `ada` may do everything, with the password `secret` or the refresh token `a+b`.
+/// The token endpoint. Anybody may pull `busybox`. The user `ada` has full access, with the password `secret` or the
+/// refresh token `a+b`.
 async fn give_token(request: Request<Incoming>, signer: Arc<CertifiedKey<KeyPair>>) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
     let form = body.collect().await.expect("a body").to_bytes();

@@ -45,7 +45,7 @@ impl Clients {
         written
     }
 
-    /// Sends a request to a member, or else to the next, until it succeeds.
+    /// Sends a request, failing over from member to member until it succeeds.
     async fn send_request(&self, first: usize, method: &str, path: &str, body: &str) {
         let began = Instant::now();
         for member in (0..NAMES.len()).cycle().skip(first) {
@@ -358,7 +358,7 @@ async fn new_members_of_a_restored_cluster_have_all_objects() {
     }
 }
 
-/// The names of the files with the content of images that a member has.
+/// The file names of a member's image blobs.
 fn image_files(member: &Host) -> BTreeSet<OsString> {
     let files = std::fs::read_dir(member.dir().join("server/server/images/blobs/sha256"));
     files.into_iter().flatten().flatten().map(|file| file.file_name()).collect()

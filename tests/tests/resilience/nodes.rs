@@ -385,7 +385,7 @@ fn pods(kubectl: &Kubectl) -> String {
     kubectl.run(&["get", "pods", "-l", "app=web", "-o", path]).ok()
 }
 
-/// Three pods of `amber` that differ in how long they tolerate its silence, and a Deployment on both nodes.
+/// Three pods on `amber` that tolerate an unreachable node for different times, and a Deployment on both nodes.
 const TOLERATIONS: &str = "\
 apiVersion: apps/v1
 kind: Deployment

@@ -124,7 +124,7 @@ async fn after_a_restart_of_the_host_all_that_is_left_is_removed() {
     node.stop().await;
 }
 
-/// An agent that is killed leaves its calls running, and the next one removes the pod meanwhile.
+/// A killed agent leaves its CRI calls in flight, while the next agent removes the pod.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_that_is_removed_while_its_container_is_created_leaves_nothing() {
     let node = Node::start().await;
@@ -251,9 +251,9 @@ impl Life {
 /// A runtime process and all that it needs.
 struct Node {
     dir: PathBuf,
-    /// The cgroup above those of all pods.
+    /// The parent cgroup of all pods.
     cgroup: PathBuf,
-    /// Tells the tests of this process apart.
+    /// A number unique to each test in this process.
     number: u32,
     /// A process that keeps the network namespace alive.
     network: Child,
@@ -378,7 +378,7 @@ impl Drop for Node {
     }
 }
 
-/// The beginning of the command lines of all containers of a node.
+/// The command line prefix that all containers of a node share.
 fn sleepers(node: u32) -> String {
     format!("/bin/sleep\0{}", 100_000_000 + u64::from(std::process::id()) * 10 + u64::from(node))
 }

@@ -23,7 +23,7 @@ use naru_tests::{
 };
 use serde_json::{Value, json};
 
-/// A watch of the test's ConfigMaps, which begins after the given object or list.
+/// Watches the test's ConfigMaps from the `resourceVersion` of the given object or list.
 async fn watch(member: &Api, after: &Value) -> Frames {
     let version = after["metadata"]["resourceVersion"].as_str().expect("a version");
     let path = format!("{CONFIG_MAPS}?watch=1&labelSelector=app%3Dtest&resourceVersion={version}");
@@ -163,7 +163,7 @@ async fn a_dead_member_is_replaced_by_another_host_of_its_name() {
     new.kubectl().run(&["get", "configmap", "early"]).ok();
 }
 
-/// The one sentence with which `naru` has refused to start.
+/// The one-sentence error message with which `naru` refused to start.
 fn sentence(response: CommandOutput) -> String {
     let said: Vec<_> = response.stderr.lines().filter_map(|line| line.strip_prefix("naru: ")).collect();
     assert!(response.code == 1 && said.len() == 1, "not refused in one sentence: {response:#?}");
@@ -753,7 +753,8 @@ spec:
 ---
 ";
 
-/// Writes to `SERVER` ten times a second, and what comes back to a file. Tries again only as long as it was never connected.
+/// A client that writes to `SERVER` ten times a second, and saves the replies to a file. It retries only until its
+/// first successful connection.
 const SESSION_CLIENT: &str = "\
 apiVersion: v1
 kind: Pod

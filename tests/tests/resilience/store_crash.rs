@@ -75,7 +75,7 @@ struct Expected {
 }
 
 impl Expected {
-    /// `ack WRITER NUMBER REVISION` or `failed TEXT`
+    /// Records a line of the child's output: `ack WRITER NUMBER REVISION` or `failed TEXT`.
     fn take_in(&mut self, line: &str) {
         if let Some(text) = line.strip_prefix("failed ") {
             self.failure = Some(text.to_owned());
@@ -133,7 +133,7 @@ impl Writer {
     }
 }
 
-/// Opens the store and compares all of it with what must be there.
+/// Opens the store and compares its whole content with the expected state.
 fn verify(dir: &Path, expected: &mut Expected, round: usize) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {

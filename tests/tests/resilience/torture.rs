@@ -33,7 +33,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const LAST: &str = "last";
 /// How long faults are injected in each round.
 const ROUND: Duration = Duration::from_secs(15);
-/// The time after which a client gives up a request. Its outcome is unknown then.
+/// The client's request timeout. A request that times out has an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Scripts for [`shell`].
@@ -158,7 +158,7 @@ fn shell(host: &Host, script: &str) {
     host.run("sh", &["-c", script, "sh", &dir]).ok();
 }
 
-/// A fault that hits a member.
+/// A fault to inject into a member.
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
     Killed,
@@ -384,7 +384,8 @@ impl<'a> Round<'a> {
         operations
     }
 
-    /// The events after the revision `from`, in short watches, each at the next member. `None` if they are no longer kept.
+    /// Collects the events after revision `from`, with short watches that rotate through the members. `None` if that
+    /// revision has expired.
     async fn watch(&self, first: usize, mut from: Revision) -> Option<Vec<Event>> {
         let mut events = Vec::new();
         let mut rejections = 0;
@@ -432,7 +433,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// Repeats a request until it succeeds, or has succeeded before.
+/// Retries a request until it succeeds, or an earlier attempt turns out to have succeeded.
 async fn insist(api: &Api, method: &str, path: &str, body: &str) -> Value {
     eventually(&format!("{method} {path}"), async || {
         match api.try_send(method, path, body.to_owned(), TIMEOUT).await {
@@ -480,7 +481,7 @@ fn parse_response(request: &Request, reply: &Reply) -> Response {
     }
 }
 
-/// `None` for the ConfigMap that every namespace has.
+/// Parses a ConfigMap. `None` for the root CA ConfigMap, which every namespace has.
 fn object(json: &Value) -> Option<Object> {
     let value = json["data"]["value"].as_str()?.parse().expect("a number");
     let [name, uid] = ["name", "uid"].map(|field| text(&json["metadata"][field]));

@@ -37,7 +37,7 @@ spec:
 
 const GREETING: &str = "Hello from WebAssembly, served by web\n";
 
-/// A cluster with the pod and Service `web`, which serve.
+/// A cluster in which the pod and Service `web` are serving.
 async fn with_web() -> Cluster {
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);

@@ -19,7 +19,8 @@ use naru_tests::{
 use nix::mount::MsFlags;
 use rand::Rng as _;
 
-/// The driver, whose sidecars are Naru's, and its classes `dirs` and `later`, which waits for a pod.
+/// Manifests for the CSIDriver, which uses Naru's sidecars, and for the StorageClasses `dirs` and `later`. The latter
+/// waits for the first consumer.
 fn class(attaches: bool) -> String {
     format!(
         "\
@@ -351,7 +352,7 @@ async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
     assert_eq!(storage.driver.volumes(), [""; 0]);
 }
 
-/// How often `make soak` kills the cluster.
+/// How many times `make soak` kills the cluster.
 const KILLS: usize = 20;
 
 #[tokio::test]

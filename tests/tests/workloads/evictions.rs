@@ -231,7 +231,8 @@ async fn a_replica_set_adopts_releases_orphans_and_deletes_the_cheapest_first() 
     assert_eq!(pods(&kubectl)[0][0], *dearest);
 }
 
-/// Makes a budget for `app: web`, and waits until it counts `healthy` pods and wants `wanted`.
+/// Creates a PodDisruptionBudget for `app: web`, and waits until it reports `healthy` current and `wanted` desired
+/// healthy pods.
 async fn budget(kubectl: &Kubectl, name: &str, spec: &str, healthy: i32, wanted: i32) {
     kubectl.apply(&format!(
         "apiVersion: policy/v1\nkind: PodDisruptionBudget\nmetadata: {{name: {name}}}\nspec: {{selector: {{matchLabels: \
@@ -240,7 +241,8 @@ async fn budget(kubectl: &Kubectl, name: &str, spec: &str, healthy: i32, wanted:
     until_budget(kubectl, name, &format!("1 {healthy} {wanted} {}", (healthy - wanted).max(0))).await;
 }
 
-/// Waits until the budget's status is `counts`: the generation observed, healthy, wanted and allowed.
+/// Waits until the budget's status is `counts`: observed generation, current healthy, desired healthy and disruptions
+/// allowed.
 async fn until_budget(kubectl: &Kubectl, name: &str, counts: &str) {
     let path = "jsonpath={.status.observedGeneration} {.status.currentHealthy} {.status.desiredHealthy} \
                 {.status.disruptionsAllowed}";

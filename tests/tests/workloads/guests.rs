@@ -256,8 +256,8 @@ async fn an_endless_loop_respects_its_cpu_limit_and_can_be_deleted() {
     kubectl.run(&["delete", "pod", "limited", "--grace-period=1", "--timeout=30s"]).ok();
 }
 
-/// Returns the number of engines for which the image was compiled, for a service with fresh instances and one
-/// with kept instances.
+/// Runs one service without instance reuse and one with it. Returns the number of engines for which the image was
+/// compiled.
 fn engines(args: &[&str]) -> usize {
     let args = args.iter().map(|arg| (*arg).to_owned()).collect();
     let cluster = Cluster::start_with(Options { is_cold: true, args, ..Options::default() });
@@ -289,7 +289,7 @@ fn cpu_seconds(pid: u32) -> f64 {
     fields.map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }
 
-/// The binary form of a module or component in text.
+/// Assembles a module or component from the WebAssembly text format.
 fn wat(text: &[u8]) -> Vec<u8> {
     wat::parse_str(std::str::from_utf8(text).unwrap()).unwrap()
 }

@@ -17,7 +17,7 @@ spec:
       - {path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}
 ";
 
-/// A certificate in version 1 of X.509.
+/// An X.509 v1 certificate.
 const OLD_CERTIFICATE: &str = "\
 -----BEGIN CERTIFICATE-----
 MIHWMIGJAhREiKW9BTt6NMqSoqnNhu/DdfURUjAFBgMrZXAwDjEMMAoGA1UEAwwD
@@ -174,7 +174,8 @@ async fn certificates_follow_their_secrets() {
     assert_eq!(eventually("the default certificate takes its place", by_name).await, 200);
 }
 
-/// The status for the host `web.example.com` on a connection to `name`. Fails with another certificate than the default one.
+/// The HTTP status for the host `web.example.com` on a TLS connection to `name`. Fails unless the server presents the
+/// default certificate.
 async fn with_default_certificate(port: u16, name: &str) -> Result<u16, String> {
     let client = reqwest::Client::builder()
         .tls_danger_accept_invalid_certs(true)

@@ -9,7 +9,7 @@ fn cluster() -> (Cluster, Kubectl) {
     (cluster, kubectl)
 }
 
-/// A job of the worker with these arguments, and more fields of its spec.
+/// A Job manifest that runs the worker with these arguments and extra spec fields.
 fn job(name: &str, args: &str, fields: &str) -> String {
     format!(
         "\

@@ -2,7 +2,7 @@
 
 use naru_tests::{Cluster, Kubectl, eventually, write_guest};
 
-/// Computes for ever, with 10 MiB of memory.
+/// A guest that spins for ever, with 10 MiB of memory.
 const BURNER: &str =
     r#"(module (memory (export "memory") 160) (func (export "_start") (loop $on (br $on))))"#;
 

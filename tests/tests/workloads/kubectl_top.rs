@@ -7,7 +7,7 @@ use naru_tests::{
 };
 use serde_json::Value;
 
-/// Computes for ever, with 10 MiB of memory.
+/// A guest that spins for ever, with 10 MiB of memory.
 const BURNER: &str =
     r#"(module (memory (export "memory") 160) (func (export "_start") (loop $on (br $on))))"#;
 
@@ -31,7 +31,7 @@ spec:
   - {name: face, image: 'worker:v1', args: [tick, '600']}
 ";
 
-/// The lines of a table below its header, each by its cells.
+/// A table's rows without the header, split into cells.
 fn rows(table: &str) -> Vec<Vec<&str>> {
     table.lines().skip(1).map(|line| line.split_whitespace().collect()).collect()
 }

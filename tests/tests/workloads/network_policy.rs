@@ -115,7 +115,7 @@ struct Pair<'a> {
     probe: Box<dyn Fn() -> Result<String, String> + 'a>,
 }
 
-/// The last observation. The rest is only looked up when it is printed, after the deadline.
+/// The last response observed. Further diagnostics are collected only when it is printed, after the deadline.
 struct Seen<'a> {
     response: Result<String, String>,
     cluster: &'a Cluster,

@@ -10,7 +10,7 @@ use naru_tests::{
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// [`web`], which sleeps after two seconds without requests.
+/// [`web`], scaled to zero after two seconds without requests.
 fn sleeping_web() -> String {
     web(0).replacen(
         "metadata: {name: web}",
@@ -46,7 +46,7 @@ async fn goes_to_sleep(kubectl: &Kubectl, workload: &str) {
     .await;
 }
 
-/// The URL of a Service, once connections to it wait for pods.
+/// Waits until a Service is marked to wake on connections, and returns its URL.
 async fn url(kubectl: &Kubectl, service: &str) -> String {
     let selector = format!("kubernetes.io/service-name={service},autoscaling.naru.dev/wakes-up");
     eventually("the Service is known to sleep", async || {

@@ -422,7 +422,7 @@ async fn a_postgres_database_keeps_its_data_across_pods_crashes_and_reboots() {
     assert_ne!(query(&kubectl, started).await, before, "a reboot ends them");
 }
 
-/// How often `make soak` kills the cluster.
+/// How many times `make soak` kills the cluster.
 const KILLS: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,8 +10,7 @@
 //! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
 //!   read count as memory of the guest.
 
-/// Defines `how`, which translates a guest's flags. The versions of the interface give them the same names, but types of
-/// their own.
+/// Defines `how`, which translates a guest's open flags. Each WASI version has the same flag names, but distinct types.
 macro_rules! define_how {
     () => {
         fn how(path_flags: PathFlags, open_flags: OpenFlags, flags: DescriptorFlags) -> OpenHow {

@@ -25,10 +25,10 @@ use wasmtime_wasi::{
     filesystem::{self, Descriptor, Dir},
 };
 
-/// The most links to missing files that are followed to create a file, as many as Linux follows.
+/// The maximum number of dangling symlinks to follow when creating a file, as on Linux.
 const MAX_LINKS: usize = 40;
 
-/// How a guest wants to open something.
+/// A guest's options for opening a path.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OpenHow {
     /// Whether the last component of the path may be a link.
@@ -39,7 +39,7 @@ pub struct OpenHow {
     pub directory: bool,
     pub read: bool,
     pub write: bool,
-    /// Whether writes should reach the disk at once, which is not supported.
+    /// Whether synchronous writes were requested. They are not supported.
     pub sync: bool,
 }
 
@@ -105,7 +105,7 @@ fn open_or_create(dir: &File, mut path: PathBuf, how: OpenHow) -> io::Result<Fil
     Err(Errno::LOOP.into())
 }
 
-/// A handle to what is at `path`, which is not opened.
+/// An `O_PATH` handle to `path`, which does not open the file for I/O.
 fn find(dir: &File, path: &Path, follow: bool) -> io::Result<File> {
     let follow = if follow { FollowSymlinks::Yes } else { FollowSymlinks::No };
     let mut options = OpenOptions::new();

@@ -231,7 +231,8 @@ async fn open_at(
     Ok(Err(refused))
 }
 
-/// Lets wasmtime open a path that no container can change. Returns the number and the handle in the table.
+/// Has wasmtime open a path that no container can change. Returns the guest's file descriptor and its handle in the
+/// resource table.
 async fn open_harmless(
     context: &mut WasiP1Ctx,
     fd: i32,

@@ -97,8 +97,8 @@ async fn remote_address(
     Ok((remote, Name { is_localhost, is_ipv6: is_ipv6 && remote.is_ipv4() }))
 }
 
-/// Checks the family of an address. IPv6 sockets are shown IPv4 addresses as mapped ones (see `names`), and can use
-/// these again. A mapped `127.0.0.1` belongs to neither family.
+/// Checks that an address matches the socket's family. IPv6 sockets see IPv4 addresses as IPv4-mapped ones (see
+/// `names`), and may pass these back. A mapped `127.0.0.1` belongs to neither family.
 fn of_family(is_ipv6: bool, address: SocketAddr) -> Result<SocketAddr, AddressError> {
     let mapped = match address.ip() {
         IpAddr::V6(address) => address.to_ipv4_mapped(),
@@ -169,7 +169,8 @@ fn localhost(pod: IpAddr) -> IpAddr {
     if pod.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() }
 }
 
-/// Only 127.0.0.1, because other pods may have addresses in 127.0.0.0/8.
+/// Whether the address is localhost. In IPv4, only 127.0.0.1 counts, because other pods may have addresses in
+/// 127.0.0.0/8.
 fn is_localhost(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => address == Ipv4Addr::LOCALHOST,

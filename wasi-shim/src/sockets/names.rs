@@ -5,16 +5,16 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-/// The most sockets per instance that can have such an address. Others show the pod's address.
+/// The maximum number of sockets per instance with a translated address. Further sockets show the pod's address.
 const MAX_NAMES: usize = 1024;
 
-/// The owner of an address.
+/// The socket or stream that an address translation applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Key {
     /// The handle of a socket.
     Tcp(u32),
-    /// The port of a WASI 0.3 listener, for the connections that it accepts: they are made without our knowledge, and may
-    /// outlive it. So this stays until the port is bound again.
+    /// The port of a WASI 0.3 listener, as the key for its accepted connections. They are created without our knowledge
+    /// and may outlive the listener, so the entry stays until the port is bound again.
     Listener(u16),
     /// The handle of a socket.
     Udp(u32),
@@ -22,7 +22,7 @@ pub enum Key {
     Datagrams(u32),
 }
 
-/// How a guest sees its side of a socket. By default, it sees the real address.
+/// How a socket's local address is translated for the guest. By default, the guest sees the real address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Name {
     /// Show `127.0.0.1` or `::1`.
@@ -32,7 +32,7 @@ pub struct Name {
 }
 
 impl Name {
-    /// Translates `real`, an address of either side of the socket, for the guest.
+    /// Translates `real`, the socket's local or remote address, for the guest.
     pub fn told(self, pod: IpAddr, real: SocketAddr) -> SocketAddr {
         let is_localhost = self.is_localhost && (real.ip() == pod || real.ip() == Ipv4Addr::LOCALHOST);
         let ip = match real.ip() {
@@ -46,7 +46,7 @@ impl Name {
     }
 }
 
-/// The addresses of an instance's sockets.
+/// The address translations of an instance's sockets.
 #[derive(Default)]
 pub struct Names(HashMap<Key, Name>);
 

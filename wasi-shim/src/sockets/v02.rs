@@ -41,7 +41,7 @@ use crate::{
 };
 
 type Context<'a> = StoreContextMut<'a, Guest>;
-/// The result of a function of the interface.
+/// The result of a `wasi:sockets` host function.
 type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -124,7 +124,7 @@ fn code_of(error: &NetworkError) -> ErrorCode {
     }
 }
 
-/// A second handle for a resource that the guest has lent for this call.
+/// A second handle to a resource that is borrowed from the guest for this call.
 fn again<T: 'static>(resource: &Resource<T>) -> Resource<T> {
     Resource::new_borrow(resource.rep())
 }
@@ -400,7 +400,7 @@ fn udp(udp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     Ok(())
 }
 
-/// The address to send datagrams to instead of `remote`. `name` is that of the sending socket.
+/// The address to send datagrams to instead of `remote`. `name` is the sending socket's address translation.
 async fn remote_or_none(
     environment: &Environment,
     name: Name,

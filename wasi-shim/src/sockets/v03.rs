@@ -92,7 +92,7 @@ impl Socket for TcpSocket {
         Key::Tcp(socket.rep())
     }
 
-    /// Accepted connections have the name of their listener.
+    /// The socket's address translation. Accepted connections inherit their listener's.
     fn name(guest: &mut Guest, socket: &Resource<Self>) -> Name {
         match (guest.names.of(Self::key(socket)), listener_key(guest, socket)) {
             (name, Some(listener)) if name == Name::default() => guest.names.of(listener),

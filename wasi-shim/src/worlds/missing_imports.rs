@@ -8,7 +8,7 @@ use wasmtime_wasi::{WasiCtxBuilder, p1::WasiP1Ctx};
 
 use crate::{LoadError, binary::as_written, guest::Guest};
 
-/// The most imports that are listed. A module may have a million.
+/// The maximum number of missing imports to list. A module may have a million.
 const MOST: usize = 24;
 
 /// Explains the linker's `error`.

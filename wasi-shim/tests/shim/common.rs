@@ -145,7 +145,7 @@ impl LogWriter for Log {
 pub struct Pod {
     pub address: IpAddr,
     pub names: HashMap<&'static str, IpAddr>,
-    /// The addresses that guests may connect to, and the real ones.
+    /// Maps each address that guests may connect to onto its real destination.
     pub routes: HashMap<SocketAddr, SocketAddr>,
     /// Whether guests may connect to the pod itself.
     pub is_own_allowed: bool,

@@ -133,7 +133,7 @@ async fn reused_instances_and_hardened_guests_use_one_engine() {
     }
 }
 
-/// A guest that is as large as one with an interpreter.
+/// A guest as large as one that embeds an interpreter.
 fn large(name: &str) -> Vec<u8> {
     let mut wasm = fs::read(guest(name)).unwrap();
     const SIZE: u32 = (2 << 20) + 2;

@@ -24,7 +24,7 @@ fn used(container: &Container) -> f64 {
     container.stats().cpu_usage.as_secs_f64()
 }
 
-/// More containers of each weight than there are CPUs.
+/// Starts one busy container of each weight per CPU, so that they compete for CPU time.
 async fn pairs(node: &Node, shares: [u64; 2]) -> [Vec<Container>; 2] {
     let cpus = std::thread::available_parallelism().unwrap().get();
     let mut containers = [Vec::new(), Vec::new()];

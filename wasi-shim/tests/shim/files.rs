@@ -145,7 +145,8 @@ async fn unfinished_directory_reads_block_no_threads() {
     assert_eq!(get(&service, "/listings").await, (200, all.into()));
 }
 
-/// Opens `/data/one`, changes the times of `/data/NAME`, opens that, and exits with its error code. `NAME` has four letters.
+/// Opens `/data/one`, changes the timestamps of `/data/NAME`, opens that file, and exits with the resulting error code.
+/// `NAME` has four letters.
 const OPENS_ANOTHER: &str = r#"(module
     (import "wasi_snapshot_preview1" "path_open"
         (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))

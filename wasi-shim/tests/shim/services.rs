@@ -167,8 +167,8 @@ async fn http_1_and_http_2_are_served_on_the_pods_address() {
     assert!(matches!(refused, NetworkError::Refused(_)), "{refused}");
 }
 
-/// Sends requests one after another until the connection is refused, and returns their number. `keeps` is whether to
-/// reuse connections.
+/// Sends requests one after another until the connection is refused, and returns their count. `keeps` enables
+/// keep-alive.
 async fn request_until_refused(address: std::net::SocketAddr, keeps: bool) -> usize {
     let mut responded = 0;
     while let Ok(stream) = TcpStream::connect(address).await {

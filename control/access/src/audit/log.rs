@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::log_limit::LogLimiter;
 
-/// Size of all lines that may wait to be written, in KiB.
+/// Maximum total size of queued lines, in KiB.
 const WAITING_KIB: u32 = 64 << 10;
 
 /// The log's path and rotation, as in kube-apiserver's `--audit-log-*` flags.
@@ -42,7 +42,7 @@ pub struct Log {
 }
 
 enum Message {
-    /// A line without its newline. The permit holds its size in KiB until it is written.
+    /// A line without its newline. The permit reserves its share of the queue, in KiB, until it is written.
     Line(Vec<u8>, OwnedSemaphorePermit),
     Flush(oneshot::Sender<()>),
 }
@@ -201,7 +201,7 @@ fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// The name of a closed file: `audit-2026-01-31T10-20-30.123.log` for `audit.log`.
+/// The name of a rotated file: `audit-2026-01-31T10-20-30.123.log` for `audit.log`.
 fn backup_path(path: &Path, now: Timestamp) -> PathBuf {
     let (stem, extension) = name_parts(path);
     path.with_file_name(format!("{stem}-{}{extension}", now.strftime("%Y-%m-%dT%H-%M-%S%.3f")))

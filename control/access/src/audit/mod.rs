@@ -30,7 +30,7 @@ pub use target::Target;
 
 /// The header that carries a request's audit id, in requests and in responses.
 pub const ID: HeaderName = HeaderName::from_static("audit-id");
-/// Longest id that is taken from a client, in bytes; a longer one is replaced.
+/// Maximum length of a client's audit id, in bytes; a longer one is replaced.
 const MAX_ID: usize = 64;
 const MAX_USER_AGENT: usize = 1024;
 
@@ -102,7 +102,7 @@ pub fn new_id_header() -> HeaderValue {
     HeaderValue::from_str(random_id().as_hyphenated().encode_lower(&mut text)).expect("hex and hyphens")
 }
 
-/// A random id from the thread's own generator: every request takes one, and none is a secret.
+/// A random audit id from the thread-local generator: every request needs one, and ids are not secret.
 fn random_id() -> uuid::Uuid {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid()
 }
@@ -121,7 +121,7 @@ struct RequestFacts {
 pub struct Record {
     audit: Arc<Audit>,
     facts: Arc<RequestFacts>,
-    /// Locked for a few lines, never over an await.
+    /// The lock is held only briefly, never across an await.
     state: Mutex<RecordState>,
 }
 
@@ -350,7 +350,7 @@ fn describe(user: &User) -> Value {
     value
 }
 
-/// Adds to `reference` the fields that the URL did not tell.
+/// Fills in the fields of `reference` that the URL did not provide, from the object's metadata.
 fn complete(reference: &mut Value, metadata: &Value) {
     for key in ["name", "namespace", "uid", "resourceVersion"] {
         if let Some(text) = metadata[key].as_str()
@@ -387,7 +387,7 @@ fn micros(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
-/// The addresses in `X-Forwarded-For` and `X-Real-Ip`, then the connection's own.
+/// The addresses in `X-Forwarded-For` and `X-Real-Ip`, then the connection's peer address.
 fn source_ips(headers: &HeaderMap, address: Option<IpAddr>) -> Vec<String> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let forwarded = text("x-forwarded-for").split(',').chain([text("x-real-ip")]);

@@ -10,7 +10,7 @@ use crate::{
     notes::Level,
 };
 
-/// The moments of a request at which an event can be recorded.
+/// The stages of a request at which an audit event can be recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub enum Stage {
     /// The caller is known and nothing has been done yet.
@@ -52,7 +52,7 @@ impl AuditDecision {
     }
 }
 
-/// A policy that was read and checked.
+/// A parsed and validated audit policy.
 #[derive(Debug)]
 pub struct Policy {
     rules: Vec<Rule>,

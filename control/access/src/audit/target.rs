@@ -11,7 +11,7 @@ use crate::auth::Attributes;
 
 const VERBS: &[&str] = &["create", "update", "patch", "delete"];
 
-/// Verb and object in the words of an audit event.
+/// A request's verb and object, as an audit event shows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Target {
     pub verb: &'static str,

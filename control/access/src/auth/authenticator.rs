@@ -48,12 +48,11 @@ pub struct Authenticator {
     providers: Arc<Providers>,
     reviews: Option<TokenReviews>,
     issuer: Arc<TokenIssuer>,
-    /// Digests of tokens with our signature. Everything else about a token is checked each time, which is
-    /// cheap.
+    /// Digests of tokens whose signature has been verified. The other checks are cheap and run on every request.
     signed: Mutex<HashSet<[u8; 32]>>,
 }
 
-/// Requests without credentials, where they are allowed.
+/// The anonymous user, and the paths on which requests without credentials are allowed.
 struct Anonymous {
     user: Arc<User>,
     /// The paths that allow anonymous requests; empty for all.
@@ -62,7 +61,7 @@ struct Anonymous {
 
 impl Anonymous {
     /// # Errors
-    /// The contradiction between the flag and the file.
+    /// If the flag and the configuration file contradict each other.
     fn new(refuses_anonymous: bool, providers: &Providers) -> Result<Option<Self>, String> {
         let (is_enabled, paths) = match providers.anonymous() {
             None => (!refuses_anonymous, Vec::new()),
@@ -92,7 +91,7 @@ pub enum ClientCertificate {
 
 impl Authenticator {
     /// # Errors
-    /// The problem with the settings.
+    /// If the settings are invalid.
     pub fn new(settings: &AuthenticationSettings, issuer: Arc<TokenIssuer>) -> Result<Self, String> {
         let token_file = match &settings.token_file {
             None => TokenFile::default(),

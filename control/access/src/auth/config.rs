@@ -8,10 +8,10 @@ use std::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// All versions have the same fields.
+/// The accepted API versions of configuration files. All have the same fields.
 const VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
-/// Time between two checks for a change. Each is one system call.
+/// Interval at which the file is polled for changes. Each poll is one system call.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without changes after which a file counts as complete, since the last rules may be missing from a
 /// half-written one.
@@ -65,7 +65,7 @@ pub async fn next_text(path: &Path, known: &str) -> String {
     }
 }
 
-/// Time of the last change, and size.
+/// The file's modification time and size.
 fn stamp(path: &Path) -> Option<(SystemTime, u64)> {
     let metadata = std::fs::metadata(path).ok()?;
     Some((metadata.modified().ok()?, metadata.len()))

@@ -6,7 +6,7 @@ use rcgen::{KeyPair, SigningKey as _};
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 
-/// Encodes a value with its tag and length; its content is that of all `parts`.
+/// Encodes a DER element: tag, length, and the concatenated `parts` as content.
 pub fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let mut bytes = vec![tag];
@@ -23,7 +23,7 @@ pub fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Splits off the first value of `bytes`: its content, and the rest.
+/// Splits off the first DER element of `bytes`. Returns its content and the remaining bytes.
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (_tag, rest) = bytes.split_first()?;
     let (first, rest) = rest.split_first()?;

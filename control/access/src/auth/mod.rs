@@ -79,15 +79,16 @@ impl Authorizer {
         Ok(Self { chain: file.map(Chain::open).transpose()?, ..self })
     }
 
-    /// Reloads the configuration file whenever it changes. Returns at once if there is none, else never.
+    /// Reloads the configuration file whenever it changes. Returns immediately if there is no file; otherwise never
+    /// returns.
     pub async fn follow_file(&self) {
         if let Some(chain) = &self.chain {
             chain.follow().await;
         }
     }
 
-    /// The file's authorizers, if they decide about `user`: never for `system:masters` and the control plane
-    /// itself.
+    /// The configured authorizer chain, if it applies to `user`. It never applies to `system:masters` or the control
+    /// plane itself.
     fn chain_for(&self, user: &User) -> Option<&Chain> {
         self.chain.as_ref().filter(|_| !user.is_own && !user.is_member(MASTERS))
     }

@@ -27,8 +27,7 @@ use super::{
 
 const CERTIFICATE_REQUESTS: &str = "podcertificaterequests.certificates.k8s.io";
 
-/// The default rules of the role `system:node`. The cluster's own version of it does not count, as it is
-/// bound to nobody.
+/// The default rules of the ClusterRole `system:node`. The stored ClusterRole is ignored, as it is bound to nobody.
 static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| {
     let roles = defaults().cluster_roles;
     let role = roles.into_iter().find(|role| role.name() == "system:node").expect("it is a default role");
@@ -135,7 +134,7 @@ fn no_relation(node: &str) -> String {
     format!("no relationship found between node '{node}' and this object")
 }
 
-/// A node reads the volumes of its pods, and writes those that it provides.
+/// A node may read the PersistentVolumes of its pods, and write those that it provisions.
 fn decide_volume(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
     let volume = volume(view, attributes.name);
     match attributes.verb {
@@ -237,7 +236,7 @@ fn has_ca_certs_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bo
     naru_routing::ca_config_maps(&objects).contains(&ObjectKey::new(attributes.namespace, attributes.name))
 }
 
-/// Whether the gateways, which every node has, need the secret.
+/// Whether the Secret is a gateway's certificate. Gateways run on every node.
 fn is_certificate_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),

@@ -169,7 +169,7 @@ struct Certificate {
     ca: Arc<Issuer<'static, KeyPair>>,
     user: &'static str,
     group: Option<&'static str>,
-    /// Names and addresses of a server; empty for clients.
+    /// The subject alternative names of a server certificate; empty for a client certificate.
     names: Vec<String>,
 }
 
@@ -179,7 +179,7 @@ impl Certificate {
         Ok(Arc::new(RenewedIdentity { certificate: self, current }))
     }
 
-    /// The stored certificate if it is valid for some time, else a new one.
+    /// The stored certificate, or a new one if it is about to expire.
     fn current(&self) -> Result<Current, PkiError> {
         let stored = load(&self.path)?.filter(|identity| {
             is_fresh(&identity.certificate) && is_good(identity, &self.ca_pem, &self.names)
@@ -266,7 +266,7 @@ impl ResolvesClientCert for RenewedIdentity {
     }
 }
 
-/// User and groups that a client certificate names: its CN and all its Os.
+/// The user and groups of a client certificate: its subject's common name (CN) and organizations (O).
 pub fn subject(certificate: &[u8]) -> Option<(String, Vec<String>)> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let subject = certificate.subject();
@@ -275,7 +275,7 @@ pub fn subject(certificate: &[u8]) -> Option<(String, Vec<String>)> {
     Some((name, groups.collect()))
 }
 
-/// A new key, and a request for a client certificate that is signed with it; both as PEM.
+/// Generates a key and a certificate signing request for a client certificate, both as PEM.
 pub fn request(user: &str, group: &str) -> Result<(String, String), PkiError> {
     let failed = |source| PkiError::Issue { subject: user.into(), source };
     let mut params = CertificateParams::default();
@@ -402,7 +402,7 @@ fn is_fresh(pem: &str) -> bool {
     der(pem).is_ok_and(|certificate| is_valid_for(&certificate, RENEWAL_DAYS))
 }
 
-/// Whether the certificate (in DER) expires only after more than `days`.
+/// Whether the certificate (in DER) remains valid for more than `days` days.
 pub fn is_valid_for(certificate: &[u8], days: i64) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
     let then = Timestamp::now() + jiff::SignedDuration::from_hours(24 * days);

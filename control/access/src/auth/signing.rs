@@ -14,14 +14,14 @@ use x509_parser::prelude::{
 
 use super::der;
 
-/// Certificates are valid from this long ago, as clocks may differ.
+/// How far certificates are backdated, to allow for clock skew.
 const BACKDATED: SignedDuration = SignedDuration::from_mins(5);
 
 /// A parsed signing request with a valid signature.
 pub struct SigningRequest {
     pub name: String,
     pub groups: Vec<String>,
-    /// The subject in DER. The certificate gets exactly the same.
+    /// The subject in DER, copied unchanged into the certificate.
     subject: Vec<u8>,
     names: Vec<SanType>,
     key: SubjectPublicKeyInfo,
@@ -55,7 +55,7 @@ impl SigningRequest {
         Some(Self { name, groups, subject: info.subject.as_raw().to_vec(), names, key })
     }
 
-    /// Whether the request has alternative names of any kind.
+    /// Whether the request has any subject alternative names.
     pub fn has_names(&self) -> bool {
         !self.names.is_empty()
     }
@@ -96,7 +96,7 @@ impl CertificateAuthority {
     /// Issues a certificate as PEM. `usages` are spelled as in the API.
     ///
     /// # Errors
-    /// The usage that is not supported.
+    /// If a key usage is not supported.
     pub fn sign(
         &self,
         requested: SigningRequest,

@@ -16,14 +16,14 @@ const NODE_PREFIX: &str = "system:node:";
 const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 const ALL_ACCOUNTS: &str = "system:serviceaccounts";
 
-/// More facts about a user, by key: the pod of a service account's token, for example.
+/// Extra attributes of a user, by key: for example, the pod that a service account token is bound to.
 pub type Extra = BTreeMap<String, Vec<String>>;
 
 /// An authenticated caller. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Arc<str>,
-    /// "" if the authenticator knows none.
+    /// The user's uid; "" if the authenticator provides none.
     pub uid: Arc<str>,
     pub groups: Arc<[String]>,
     pub extra: Arc<Extra>,

@@ -96,7 +96,7 @@ pub(super) static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
 /// One request and its objects as JSON.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// The object after the request and before it.
+    /// The new object. The next field holds the old one.
     pub object: Option<Json>,
     pub old: Option<Json>,
     /// The `AdmissionRequest`. Its own copies of the objects are not used.
@@ -105,7 +105,7 @@ pub struct Facts {
     pub namespace: Option<Json>,
 }
 
-/// The values of all names that expressions can use.
+/// The values of all CEL variables that expressions can use.
 #[derive(Clone)]
 pub struct Input {
     pub(super) object: Value,

@@ -255,7 +255,7 @@ mod tests {
 
     use super::*;
 
-    /// A field with a length and `content`, such as a string or a message.
+    /// Encodes a length-delimited field with `content`, such as a string or a message.
     fn field(number: u8, content: &[u8]) -> Vec<u8> {
         let mut bytes = vec![number << 3 | 2, u8::try_from(content.len()).expect("small")];
         bytes.extend_from_slice(content);

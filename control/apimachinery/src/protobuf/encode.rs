@@ -67,7 +67,7 @@ impl List {
     }
 }
 
-/// A watch event (`metav1.WatchEvent`) with its length before it. `object` is already in an envelope.
+/// Encodes a length-prefixed watch event (`metav1.WatchEvent`). `object` is already in an envelope.
 pub fn watch_frame(kind: &str, object: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; 4];
     put_bytes(&mut frame, 1, kind.as_bytes());

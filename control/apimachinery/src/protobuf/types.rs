@@ -59,9 +59,8 @@ fn by_name(message: &'static Message) -> Fields {
     fields
 }
 
-/// The Go type that has the field at `path` (field names without indices), and the field names on the way
-/// there, without keys of maps. Kubernetes' error messages show both. `None` for kinds that are not in the
-/// table.
+/// The Go type that declares the field at `path` (field names without indices), and the field path without map keys.
+/// Kubernetes' error messages show both. `None` for kinds that are not in the table.
 pub fn go_field<'a>(api_version: &str, kind: &str, path: &[&'a str]) -> Option<(&'static str, Vec<&'a str>)> {
     let (name, fields) = holder(api_version, kind, path)?;
     Some((name.rsplit('.').next()?, fields))
@@ -86,7 +85,7 @@ fn type_of(api_version: &str, kind: &str, path: &[&str]) -> Option<Kind> {
     Some(fields_of(name)?.get(fields.last()?)?.kind)
 }
 
-/// The message that has the field at `path`, and the field names on the way there, without keys of maps.
+/// The message that declares the field at `path`, and the field path without map keys.
 pub fn holder<'a>(api_version: &str, kind: &str, path: &[&'a str]) -> Option<(&'static str, Vec<&'a str>)> {
     let (mut name, _) = message(api_version, kind)?;
     let (mut holder, mut fields) = (name, Vec::new());
@@ -121,19 +120,18 @@ pub struct Field {
     pub name: Option<&'static str>,
     pub shape: Shape,
     pub kind: Kind,
-    /// Whether a zero value is the same as none: true for fields that are not pointers in Go.
+    /// Whether a zero value means unset: true for non-pointer fields in Go.
     pub drops_zero: bool,
     /// Whether Go writes the field into JSON even if it is empty (no `omitempty`).
     pub is_always_there: bool,
-    /// All allowed strings, separated by `
-    /// `, with `_` for spaces; "" if any string is allowed.
+    /// The enum values, separated by `|`, with `_` for spaces; "" if any string is allowed.
     choices: &'static str,
     /// The default that the server sets, as JSON; "" if there is none.
     default: &'static str,
 }
 
 impl Field {
-    /// All allowed strings; empty if any string is allowed.
+    /// The enum values; empty if any string is allowed.
     pub fn choices(&self) -> impl Iterator<Item = String> {
         let known = Some(self.choices).filter(|choices| !choices.is_empty());
         known.into_iter().flat_map(|choices| choices.split('|')).map(|choice| choice.replace('_', " "))

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::types::{Field, Kind, Message, SCHEMA, Shape, fields_of, holder, message, types};
 
-/// Removes such values from an object of a built-in kind. Returns whether there were any.
+/// Removes zero values of non-pointer fields, and line breaks in base64, from an object of a built-in kind. Returns
+/// whether there were any.
 pub fn drop_redundant(api_version: &str, kind: &str, object: &mut Value) -> bool {
     let (Some((name, _)), Value::Object(fields)) = (message(api_version, kind), object) else { return false };
     clean(name, fields)

@@ -17,7 +17,7 @@ use crate::AnyObject;
 /// The resource under which quotas are stored.
 pub const QUOTAS: &str = "resourcequotas";
 
-/// The status of a quota of which `used` is in use.
+/// The status of a ResourceQuota whose current usage is `used`.
 pub fn status(quota: &ResourceQuota, used: &Resources) -> ResourceQuotaStatus {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone());
     let known = |name: &String| hard.as_ref().is_some_and(|hard| hard.contains_key(name));
@@ -39,8 +39,8 @@ fn parsed(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> Resources {
     amounts.filter_map(|(name, amount)| Some((name.clone(), Quantity::try_from(amount).ok()?))).collect()
 }
 
-/// Counts anew what is used of everything that the quota limits. `entries` returns the objects of a resource
-/// in the quota's namespace.
+/// Recomputes the usage of every resource that the quota limits. `entries` returns the objects of a resource in the
+/// quota's namespace.
 pub fn recount(
     quota: &ResourceQuota,
     now: Timestamp,

@@ -26,7 +26,7 @@ const CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
 /// Core resources that quotas can also count by their plain name, without `count/`.
 const COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// Names in a quota that oblige every container to set the request or limit in question.
+/// Quota entries that require every container to set the corresponding request or limit.
 const REQUIRED_PER_CONTAINER: [&str; 6] =
     ["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
 
@@ -136,8 +136,8 @@ fn measure_claim(claim: &PersistentVolumeClaim, used: &mut Resources) {
     }
 }
 
-/// The requests and limits that the quota's `names` oblige containers to set, and that are missing: `cpu for:
-/// a,b; memory for: a`.
+/// Lists the requests and limits that the quota entries `names` require but containers do not set: `cpu for: a,b;
+/// memory for: a`.
 pub fn missing_resources<'a>(names: impl Iterator<Item = &'a String>, pod: &Pod) -> Option<String> {
     let names: BTreeSet<&str> =
         names.map(String::as_str).filter(|name| REQUIRED_PER_CONTAINER.contains(name)).collect();

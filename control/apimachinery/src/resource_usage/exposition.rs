@@ -24,7 +24,7 @@ pub struct Reading {
     pub pods: HashMap<String, Vec<(String, Point)>>,
 }
 
-/// A [`Point`] in the making: the metrics found so far. It needs CPU and memory.
+/// A partly parsed [`Point`]. It is complete once it has both CPU and memory.
 #[derive(Default)]
 struct Parts {
     taken_at: Option<Timestamp>,

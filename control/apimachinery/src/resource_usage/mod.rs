@@ -8,7 +8,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 pub use exposition::{Point, Reading};
 
-/// Least age of a container whose use is calculated since its start; a younger one has mostly been starting.
+/// Minimum age for a container's usage to be computed from its start time; before that, usage is mostly start-up work.
 const MIN_AGE: SignedDuration = SignedDuration::from_secs(1);
 
 /// CPU and memory in use.
@@ -16,7 +16,7 @@ const MIN_AGE: SignedDuration = SignedDuration::from_secs(1);
 pub struct Amounts {
     /// CPU time per second, in billionths of a CPU.
     pub cpu_nanocores: u64,
-    /// The working set: memory in use without what the kernel could drop at once.
+    /// The working set: memory in use, minus what the kernel can reclaim immediately.
     pub memory_bytes: u64,
 }
 
@@ -35,7 +35,7 @@ pub struct ContainerUsage {
     pub amounts: Amounts,
 }
 
-/// The use of all nodes and pods of a cluster.
+/// The CPU and memory usage of all nodes and pods of a cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usages {
     nodes: HashMap<String, Measured<Amounts>>,
@@ -44,8 +44,8 @@ pub struct Usages {
 }
 
 impl Usages {
-    /// The use between two rounds of readings, by node name. A node or container that only `later` has counts
-    /// from its start if that is known; otherwise it, and with it its pod, is left out.
+    /// Computes usage between two scrapes, each keyed by node name. A node or container that is only in `later` is
+    /// measured from its start time. If that is unknown it is omitted, and so is the container's pod.
     pub fn between(earlier: &HashMap<String, Reading>, later: &HashMap<String, Reading>) -> Self {
         let mut usages = Self::default();
         for (node, reading) in later {
@@ -65,7 +65,7 @@ impl Usages {
         usages
     }
 
-    /// Invented figures for tests, by the pod's `namespace/name`.
+    /// Fake usage for tests, by the pod's `namespace/name`.
     pub fn of_pods(pods: HashMap<String, Measured<Vec<ContainerUsage>>>) -> Self {
         Self { pods, ..Self::default() }
     }
@@ -79,8 +79,8 @@ impl Usages {
     }
 }
 
-/// The use of a pod's containers; `None` if one of them has no figures yet. The window is that of the
-/// container read first.
+/// The usage of a pod's containers; `None` if one has no metrics yet. The window is that of the container scraped
+/// first.
 fn pod_usage(
     before: Option<&[(String, Point)]>,
     containers: &[(String, Point)],
@@ -99,7 +99,7 @@ fn pod_usage(
     Some(Measured { end, length, value: all })
 }
 
-/// The use since `before`, or since the counters began if that is later.
+/// The usage since `before`, or since the counters started if that is later.
 fn usage(before: Option<&Point>, now: &Point) -> Option<Measured<Amounts>> {
     // The counters of a restarted container start from zero.
     let is_same = |before: &&Point| {

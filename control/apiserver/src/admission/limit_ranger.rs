@@ -76,7 +76,7 @@ fn aggregate(violations: &[String]) -> String {
     }
 }
 
-/// Gives containers the requests and limits that they do not set, and lists these in an annotation.
+/// Sets default requests and limits on containers that lack them, and lists these in an annotation.
 fn set_defaults(range: &LimitRange, pod: &mut Pod) {
     let (mut requests, mut limits) = (BTreeMap::new(), BTreeMap::new());
     for item in items(range, "Container") {

@@ -43,7 +43,7 @@ pub struct Subject<'a> {
     pub name: &'a str,
     /// Other groups and versions in which the same objects and this subresource are served.
     pub equivalents: &'a [Resource<'a>],
-    /// Labels of the object after the request and before it; `None` where there is no object.
+    /// Labels of the new object; the next field has those of the old one. `None` if there is no such object.
     pub labels: Option<&'a Labels>,
     pub old_labels: Option<&'a Labels>,
     pub namespace: Namespace<'a>,
@@ -61,7 +61,7 @@ pub enum Namespace<'a> {
     Missing,
 }
 
-/// The error when a request matches in all but its namespace selector, and the Namespace does not exist.
+/// The namespace selector cannot be evaluated because the Namespace does not exist. All other criteria matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamespaceMissing;
 
@@ -109,8 +109,7 @@ impl Operation {
     }
 }
 
-/// Whether webhooks and policies never apply to the resource. Otherwise a wrong configuration could lock out
-/// everybody who could repair it.
+/// Whether the resource is exempt from webhooks and policies, so that a bad configuration cannot block its own repair.
 pub fn is_exempt(group: &str, plural: &str) -> bool {
     group == "admissionregistration.k8s.io"
         && matches!(
@@ -159,8 +158,8 @@ impl Criteria {
         })
     }
 
-    /// The resource as which the request matches: its own, or one of `subject.equivalents` if only that is
-    /// named by a rule. `None` if the request does not match.
+    /// The resource that a rule matched: the request's own, or else one of `subject.equivalents`. `None` if the request
+    /// does not match.
     pub fn matches<'a>(&self, subject: &Subject<'a>) -> Result<Option<Resource<'a>>, NamespaceMissing> {
         let is_selected = self.selects_namespace(subject);
         if is_selected == Ok(false) || !self.selects_object(subject) {

@@ -76,7 +76,7 @@ impl Admission {
         }
     }
 
-    /// Waits for the write's turn in a namespace with quotas, to be held until it is proposed; see
+    /// Takes the write lock of a namespace with quotas. Hold it until the write is proposed; see
     /// [`quota::QuotaQueues`].
     pub async fn turn(
         &self,
@@ -87,8 +87,8 @@ impl Admission {
         self.quota_queues.take_turn(view, call, may_wait).await
     }
 
-    /// Changes a write before it is validated. If policies or webhooks changed the object, returns it as it
-    /// was before them.
+    /// Runs mutating admission, before validation. If policies or webhooks changed the object, returns it as it was
+    /// before they ran.
     pub async fn mutate(
         &self,
         store: &Store,
@@ -193,7 +193,7 @@ impl Admission {
         chain::mutate(&Write { call, subresource, view: &store.snapshot(), old: Some(old) }, new)
     }
 
-    /// Checks the complete object, after validation of its fields.
+    /// Runs validating admission on the final object, after field validation.
     pub async fn validate(
         &self,
         store: &Store,
@@ -263,9 +263,9 @@ impl Admission {
         self.run_validating(store, call, &view, request_parts, Content::Nothing).await
     }
 
-    /// Admits a message that is sent to an object and not stored: `CREATE` of an eviction, a binding or a
-    /// token, `CONNECT` to a pod. `message` must serialize with its `apiVersion` and `kind`. Returns it with
-    /// the changes of policies and webhooks.
+    /// Runs admission for a subresource payload that is not stored: `CREATE` of an eviction, a binding or a token,
+    /// `CONNECT` to a pod. `message` must serialize with its `apiVersion` and `kind`. Returns it as mutated by policies
+    /// and webhooks.
     pub async fn admit_message<T: Serialize + DeserializeOwned>(
         &self,
         store: &Store,
@@ -320,7 +320,7 @@ fn readable<T: DeserializeOwned>(value: &Value) -> Result<(), String> {
     naru_model::json::from_value::<T>(value).map(drop).map_err(|error| error.to_string())
 }
 
-/// The mutating policies and webhooks of one request, and which of them must see it again.
+/// The mutating policies and webhooks of one request, and which of them must be reinvoked.
 struct Mutations {
     policies: policies::Mutating,
     hooks: webhooks::Hooks,

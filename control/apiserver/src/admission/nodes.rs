@@ -137,7 +137,8 @@ pub(super) fn admit_delete(call: &ApiCall<'_>, object: &dyn AnyObject) -> Result
     }
 }
 
-/// Checks that the node may provide this volume: for a claim that waits for it, and with files that only this node has.
+/// Checks that the node may provision this volume: its claim must be waiting for this node, and its files must be local
+/// to it.
 fn check_provided(view: &Snapshot, node: &str, volume: &PersistentVolume) -> Result<(), String> {
     let label = volume.metadata.labels.as_ref().and_then(|labels| labels.get(NODE_LABEL));
     if node_volumes::provider(volume) != Some(node) || label.map(String::as_str) != Some(node_label(node)) {
@@ -177,7 +178,7 @@ fn has_same_binding(new: &PersistentVolumeClaim, old: &PersistentVolumeClaim) ->
     binding(new) == binding(old) && new.metadata.annotations == old.metadata.annotations
 }
 
-/// Whether the only change is that the claim no longer waits for a volume of this node.
+/// Whether the update only removes the claim's selected-node annotation for this node.
 fn is_given_back(node: &str, new: &PersistentVolumeClaim, old: &PersistentVolumeClaim) -> bool {
     let of = |claim: &PersistentVolumeClaim| {
         let metadata = claim.metadata.clone();

@@ -23,7 +23,7 @@ pub(super) fn admit_create(
     priority::of_pod(store, default, call, &name, pod.spec.get_or_insert_default())
 }
 
-/// Adds the tolerations unless the pod has its own for these taints.
+/// Adds the default not-ready and unreachable tolerations, unless the pod already tolerates these taints.
 pub(super) fn add_default_tolerations(pod: &mut Pod) {
     let Some(spec) = pod.spec.as_mut() else { return };
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {

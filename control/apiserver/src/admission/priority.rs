@@ -21,7 +21,7 @@ const PREEMPTS: &str = "PreemptLowerPriority";
 pub(super) struct DefaultClass(ArcSwapOption<CachedClass>);
 
 struct CachedClass {
-    /// The revision of the classes in which `class` was found.
+    /// The revision of the PriorityClasses when `class` was cached.
     of: Contents,
     class: Option<Arc<PriorityClass>>,
 }

@@ -15,7 +15,7 @@ use naru_store::{Key, Store};
 
 use crate::registry::ApiCall;
 
-/// The rights that a role or binding grants.
+/// The permissions that a role or binding grants.
 enum GrantedRights<'a> {
     Role { rules: &'a [PolicyRule], aggregates: bool },
     Binding(&'a RoleRef),
@@ -139,7 +139,7 @@ mod tests {
         object(json!({ "metadata": { "name": "mine" }, "rules": rules }))
     }
 
-    /// The error for a user who is not allowed `change`.
+    /// Runs `change` as an unprivileged user and returns the error message.
     async fn told(user: &str, change: impl AsyncFnOnce(&Registry, &User) -> Result<(), ApiError>) -> String {
         let client = crate::testing::client();
         let powerful = role(json!([{ "verbs": ["get"], "apiGroups": [""], "resources": ["secrets"] }]));

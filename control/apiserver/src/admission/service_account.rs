@@ -23,7 +23,7 @@ pub(super) const ACCOUNTS: &str = "serviceaccounts";
 const DEFAULT: &str = "default";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Lifetime of the token in seconds. The API recognizes a request of a pod's token by this odd number.
+/// Lifetime of the token in seconds. The API server recognizes requests for a pod's token by this unusual value.
 const TOKEN_SECONDS: i64 = 3607;
 const MODE: i32 = 0o644;
 
@@ -54,7 +54,7 @@ pub(super) async fn admit(store: &Store, call: &ApiCall<'_>, pod: &mut Pod) -> R
     Ok(())
 }
 
-/// Sets both fields with the account's name, to `default` if neither is set, and returns it.
+/// Sets the pod's two service account name fields, to `default` if neither is set, and returns the name.
 fn name_account(spec: &mut PodSpec) -> String {
     let requested = [&spec.service_account_name, &spec.service_account];
     let requested = requested.into_iter().flatten().find(|name| !name.is_empty()).cloned();
@@ -78,7 +78,7 @@ async fn find(store: &Store, namespace: &str, account: &str) -> Option<Arc<Entry
     store.snapshot().get(&key)
 }
 
-/// Mounts the volume into each container that has no other mount at that path.
+/// Mounts the token volume into each container that has nothing mounted at the token's path.
 fn mount_token(spec: &mut PodSpec) {
     let known = spec.volumes.iter().flatten().find(|volume| volume.name.starts_with(VOLUME_PREFIX));
     let known = known.map(|volume| volume.name.clone());

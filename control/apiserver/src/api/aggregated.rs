@@ -84,7 +84,7 @@ fn resource_of(path: &str) -> RemoteObject {
     }
 }
 
-/// Authorizes the request, and takes its seat.
+/// Authorizes the request, and acquires its API Priority and Fairness seat.
 pub async fn enter(exchange: &mut Exchange<'_>) -> Result<(), ApiError> {
     let named = resource_of(exchange.parts.uri.path());
     if named.resource.is_empty() {

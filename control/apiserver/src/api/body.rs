@@ -117,7 +117,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const GAP_DEADLINE: Duration = Duration::from_secs(15);
 const BODY_DEADLINE: Duration = Duration::from_mins(1);
 
-/// Bytes of each body that may wait for a seat without taking a share of [`BodyMemory`].
+/// Bytes of a body that can be buffered, while its request waits for a seat, without counting against [`BodyMemory`].
 const FREE_BYTES: usize = 64 << 10;
 /// Memory for all bodies beyond their free bytes, in KiB.
 const BODY_MEMORY_KIB: usize = 128 << 10;
@@ -162,9 +162,8 @@ pub enum Payload {
     Complete(Option<Bytes>, Option<OwnedSemaphorePermit>),
 }
 
-/// Limits the memory of long bodies whose requests wait for a seat. It is one limit for all of them: without
-/// any, many such requests would use up all memory, and a limit on their number would let slow uploads keep
-/// out others.
+/// A shared memory budget for large bodies whose requests wait for a seat. Without it, many such requests would exhaust
+/// memory; limiting their number instead would let slow uploads block others.
 pub struct BodyMemory(Arc<Semaphore>);
 
 impl Default for BodyMemory {
@@ -279,7 +278,7 @@ impl MemoryShare<'_> {
     }
 }
 
-/// Reads a body. With `memory`, its memory is taken from there.
+/// Reads a body, charging its size to `memory` if that is given.
 async fn read(
     mut body: Incoming,
     memory: Option<&BodyMemory>,

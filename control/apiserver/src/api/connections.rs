@@ -13,7 +13,7 @@ use crate::{
     registry::{ApiCall, Registry},
 };
 
-/// The options of all types of connection; fields of other types are empty.
+/// The options of all connect subresources in one struct; fields that do not apply are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {

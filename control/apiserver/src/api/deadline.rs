@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use super::query::Query;
 
-/// Longest duration of a request, unless `--request-timeout` sets another.
+/// The request timeout, unless `--request-timeout` overrides it.
 pub const DEFAULT: Duration = Duration::from_mins(1);
-/// Longest duration of a write to an object that this server stores.
+/// Timeout for writes to objects that this server stores.
 const OF_WRITES: Duration = Duration::from_secs(34);
 
-/// The time limit of a request, and the error when it passes.
+/// A request's deadline, and the error to return when it expires.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Deadline {
     after: Duration,

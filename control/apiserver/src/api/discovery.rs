@@ -27,7 +27,7 @@ pub fn aggregated_content_type(version: &str) -> String {
     format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList")
 }
 
-/// The aggregated document of `/api` (`is_legacy`) or `/apis`.
+/// The aggregated discovery document of `/api` (`is_legacy`) or `/apis`.
 pub fn aggregated(kinds: &Kinds, is_legacy: bool, version: &str) -> Value {
     let mut items: Vec<Value> = groups_of(kinds)
         .into_iter()
@@ -307,7 +307,7 @@ fn of_version<'a>(kinds: &'a Kinds, group: &str, version: &str) -> Vec<&'a Serve
     served
 }
 
-/// The resources of an `APIResourceList` in the aggregated form.
+/// Converts the resources of an `APIResourceList` to the aggregated discovery format.
 pub fn aggregated_resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
     let listed = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let whole = listed.iter().filter(|resource| !name(resource).contains('/'));

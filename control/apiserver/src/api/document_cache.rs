@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::{form, openapi};
 
-/// The cached documents.
+/// The cache of discovery and OpenAPI documents.
 #[derive(Default)]
 pub struct Documents {
     /// Locked for one map operation.
@@ -118,7 +118,7 @@ impl Documents {
     }
 }
 
-/// The v3 document of a group version, or of a path above it.
+/// The OpenAPI v3 document of a group version, or of one of its parent paths.
 pub fn v3_document(kinds: &Kinds, path: &str) -> Result<Value, ApiError> {
     let served = kinds.all().iter().filter(|served| openapi::group_version_path(served) == path);
     let served: Vec<Arc<Served>> = served.cloned().collect();

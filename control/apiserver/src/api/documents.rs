@@ -111,8 +111,7 @@ fn moved(path: &str, hash: &str, content_type: &str) -> Response<Body> {
     response
 }
 
-/// Adds the groups of other servers to a document. These may come and go at any time, so the result is not
-/// cached.
+/// Adds the groups of aggregated API servers to a document. They can change at any time, so the result is not cached.
 fn with_remotes(aggregator: &Aggregator, path: &str, document: Document) -> Result<Document, ApiError> {
     let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
     let mut value: Value = match segments.as_slice() {
@@ -227,7 +226,8 @@ fn openapi_document(state: &ServerState, path: &str, accept: &str) -> Result<(Do
     }
 }
 
-/// The v2 document in one format, with the parts of other servers. The newest of each format is cached.
+/// The OpenAPI v2 document as JSON or protobuf, merged with those of aggregated API servers. The latest of each format
+/// is cached.
 fn v2_document(state: &ServerState, kinds: &Arc<Kinds>, is_protobuf: bool) -> Result<Document, ApiError> {
     let form = if is_protobuf { V2_PROTOBUF } else { "/openapi/v2" };
     let parts = state.aggregator.parts();

@@ -34,7 +34,7 @@ pub struct Exchange<'a> {
     pub label: &'a mut RequestKind,
     /// The encoding that the client wants.
     pub encoding: &'a mut Encoding,
-    /// The seats that the request holds.
+    /// The API Priority and Fairness seats that the request holds.
     pub seats: &'a mut RequestSeats,
     /// The request's audit record; `None` if it is not recorded.
     pub record: Option<&'a Record>,
@@ -63,8 +63,8 @@ impl<'a> Exchange<'a> {
         content_type.to_json(self.body.read().await?)
     }
 
-    /// Reads the body as a message of `kind`, which is not a stored object. The audit log gets the decoded
-    /// message, completed by `default`.
+    /// Decodes the body as a `kind` that is not stored. The audit log gets the decoded value after `default` has set
+    /// its defaults.
     pub async fn read_message<T: Serialize + DeserializeOwned>(
         self,
         kind: &str,
@@ -118,7 +118,7 @@ impl<'a> Exchange<'a> {
         self.seats.take(self.state, user, attributes, seats).await
     }
 
-    /// The form and encoding in the `Accept` header.
+    /// Negotiates the response's form (object, table or metadata) and encoding from the `Accept` header.
     pub fn negotiate(&self, served: &Served) -> Result<(Form, Encoding), ApiError> {
         let accept = self.accept();
         let has_message =

@@ -23,7 +23,7 @@ pub enum Form {
         version: MetaVersion,
         include: Include,
     },
-    /// `of_list` if the metadata of a whole list is requested.
+    /// Metadata only. `of_list` is set if the client requested a PartialObjectMetadataList.
     Metadata {
         version: MetaVersion,
         of_list: bool,
@@ -169,7 +169,7 @@ pub fn go_type(served: &Served, is_list: bool) -> String {
     format!("*{package}.{kind}{list}")
 }
 
-/// The entries of an `Accept` header, sorted by preference (`;q=`), and equal ones in their order.
+/// The entries of an `Accept` header, stably sorted by preference (`;q=`).
 pub fn by_preference(accept: &str) -> Vec<&str> {
     let quality = |clause: &&str| {
         let given = clause.split(';').find_map(|part| part.trim().strip_prefix("q="));

@@ -76,7 +76,7 @@ pub fn version(build: &Build) -> Value {
     })
 }
 
-/// The processor architecture in Go's words.
+/// The processor architecture, as Go names it.
 fn platform() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -33,11 +33,11 @@ const ASSOCIATED_NODE: &str = "impersonate:associated-node";
 const ARBITRARY_NODE: &str = "impersonate:arbitrary-node";
 const SERVICE_ACCOUNT: &str = "impersonate:serviceaccount";
 const USER_INFO: &str = "impersonate:user-info";
-/// From this number of groups or extra values on, one request for `*` is authorized first, to avoid a request
-/// for each.
+/// With at least this many groups or extra values, a single authorization check for `*` is tried first, to avoid one
+/// check per value.
 const MANY: usize = 4;
 
-/// The user as whom a request is made.
+/// The impersonated user of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Impersonated {
     pub user: Arc<User>,
@@ -45,8 +45,8 @@ pub struct Impersonated {
     pub constraint: Option<&'static str>,
 }
 
-/// The user that the headers name, if `sender` may act as that user; `None` if they name nobody. `target` is
-/// the verb and object of the request.
+/// The user named in the impersonation headers, if `sender` may impersonate it; `None` without such headers. `target`
+/// is the request's verb and object.
 ///
 /// # Errors
 /// The first value that `sender` is not authorized for, or the problem with the headers.
@@ -86,7 +86,7 @@ async fn permitted(
     }
 }
 
-/// The user that the headers describe.
+/// The identity requested in the impersonation headers.
 struct RequestedIdentity {
     name: String,
     uid: String,
@@ -102,7 +102,7 @@ enum Identity<'a> {
 }
 
 impl RequestedIdentity {
-    /// `None` if the headers name nobody.
+    /// Parses the impersonation headers; `None` if there are none.
     fn read(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
         let one = |name| headers.get(name).map_or(Ok(String::new()), text);
         let (name, uid) = (one(USER)?, one(UID)?);
@@ -127,7 +127,7 @@ impl RequestedIdentity {
         }
     }
 
-    /// The constrained verbs to try, in this order.
+    /// The constrained impersonation verbs to try, in order.
     fn constraints(&self, sender: &User) -> &'static [&'static str] {
         let has_name_only = self.uid.is_empty() && self.groups.is_empty() && self.extra.is_empty();
         match self.identity() {
@@ -169,7 +169,7 @@ fn runs_on(sender: &User, node: &str) -> bool {
     account_of(&sender.name).is_some() && sender.extra.get(OWN_NODE).is_some_and(|nodes| *nodes == [node])
 }
 
-/// The rights that `sender` needs, all with the same verb.
+/// Checks the permissions that `sender` needs for one impersonation verb.
 struct PermissionCheck<'a> {
     sender: &'a User,
     authorizer: &'a Authorizer,
@@ -290,8 +290,7 @@ fn extra(headers: &HeaderMap) -> Result<Extra, ApiError> {
     Ok(extra)
 }
 
-/// Reads a header as UTF-8. Other bytes are an error, as ignoring them would mean that nobody is
-/// impersonated.
+/// Reads a header as UTF-8. Invalid UTF-8 is an error, since ignoring the header would skip impersonation.
 fn text(value: &HeaderValue) -> Result<String, ApiError> {
     let text = std::str::from_utf8(value.as_bytes());
     text.map(str::to_owned).map_err(|_| ApiError::BadRequest("impersonation headers must be UTF-8".into()))

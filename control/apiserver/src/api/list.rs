@@ -30,8 +30,8 @@ use crate::registry::{ApiCall, Registry};
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Lists larger than this are sent in chunks of this size, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
-/// Items from this size on are sent without copying them, in bytes. Smaller ones are copied, which is faster
-/// than sending each by itself.
+/// Minimum size in bytes of items that are sent without copying. Smaller ones are copied into a buffer, which is faster
+/// than sending each separately.
 const LARGE_BYTES: usize = 2 << 10;
 /// Size of the buffers for small items, in bytes.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -60,8 +60,7 @@ struct ContinueToken {
     rv: i64,
     /// `namespace/name` of the last object on the previous page.
     start: String,
-    /// Number of objects that follow, if known. It need not be counted again, as all pages have the same
-    /// revision.
+    /// The remaining item count, if known. It need not be recounted, as all pages have the same revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     left: Option<usize>,
 }
@@ -320,7 +319,7 @@ impl Page {
     }
 }
 
-/// The types in the head of a list.
+/// The kind and API version of a list and of its items.
 struct ListTypes<'a> {
     kind: &'a str,
     list_kind: &'a str,
@@ -383,7 +382,7 @@ fn whole(pieces: impl IntoIterator<Item = Parts>) -> Bytes {
 /// The JSON of a list in chunks of about [`PIECE_BYTES`].
 struct Pieces<I> {
     items: I,
-    /// The start of each item, with its type, which is left out in lists; "" if items keep it.
+    /// The JSON prefix with kind and API version that is stripped from each item; "" if items keep it.
     name: String,
     buffer: BytesMut,
     is_first: bool,

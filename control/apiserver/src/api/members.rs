@@ -33,7 +33,7 @@ pub struct Candidate {
     pub name: String,
     /// The address at which other members reach the candidate: `10.0.0.2:6443`.
     pub address: String,
-    /// The network mode that its user has chosen, which must be that of the cluster.
+    /// The network mode chosen for the joining member. It must match the cluster's.
     pub network: Option<String>,
     /// Lets the host retry with a token that is limited to one member.
     #[serde(default)]

@@ -67,7 +67,7 @@ struct RejectionLabels {
     schema: SchemaLabels,
 }
 
-/// The metrics of priority and fairness, with Kubernetes' names.
+/// The API Priority and Fairness metrics, with Kubernetes' names.
 #[derive(Default)]
 struct LevelMetrics {
     nominal_seats: Family<LevelLabels, Gauge>,
@@ -83,8 +83,8 @@ pub struct Metrics {
     registry: Registry,
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestKind, Histogram, fn() -> Histogram>,
-    /// The counters for each combination of labels that has occurred. Found here with one look-up, instead of
-    /// one for each metric.
+    /// Cached counters for each label combination seen so far, so that a request needs one look-up instead of one per
+    /// metric.
     known: RwLock<HashMap<ResponseLabels, Counters, ahash::RandomState>>,
     inflight: Gauge,
     objects: Family<ResourceLabels, Gauge>,
@@ -285,8 +285,8 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-/// Converts OpenMetrics to the older format: counters are named like their samples, and there are no units
-/// and no end mark.
+/// Converts OpenMetrics to the classic Prometheus text format: counters are named like their samples, and there are no
+/// UNIT or EOF lines.
 fn classic(text: &str) -> String {
     let mut page = String::with_capacity(text.len());
     let mut help = "";

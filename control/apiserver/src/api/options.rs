@@ -144,8 +144,8 @@ impl DeleteOptions {
 const POLICIES: &[&str] = &["Foreground", "Background", "Orphan"];
 const OF_DAMAGED: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
-/// The options for deleting a collection. They cannot allow to delete damaged objects, as these are only
-/// deleted one by one.
+/// The options for deleting a collection. They cannot permit deleting corrupt objects, which must be deleted
+/// individually.
 pub async fn of_delete_collection(exchange: Exchange<'_>) -> Result<(Delete, bool), ApiError> {
     let (delete, dry_run) = of_delete(exchange).await?;
     let mut errors = FieldErrors::default();

@@ -17,8 +17,8 @@ use super::{
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Steps of the start, by the names that Kubernetes has for them. They always pass: a member only serves
-/// requests after it has read the store and its definitions, and created the default objects.
+/// The health checks of post-start hooks, with Kubernetes' names. They always pass: a member only serves requests after
+/// it has loaded the store and its CRDs, and created the default objects.
 const BEFORE_SERVING: &[&str] = &[
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/crd-informer-synced",

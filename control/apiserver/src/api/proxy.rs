@@ -67,7 +67,7 @@ fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, ApiError> {
     Ok(response)
 }
 
-/// The `Location` for a client outside the cluster; `None` if it needs no change.
+/// Rewrites a `Location` header for a client outside the cluster; `None` if it needs no change.
 fn seen_from_outside(location: &str, prefix: &str, server: &str, host: &str) -> Option<String> {
     let (authority, path) = match location.split_once("://") {
         Some((_, rest)) => rest.find(['/', '?']).map_or((rest, ""), |slash| rest.split_at(slash)),
@@ -81,7 +81,7 @@ fn seen_from_outside(location: &str, prefix: &str, server: &str, host: &str) -> 
     Some(format!("{prefix}{path}"))
 }
 
-/// The server that the name in the URL selects.
+/// The proxy's target, parsed from the name in the URL.
 #[derive(Debug, PartialEq, Eq)]
 struct Target<'a> {
     is_tls: bool,
@@ -185,8 +185,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether the address belongs to a pod. Others are refused, or writers of Endpoints could reach everything
-/// that the API server can reach.
+/// Whether the address belongs to a pod. Other addresses are rejected; otherwise anyone who can write Endpoints could
+/// reach whatever the API server can.
 fn is_of_pod(store: &Store, namespace: &str, address: &EndpointAddress) -> bool {
     let Some(target) = address.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod"))
     else {

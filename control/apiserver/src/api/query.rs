@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use naru_model::ApiError;
 use percent_encoding::percent_decode_str;
 
-/// The parameters of one request.
+/// The query parameters of one request.
 #[derive(Debug, Default)]
 pub struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 

@@ -91,7 +91,7 @@ impl ResourcePath {
         Ok(Self { served, namespace, name, subresource, is_watch, rest })
     }
 
-    /// The verb that the request's method means here.
+    /// The API verb for the request's HTTP method on this path.
     pub fn verb(&self, exchange: &Exchange<'_>) -> Result<&'static str, ApiError> {
         if self.subresource == "proxy" {
             return Ok(match exchange.parts.method {

@@ -136,7 +136,7 @@ async fn subresource(
     }
 }
 
-/// Number of seats that the request takes.
+/// Number of API Priority and Fairness seats that the request takes.
 fn width(exchange: &Exchange<'_>, call: &ApiCall<'_>, verb: &str) -> u32 {
     if verb != "list" || call.served.is_virtual {
         return 1;
@@ -344,7 +344,7 @@ fn gone(call: &ApiCall<'_>, entry: &Entry) -> Bytes {
     success(details)
 }
 
-/// Reads the patch. Also returns problems with its text that do not keep it from being applied.
+/// Reads the patch. Also returns non-fatal problems in its text.
 async fn read_patch(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<(Patch, Vec<String>), ApiError> {
     let kind: fn(Value) -> Patch = match exchange.content_type() {
         "application/json-patch+json" => Patch::Json,

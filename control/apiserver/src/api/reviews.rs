@@ -267,7 +267,7 @@ fn text(of: Option<&String>) -> &str {
     of.map(String::as_str).unwrap_or_default()
 }
 
-/// The field selector as a request would have it, as far as possible: authorizers only use equalities.
+/// Converts the field selector to its query string form, as far as possible: authorizers only use equalities.
 fn field_selector(of: &FieldSelectorAttributes) -> String {
     if let Some(raw) = of.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
         return raw.clone();
@@ -279,7 +279,7 @@ fn field_selector(of: &FieldSelectorAttributes) -> String {
     terms.collect::<Vec<_>>().join(",")
 }
 
-/// The label selector as a request would have it. Requirements with unknown operators are left out.
+/// Converts the label selector to its query string form. Requirements with unknown operators are omitted.
 fn label_selector(of: &LabelSelectorAttributes) -> String {
     if let Some(raw) = of.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
         return raw.clone();

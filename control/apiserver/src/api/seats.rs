@@ -34,7 +34,7 @@ impl RequestSeats {
         self.permit = None;
     }
 
-    /// Waits for `width` seats at the request's priority level; `path` is that of its URL.
+    /// Waits for `width` seats at the request's priority level; `path` is the request's URL path.
     pub async fn take(
         &mut self,
         state: &ServerState,

@@ -68,7 +68,7 @@ impl Filter {
     }
 }
 
-/// Restricts `fields` to the object `name`. Other selectors than one for this name are refused.
+/// Restricts `fields` to the object `name`. Rejects any selector other than one for this name.
 fn only(name: &str, fields: FieldSelector) -> Result<FieldSelector, ApiError> {
     if fields.is_everything() {
         return Ok(FieldSelector::equal("metadata.name", name));

@@ -21,7 +21,7 @@ pub struct ServerState {
     pub(super) registry: Registry,
     pub(super) authenticator: Authenticator,
     pub(super) images: Arc<ImageLibrary>,
-    /// The files that are saved with the objects.
+    /// The files that a cluster snapshot includes besides the objects.
     pub(super) backup: BackupSources,
     pub(super) nodes: NodeClient,
     pub(super) resource_metrics: Arc<ResourceMetrics>,
@@ -34,7 +34,7 @@ pub struct ServerState {
     pub(super) body_memory: BodyMemory,
     pub(super) process: ProcessInfo,
     pub(super) build: Build,
-    /// Longest duration of a request.
+    /// The maximum duration of a request.
     pub(super) request_timeout: Duration,
     /// Cancelled when the server shuts down; ends watches and other long-running responses.
     pub(super) shutdown: CancellationToken,
@@ -83,13 +83,13 @@ impl ServerState {
         })
     }
 
-    /// Replaces the longest duration of a request.
+    /// Sets the request timeout.
     #[must_use]
     pub fn with_request_timeout(self, request_timeout: Duration) -> Self {
         Self { request_timeout, ..self }
     }
 
-    /// Sets the files that a snapshot of the cluster has.
+    /// Sets the files to include in cluster snapshots.
     #[must_use]
     pub fn with_backup(self, backup: BackupSources) -> Self {
         Self { backup, ..self }
@@ -113,12 +113,12 @@ impl ServerState {
         NodeStorageDrivers { nodes, store, shutdown: self.shutdown.clone() }
     }
 
-    /// Requests to pods and Services, as nodes have counted them.
+    /// The request counts of pods and Services, as reported by nodes.
     pub fn traffic(&self) -> &NodeTraffic {
         &self.traffic
     }
 
-    /// CPU and memory use of nodes and pods. It needs to be run to have any figures.
+    /// CPU and memory usage of nodes and pods. It has no data unless its task is running.
     pub fn resource_metrics(&self) -> &Arc<ResourceMetrics> {
         &self.resource_metrics
     }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node_client::{NodeClient, send};
 
-/// gRPC's limit for a message.
+/// gRPC's maximum message size, in bytes.
 const MAX_RESPONSE: usize = 4 << 20;
 const DEADLINE_EXCEEDED: i32 = 4;
 const UNAVAILABLE: i32 = 14;

@@ -104,7 +104,7 @@ impl Cluster {
         Self::start_within(user, super::deadline::DEFAULT).await
     }
 
-    /// Starts a server with this limit for the duration of requests.
+    /// Starts a server with this request timeout.
     async fn start_within(user: Option<User>, request_timeout: Duration) -> Self {
         Self::start_believing(&AuthenticationSettings::default(), user, request_timeout).await
     }

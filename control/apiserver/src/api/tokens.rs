@@ -115,7 +115,7 @@ fn check_identity(call: &ApiCall<'_>, request: &TokenRequest) -> Result<(), ApiE
     judge(call.name, errors)
 }
 
-/// Checks that the account has the requested uid, and is not another one of the same name.
+/// Checks that the ServiceAccount has the requested uid, and was not recreated under the same name.
 fn check_uid(call: &ApiCall<'_>, request: &TokenRequest, account: &ServiceAccount) -> Result<(), ApiError> {
     let (requested, is) = (request.metadata.uid.as_deref().unwrap_or_default(), account.uid());
     if requested.is_empty() || requested == is {

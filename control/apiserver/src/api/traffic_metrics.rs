@@ -20,7 +20,7 @@ use crate::{pod_traffic::NodeTraffic, registry::Registry};
 
 pub const CUSTOM: &str = "custom.metrics.k8s.io";
 pub const EXTERNAL: &str = "external.metrics.k8s.io";
-/// The groups with their versions, the preferred one first.
+/// The metrics API groups with their versions, the preferred version first.
 pub const GROUPS: [(&str, &[&str]); 2] = [(CUSTOM, &["v1beta2", "v1beta1"]), (EXTERNAL, &["v1beta1"])];
 
 /// The metrics at a path, with its query.
@@ -105,7 +105,7 @@ pub fn resources(group: &str, version: &str) -> Value {
     json!({ "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources })
 }
 
-/// The requests of a window of time, with the objects that they belong to.
+/// Traffic counts at both ends of a time window, and the registry for looking up the objects they belong to.
 struct Readings<'a> {
     registry: &'a Registry,
     window: (Arc<TrafficCounts>, Arc<TrafficCounts>),

@@ -33,7 +33,7 @@ const BOOKMARK_EVERY: Duration = Duration::from_mins(1);
 const PIECE_BYTES: usize = 64 << 10;
 /// Number of events that are taken from the store at once.
 const EVENTS_AT_ONCE: usize = 64;
-/// Least duration of a watch without a timeout of its own; the longest is twice that.
+/// Minimum lifetime of a watch whose client sets no timeout; the maximum is twice as long.
 const LIFETIME: Duration = Duration::from_mins(30);
 
 /// Handles a WATCH. The stream ends when the client disconnects, at its timeout, or at `shutdown`.
@@ -352,7 +352,7 @@ fn frame(encoding: Encoding, kind: &str, object: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// The key under which watchers share an encoded event.
+/// The cache key under which watchers share an encoded event.
 fn frame_name(encoding: Encoding, kind: &'static str) -> &'static str {
     match (encoding, kind) {
         (Encoding::Protobuf, "ADDED") => "protobuf ADDED",

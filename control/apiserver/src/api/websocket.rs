@@ -27,7 +27,7 @@ use naru_model::ApiError;
 
 const BASE64: &str = "base64.binary.k8s.io";
 const PROTOCOLS: [&str; 2] = ["binary.k8s.io", BASE64];
-/// Longest message from a client, in bytes; they have no meaning here.
+/// Maximum size of a client's message, in bytes. Client messages are ignored.
 const MAX_MESSAGE: usize = 64 << 10;
 /// How long to wait for the client's close frame, so that it can still read everything that was sent.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(2);

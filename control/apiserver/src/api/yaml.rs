@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-/// Words that YAML 1.1 does not read as strings, in any case.
+/// Words that YAML 1.1 does not read as strings, regardless of letter case.
 const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
 /// Longest field name that can be written without a leading `?`, in bytes.
 const SIMPLE_NAME: usize = 128;
 
-/// Writes an object as a document.
+/// Serializes an object as a YAML document.
 pub fn document(object: &Value) -> String {
     let mut text = String::new();
     write(&mut text, object, 0);
@@ -86,7 +86,7 @@ fn is_block(value: &Value) -> bool {
     }
 }
 
-/// Whether a string can be written as a block, line by line.
+/// Whether a string can be written as a YAML block scalar.
 fn is_several_lines(string: &str) -> bool {
     string.contains('\n')
         && !string.starts_with([' ', '\t', '\n'])
@@ -128,7 +128,7 @@ fn on_one_line(string: &str) -> String {
     quoted
 }
 
-/// Whether every parser reads the string without quotes as a string.
+/// Whether the string can be left unquoted: every parser still reads it as a string.
 fn is_plain(string: &str) -> bool {
     let is_printable = |character: char| character.is_alphanumeric() || matches!(character, ' '..='~');
     string.starts_with(|first: char| first.is_alphanumeric() || matches!(first, '/' | '_' | '$' | '('))

@@ -16,7 +16,7 @@ use super::{
     responses::{PLAIN, json_response, text_response},
 };
 
-/// The pages about the server itself.
+/// The z-pages: diagnostic endpoints about the server itself.
 pub const PAGES: &[&str] =
     &["/flagz", "/healthz", "/livez", "/metrics", "/metrics/slis", "/readyz", "/statusz", "/version"];
 

@@ -25,13 +25,14 @@ const ABOUT: &str = "naru-snapshot.json";
 const FILES: &str = "files";
 const OBJECTS: &str = "objects";
 const CHECKSUM: &str = "sha256";
-/// The bytes of the last member and the archive's end: a header, a block with the checksum, and two empty blocks.
+/// Size in bytes of the last tar entry and the end-of-archive marker: a header, a block with the checksum, and two
+/// empty blocks.
 const TAIL_BYTES: u64 = 4 * BLOCK;
 const BLOCK: u64 = 512;
 /// The restored file with the keys for encryption at rest.
 const ENCRYPTION: &str = "encryption.yaml";
 
-/// The first member of a snapshot.
+/// The snapshot's metadata, stored as its first tar entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     format: u32,

@@ -16,7 +16,7 @@ use super::{ABOUT, About, CHECKSUM, ENCRYPTION, FILES, FORMAT, OBJECTS, TAIL_BYT
 const DRAFT: &str = "restoring";
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Why a snapshot cannot be used or restored. Then nothing was restored.
+/// An error from opening or restoring a snapshot. Nothing has been restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("cannot read {}", path.display())]
@@ -43,7 +43,7 @@ pub enum RestoreError {
 /// Called with the number of bytes that were read; an error aborts the work.
 pub type OnProgress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 
-/// A snapshot whose checksum is right.
+/// A snapshot file with a verified checksum.
 #[derive(Debug)]
 pub struct SnapshotFile {
     path: PathBuf,
@@ -138,7 +138,7 @@ impl SnapshotFile {
     }
 }
 
-/// The first member; `None` if that is not one of a snapshot.
+/// Reads the first tar entry; `None` if it is not snapshot metadata.
 fn read_about(file: &File) -> Option<About> {
     const LONGEST: u64 = 64 << 10;
     let mut archive = tar::Archive::new(file);
@@ -149,7 +149,7 @@ fn read_about(file: &File) -> Option<About> {
     serde_json::from_reader(member.take(LONGEST)).ok()
 }
 
-/// The checksum in the last member.
+/// Reads the checksum from the last tar entry.
 fn read_checksum(mut file: &File) -> Option<String> {
     file.seek(SeekFrom::End(-(TAIL_BYTES as i64))).ok()?;
     let mut archive = tar::Archive::new(file);

@@ -50,11 +50,11 @@ impl BackupSources {
     }
 }
 
-/// The parts of a snapshot, all from one moment.
+/// The contents of a snapshot, all captured at the same point in time.
 pub struct Backup {
     members: Vec<Member>,
     created: Timestamp,
-    /// Keeps the files of images until they are written.
+    /// Prevents image blobs from being deleted until they are written to the snapshot.
     _images: FrozenImages,
 }
 
@@ -65,7 +65,7 @@ struct Member {
 }
 
 impl Backup {
-    /// Finds all parts.
+    /// Collects the snapshot's contents.
     ///
     /// # Errors
     /// A sentence that names the file that cannot be saved.
@@ -149,7 +149,7 @@ impl Read for Unopened {
     }
 }
 
-/// Content that has to be as long as its header says.
+/// A reader that must yield exactly the number of bytes stated in its tar header.
 struct Exactly {
     left: u64,
     content: Box<dyn Read + Send>,

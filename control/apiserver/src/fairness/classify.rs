@@ -13,7 +13,7 @@ use naru_access::auth::{Attributes, User, account_of, account_user};
 
 const ALL: &str = "*";
 
-/// The property that separates the flows of one schema.
+/// A FlowSchema's distinguisher method: how its requests are divided into flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Distinguisher {
     None,
@@ -21,7 +21,7 @@ enum Distinguisher {
     Namespace,
 }
 
-/// A FlowSchema in force.
+/// A compiled, active FlowSchema.
 pub struct Schema {
     pub name: String,
     /// The FlowSchema's uid, for the header `X-Kubernetes-PF-FlowSchema-UID`.
@@ -41,7 +41,7 @@ struct Rules {
 /// Positions of a schema and of one of its `spec.rules`. They sort by precedence.
 type RulePosition = (usize, usize);
 
-/// All FlowSchemas in force, indexed by subject.
+/// All active FlowSchemas, indexed by subject.
 #[derive(Default)]
 pub struct Classifier {
     /// By precedence, then name.
@@ -60,7 +60,7 @@ impl Schema {
         ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one((&self.name, distinguisher))
     }
 
-    /// The user or namespace that separates the request's flow from others of the schema.
+    /// The request's flow distinguisher: its user or namespace.
     pub fn distinguisher<'a>(&self, user: &'a User, attributes: &Attributes<'a>) -> &'a str {
         match self.by {
             Distinguisher::None => "",

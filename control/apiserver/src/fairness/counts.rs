@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::level::Refused;
 
-/// Counters of one schema at one level; they never decrease.
+/// Monotonic request counters for one FlowSchema at one priority level.
 #[derive(Debug, Default)]
 pub struct Counts {
     dispatched: AtomicU64,

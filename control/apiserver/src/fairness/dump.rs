@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Fairness, level::WaitingRequest};
 
-/// Seconds that Kubernetes assumes a request to take, before it has run.
+/// Kubernetes' initial estimate of a request's duration, in seconds.
 const GUESS: f64 = 0.003;
 
 const LEVELS: &[&str] = &[
@@ -54,7 +54,7 @@ const DETAILS: &[&str] =
     &["UserName", "Verb", "APIPath", "Namespace", "Name", "APIVersion", "Resource", "SubResource"];
 
 impl Fairness {
-    /// The table `name`, the last segment of its path; `None` for an unknown name.
+    /// Renders the debug table `name` (the last segment of its URL path); `None` for an unknown name.
     pub fn dump(&self, name: &str, with_details: bool) -> Option<String> {
         let rows = match name {
             "dump_priority_levels" => self.dump_levels(),

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Fairness, LEVELS, SCHEMAS};
 
 const RETRY: Duration = Duration::from_millis(100);
-/// Time between two rounds of lending, while a level is short of seats.
+/// Interval between seat redistributions while a priority level is short of seats.
 const LEND_EVERY: Duration = Duration::from_millis(100);
 
 impl Fairness {
@@ -111,7 +111,7 @@ async fn maintain(client: &ApiClient, view: &Snapshot) -> Result<(), ApiError> {
     futures::future::try_join_all(writes).await.map(drop)
 }
 
-/// Ignores a write that lost against another change: that change starts the next round.
+/// Ignores a write that lost a race with another change, which triggers the next reconcile anyway.
 fn absent<T>(written: Result<T, ApiError>) -> Result<(), ApiError> {
     match written {
         Err(ApiError::AlreadyExists { .. } | ApiError::Conflict { .. } | ApiError::NotFound { .. }) => Ok(()),
@@ -127,7 +127,8 @@ fn follows_ours<T: Object>(object: &T) -> bool {
     annotation.map_or(metadata.generation == Some(1), |value| value == "true")
 }
 
-/// `schema` with the condition that reports whether its level exists; `None` if it already has it.
+/// `schema` with an updated condition that says whether its priority level exists; `None` if the condition is up to
+/// date.
 fn with_report(schema: &FlowSchema, exists: bool, now: Timestamp) -> Option<FlowSchema> {
     let level = &schema.spec.priority_level_configuration.name;
     let (status, reason, message) = if exists {

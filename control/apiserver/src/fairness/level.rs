@@ -22,7 +22,8 @@ use super::{
     queues::{QueuePosition, QueueState, Queues, Settings},
 };
 
-/// One waiting request in [`Level::state`]: the upper half counts these, the lower half the seats in use.
+/// The increment of [`Level::state`] for one waiting request: the upper 32 bits count waiting requests, the lower 32
+/// the seats in use.
 const WAITER: u64 = 1 << 32;
 
 /// Why a request got no seat.
@@ -58,14 +59,14 @@ pub enum Policy {
     Queue(Settings),
 }
 
-/// A priority level. It survives changes of its configuration, and with it the requests that run and wait.
+/// A priority level. It keeps its running and queued requests across configuration changes.
 pub struct Level {
     pub name: String,
     /// The PriorityLevelConfiguration's uid, for the header `X-Kubernetes-PF-PriorityLevel-UID`.
     pub uid: HeaderValue,
     state: AtomicU64,
     limit: AtomicU32,
-    /// The most seats that were in use or waited for at once since [`Level::take_peak`].
+    /// Peak seat demand (in use plus waiting) since the last [`Level::take_peak`].
     peak: AtomicU32,
     /// Counters by FlowSchema. Locked when a schema is compiled and when counts are read.
     counts: Mutex<BTreeMap<String, Arc<Counts>>>,
@@ -93,7 +94,7 @@ struct Waiter {
 pub struct WaitingRequest {
     pub since: Timestamp,
     pub schema: String,
-    /// The user or namespace that separates its flow from others of the schema.
+    /// The request's flow distinguisher: its user or namespace.
     pub distinguisher: String,
     pub user: String,
     pub verb: String,
@@ -141,7 +142,7 @@ impl Level {
         self.dispatch(&mut waiting);
     }
 
-    /// Sets the number of seats, and seats waiting requests that fit now.
+    /// Sets the seat limit, and dispatches waiting requests that now fit.
     pub fn set_limit(&self, limit: u32) {
         if self.limit.swap(limit, Ordering::AcqRel) < limit {
             // Under the lock, so that a request which has just found the level full is either seen here, or sees the
@@ -150,7 +151,7 @@ impl Level {
         }
     }
 
-    /// The most seats that were in use or waited for at once since the last call.
+    /// Peak seat demand (in use plus waiting) since the last call.
     pub fn take_peak(&self) -> u32 {
         let now = wanted(self.state.load(Ordering::Relaxed));
         self.peak.swap(now, Ordering::Relaxed).max(now)
@@ -256,7 +257,7 @@ impl Level {
         Enqueued::Waits(QueuedRequest { level: self.clone(), width, position, ready, is_settled: false })
     }
 
-    /// Seats waiting requests in their order, as long as there are seats.
+    /// Dispatches waiting requests in order while seats are free.
     fn dispatch(&self, waiting: &mut Waiting) {
         while let Some((queue, width)) = waiting.queues.next()
             && self.seat_waiter(width)
@@ -272,7 +273,7 @@ impl Level {
         self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, seat).is_ok()
     }
 
-    /// Whether `width` more seats fit. A request that is wider than the whole level fits when it runs alone.
+    /// Whether `width` more seats are available. A request that needs more seats than the level has may run alone.
     fn fits(&self, state: u64, width: u32) -> bool {
         let (used, limit) = (in_use(state), self.limit.load(Ordering::Relaxed));
         used.saturating_add(width) <= limit || (used == 0 && limit > 0)

@@ -55,7 +55,7 @@ pub use level::{Level, Load, Permit, Refused};
 const SCHEMAS: &str = "flowschemas.flowcontrol.apiserver.k8s.io";
 const LEVELS: &str = "prioritylevelconfigurations.flowcontrol.apiserver.k8s.io";
 
-/// Seats of the whole server: Kubernetes' default for reads and writes together.
+/// The server's total concurrency limit, in seats: the sum of Kubernetes' defaults for reads and writes.
 pub const DEFAULT_SEATS: u32 = 600;
 /// Longest wait for a seat: a quarter of the request timeout, as in Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,7 +63,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const OBJECTS_PER_SEAT: usize = 100;
 const MAX_WIDTH: u32 = 10;
 
-/// Gives requests their seats, by the configuration in force.
+/// API Priority and Fairness: assigns seats (units of concurrency) to requests under the current configuration.
 pub struct Fairness {
     total: u32,
     plan: ArcSwap<Plan>,
@@ -113,7 +113,7 @@ impl Fairness {
         found.expect("a plan has a fallback").clone()
     }
 
-    /// Takes `width` seats for a request of `schema`, waiting for them if need be. `path` is that of its URL.
+    /// Acquires `width` seats for a request of `schema`, waiting if necessary. `path` is the request's URL path.
     pub async fn seat(
         &self,
         schema: &Schema,
@@ -162,8 +162,8 @@ impl Fairness {
         self.plan.store(Arc::new(plan));
     }
 
-    /// Moves seats from levels that lately did not need them to levels that did. Returns whether any level
-    /// was short of seats, so that another round is worth it soon.
+    /// Lends seats from recently underused levels to busy ones. Returns whether any level was short of seats, in which
+    /// case another round should follow soon.
     fn lend(&self) -> bool {
         let plan = self.plan.load();
         let limited: Vec<&ConfiguredLevel> = plan.levels.values().filter(|level| !level.is_exempt).collect();

@@ -28,10 +28,11 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Queues<T> {
     settings: Settings,
-    /// Queues with waiting or running requests, and idle ones that have used more than [`Self::served`].
-    /// Forgetting the latter sooner would clear their debt.
+    /// Queues with waiting or running requests, and idle ones whose seat time exceeds [`Self::served`]. Dropping those
+    /// sooner would erase their excess usage.
     active: BTreeMap<u32, Queue<T>>,
-    /// The highest seat time at which a queue was served. A queue that becomes active starts from here.
+    /// The virtual clock of fair queuing: the highest seat time at which a queue was served. A newly active queue
+    /// starts from it.
     served: Duration,
     next_ticket: u64,
 }
@@ -60,8 +61,7 @@ pub struct QueuePosition {
     ticket: u64,
 }
 
-/// The state of one queue, for the debugging tables. `T` describes a waiting request; the number beside it is
-/// its seats.
+/// The state of one queue, for the debug tables. Each waiting request is a `T` paired with its seat count.
 #[derive(Debug, PartialEq, Eq)]
 pub struct QueueState<T> {
     pub index: u32,
@@ -73,7 +73,7 @@ pub struct QueueState<T> {
 /// Number of idle queues that are listed at most.
 const SHOWN: u32 = 4096;
 
-/// The error when the shortest queue of a flow's hand is full.
+/// The error when even the shortest queue in a flow's shuffle-sharding hand is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueFull;
 
@@ -113,8 +113,8 @@ impl<T> Queues<T> {
         Ok(QueuePosition { queue: index, ticket })
     }
 
-    /// The queue whose turn it is, and the seats that its first request needs. Narrower requests do not
-    /// overtake a wide one, or it would wait for ever.
+    /// The next queue to serve, and the seats that its first request needs. Requests that need fewer seats do not
+    /// overtake it, or it would starve.
     pub fn next(&self) -> Option<(u32, u32)> {
         self.active
             .iter()
@@ -197,7 +197,7 @@ impl<T> Queue<T> {
     }
 }
 
-/// The hand of a flow: `hand_size` different queues, always the same for the same flow.
+/// Shuffle sharding: deals a flow its hand of `hand_size` distinct queues, always the same for the same flow.
 fn deal(flow: u64, settings: Settings) -> Vec<u32> {
     let deck = settings.queues.max(1);
     let hand_size = settings.hand_size.clamp(1, deck);

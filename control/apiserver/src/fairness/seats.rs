@@ -35,9 +35,9 @@ pub fn divide(total: u32, shares: &[Share]) -> Vec<Seats> {
         .collect()
 }
 
-/// The new number of seats per level, given the most that each lately wanted. A level keeps what it wants of
-/// its own seats; the rest goes to levels that want more, in proportion to what they want. If no level wants
-/// more than its own, each gets exactly its own.
+/// Computes each level's new seat limit from its recent peak demand. A level keeps as many of its nominal seats as it
+/// needs; the rest go to levels that need more, in proportion to demand. If no level needs more, each gets its nominal
+/// seats.
 pub fn lend(levels: &[(Seats, u32)]) -> Vec<u32> {
     if levels.iter().all(|(seats, demand)| *demand <= seats.nominal) {
         return levels.iter().map(|(seats, _)| seats.nominal).collect();

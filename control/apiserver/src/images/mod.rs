@@ -35,18 +35,18 @@ const MAX_ARCHIVE_BYTES: u64 = 16 << 30;
 /// How long a node waits for content that this member is still copying.
 const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 const COPY_POLL: Duration = Duration::from_millis(50);
-/// The least and the most time that an import waits for other members to copy its content.
+/// Minimum and maximum time that an import waits for other members to replicate its blob.
 const MAJORITY_TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(4));
-/// Bytes per second at which other members are expected to copy, at least.
+/// The minimum expected replication speed, in bytes per second.
 const COPY_SPEED: u64 = 10 << 20;
-/// The internal resource under which names are stored; the API does not serve it.
+/// The internal resource under which image names are stored; the API does not serve it.
 const IMAGES: &str = "~images";
 
 /// An image name and the content that it points at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LibraryImage {
     pub name: String,
-    /// `sha256:…` of the WebAssembly file, or the id of the container image: that of its manifest.
+    /// `sha256:…` of the WebAssembly file, or the container image's id (its manifest digest).
     pub digest: String,
     /// `sha256:…` of the archive with the container image. `None` for WebAssembly files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ pub struct LibraryImage {
 }
 
 impl LibraryImage {
-    /// The digest of the file with the content.
+    /// The digest of the image's blob.
     fn blob(&self) -> &str {
         self.archive.as_ref().unwrap_or(&self.digest)
     }
@@ -97,11 +97,11 @@ pub enum LibraryError {
     Store(#[from] StoreError),
 }
 
-/// The copies of content that other members make.
+/// Tracks the replication of image blobs to other members.
 pub trait ImageCopies: Send + Sync {
     /// All members but this one.
     fn others(&self) -> Vec<MemberStatus>;
-    /// Whether the member at `address` says within seconds that it has the content.
+    /// Whether the member at `address` confirms within a few seconds that it has the blob.
     fn is_at<'a>(&'a self, address: &'a str, digest: &'a str) -> BoxFuture<'a, bool>;
     /// Waits until a majority of the voters have the content that this member has. May wait for ever.
     fn reach_majority<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, ()>;
@@ -115,12 +115,12 @@ pub struct ImageLibrary {
     /// cannot delete it.
     turn: tokio::sync::Mutex<()>,
     uploads: AtomicU64,
-    /// Each [`FrozenImages`] has a clone.
+    /// A reference count: each [`FrozenImages`] holds a clone.
     frozen: Arc<()>,
     copies: Option<Arc<dyn ImageCopies>>,
 }
 
-/// The files with the content of all images at one moment. None is removed while this value lives.
+/// The blobs of all images at one point in time. None is deleted until this value is dropped.
 pub struct FrozenImages {
     /// The files' paths, with their sizes in bytes.
     pub files: Vec<(PathBuf, u64)>,
@@ -128,8 +128,8 @@ pub struct FrozenImages {
 }
 
 impl ImageLibrary {
-    /// Opens the images in `dir`. Damage there is logged and costs only the images concerned: the control
-    /// plane starts anyway.
+    /// Opens the image store in `dir`. Corruption is logged and affects only the damaged images: the control plane
+    /// still starts.
     pub async fn open(dir: &Path, store: Store) -> Self {
         let turn = tokio::sync::Mutex::default();
         let (uploads, frozen) = (AtomicU64::new(0), Arc::default());
@@ -164,7 +164,7 @@ impl ImageLibrary {
         tokio::time::timeout(timeout, copies.reach_majority(image.blob())).await.is_ok()
     }
 
-    /// The name of an image whose content would be lost with the member `leaving`.
+    /// The name of an image whose blob exists only on the member `leaving`.
     pub async fn only_at(&self, leaving: &str) -> Option<String> {
         let others = self.copies.as_ref()?.others();
         let (other_leaving, staying): (Vec<_>, Vec<_>) =
@@ -187,7 +187,7 @@ impl ImageLibrary {
         None
     }
 
-    /// Whether one of these other members has the content.
+    /// Whether any of these members has the blob.
     async fn is_at_any(&self, members: &[MemberStatus], digest: &str) -> bool {
         let Some(copies) = &self.copies else { return false };
         let mut responses: FuturesUnordered<_> =
@@ -200,7 +200,7 @@ impl ImageLibrary {
         false
     }
 
-    /// The names of the images whose content this member lacks.
+    /// The names of the images whose blobs this member lacks.
     pub fn names_without_content(&self) -> Vec<String> {
         let view = self.store.snapshot();
         images(&view).filter(|image| self.blob(image.blob()).is_none()).map(|image| image.name).collect()
@@ -212,8 +212,8 @@ impl ImageLibrary {
         Listing { revision: view.revision().0, items: Some(images(&view).collect()) }
     }
 
-    /// All images as soon as they differ from those at revision `since`; after `timeout` without a change, a
-    /// listing without items.
+    /// Long poll: returns all images once they differ from those at revision `since`, or a listing without items after
+    /// `timeout`.
     pub async fn changes(&self, since: Revision, timeout: Duration) -> Result<Listing, LibraryError> {
         self.store.read_index().await?;
         // The history no longer reaches back to `since`, so the images may have changed.
@@ -279,7 +279,7 @@ impl ImageLibrary {
         Ok(image)
     }
 
-    /// Removes a name, and its content when no other name points at it.
+    /// Removes an image name, and its blob if no other name refers to it.
     pub async fn remove(&self, name: &str) -> Result<(), LibraryError> {
         let _turn = self.turn.lock().await;
         let image = self.find(name).ok_or_else(|| LibraryError::NotFound(name.into()))?;
@@ -289,7 +289,7 @@ impl ImageLibrary {
         Ok(())
     }
 
-    /// The cluster's objects, and the content of all images that they name.
+    /// Takes a snapshot of the store, and pins the blobs of all images in it.
     pub async fn freeze(&self) -> (Snapshot, FrozenImages) {
         if self.store.members().len() > 1 {
             let _ = self.store.read_index().await;
@@ -315,13 +315,13 @@ impl ImageLibrary {
         (view, FrozenImages { files, _frozen: self.frozen.clone() })
     }
 
-    /// The file with the content of `digest`, if this member has it.
+    /// The path of the blob `digest`, if this member has it.
     pub fn blob(&self, digest: &str) -> Option<PathBuf> {
         let path = self.blob_path(digest);
         (is_digest(digest) && path.exists()).then_some(path)
     }
 
-    /// The digests of content that this member lacks.
+    /// The digests of the blobs that this member lacks.
     pub fn missing(&self) -> BTreeSet<String> {
         let view = self.store.snapshot();
         images(&view).map(|image| image.blob().to_owned()).filter(|blob| self.blob(blob).is_none()).collect()
@@ -350,7 +350,7 @@ impl ImageLibrary {
         }
     }
 
-    /// Removes content whose names were removed at another member.
+    /// Deletes blobs whose image names were removed through another member.
     pub async fn tidy(&self) {
         let _turn = self.turn.lock().await;
         if self.store.read_index().await.is_ok() {
@@ -358,7 +358,7 @@ impl ImageLibrary {
         }
     }
 
-    /// Stores content that another member has.
+    /// Stores a blob replicated from another member.
     pub async fn copy<E: std::fmt::Display>(
         &self,
         digest: &str,
@@ -485,7 +485,7 @@ impl ImageLibrary {
     }
 }
 
-/// The key of a name; `web` and `web:latest` have the same.
+/// The store key of an image name; `web` and `web:latest` share one key.
 fn key(name: &str) -> Key {
     Key::new(IMAGES, "", image_name::short(name))
 }
@@ -504,8 +504,8 @@ fn image(entry: &Entry) -> Option<LibraryImage> {
     serde_json::from_slice(&entry.json).ok()
 }
 
-/// Reads the old index: the images that can be parsed, and whether those are all. Entries are flat, so each
-/// ends at a brace.
+/// Parses the legacy index. Returns the readable images, and whether all were readable. Entries are not nested, so each
+/// ends at the next closing brace.
 fn read_index(text: &[u8]) -> (Vec<LibraryImage>, bool) {
     if let Ok(images) = serde_json::from_slice(text) {
         return (images, true);

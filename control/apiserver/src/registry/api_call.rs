@@ -107,7 +107,7 @@ impl ApiCall<'_> {
         }
         Ok(())
     }
-    /// Refuses an object of `kind` that was sent to a subresource if it has another name than the URL.
+    /// Rejects an object of `kind`, sent to a subresource, whose name differs from the one in the URL.
     pub fn check_name_of(&self, kind: &str, meta: &ObjectMeta) -> Result<(), ApiError> {
         match meta.name.as_deref() {
             Some(name) if !name.is_empty() && name != self.name => {

@@ -17,7 +17,7 @@ use super::{
     path::{MAX_ATTEMPTS, WriteError},
 };
 
-/// A partial object, with the fields that its manager wants to set.
+/// A server-side apply configuration: a partial object with the fields that its manager wants to set.
 #[derive(Debug, Clone)]
 pub struct Configuration {
     pub value: Value,

@@ -38,7 +38,7 @@ fn validate_prefix(call: &ApiCall<'_>, prefix: &str, errors: &mut FieldErrors) {
     }));
 }
 
-/// Finalizers without a domain that belong to Kubernetes.
+/// Kubernetes' own finalizers, which need no domain prefix.
 const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeletion"];
 
 /// Whether the finalizer has no domain, so that different controllers might use the same name.

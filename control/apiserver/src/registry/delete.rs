@@ -34,7 +34,7 @@ pub enum Deleted {
 }
 
 impl Registry {
-    /// Begins to delete the object that `call` names, and removes it if nothing keeps it.
+    /// Starts deleting the object that `call` names, and removes it immediately if nothing blocks that.
     pub async fn delete(&self, call: &ApiCall<'_>, options: &Delete) -> Result<Deleted, ApiError> {
         if call.served.info.group.is_empty() && call.served.info.plural == "namespaces" {
             refuse_system_namespace(call)?;

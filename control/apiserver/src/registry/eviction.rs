@@ -17,14 +17,14 @@ use naru_store::Scope;
 use super::{ApiCall, Registry, Subresource};
 
 const BUDGETS: &str = "poddisruptionbudgets.policy";
-/// Evictions that the budget's controller may leave unconfirmed before further ones are refused.
+/// Maximum number of evictions that the disruption controller has not yet confirmed; further ones are rejected.
 const MAX_UNCONFIRMED: usize = 2000;
 /// The `Retry-After` for a budget that its controller has not processed yet.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const CONDITION: &str = "DisruptionAllowed";
 
 impl Registry {
-    /// Evicts the pod that `call` names, unless a budget forbids it. Admission has already run.
+    /// Evicts the pod that `call` names, unless a PodDisruptionBudget forbids it. Admission has already run.
     pub async fn evict(&self, call: &ApiCall<'_>, options: &Delete) -> Result<(), ApiError> {
         let entry = self.entry(call)?;
         let object = call.served.kind.load(&entry).map_err(|error| damaged(&entry, &error))?;
@@ -104,7 +104,7 @@ impl Registry {
     }
 }
 
-/// Whether the pod can be evicted without a budget: it does not run, or is being deleted.
+/// Whether the pod can be evicted without checking PodDisruptionBudgets: it is not running, or is being deleted.
 fn is_free(pod: &Pod) -> bool {
     pod::is_terminal(pod) || pod::phase(pod) == "Pending" || pod.metadata.deletion_timestamp.is_some()
 }

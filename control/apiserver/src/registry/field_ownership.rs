@@ -25,7 +25,7 @@ pub(super) enum Owners {
     Update { subresource: Subresource, sent: Option<Vec<ManagedFieldsEntry>> },
     /// Replaced by managers that the caller computed.
     Replace(ManagedFields),
-    /// Replaced by this JSON.
+    /// The managed fields are replaced by this JSON.
     ReplaceJson(Option<String>),
 }
 
@@ -148,8 +148,8 @@ pub(super) fn stored(entry: &Entry) -> Option<ManagedFields> {
     entry.managed_fields().and_then(ManagedFields::parse)
 }
 
-/// The managers before a write: those that the client sent, because it may edit them, or else those stored.
-/// As in Kubernetes, an empty list or a single empty entry removes all.
+/// The managed fields that a write starts from: those sent by the client, which may edit them, or else the stored ones.
+/// As in Kubernetes, an empty list or a single empty entry clears them.
 fn base(
     entry: &Entry,
     subresource: Subresource,
@@ -203,8 +203,8 @@ fn internal(error: serde_json::Error) -> ApiError {
     ApiError::Internal(error.to_string())
 }
 
-/// Calls `see` with two stored states, in the version that the client uses. For most built-in kinds, members
-/// that are the same in both are left out, since most writes change only metadata or status.
+/// Calls `see` with the old and new object, in the client's API version. For most built-in kinds, unchanged fields are
+/// omitted, since most writes change only metadata or status.
 fn both_as_served(
     call: &ApiCall<'_>,
     (old, new): (&[u8], &[u8]),

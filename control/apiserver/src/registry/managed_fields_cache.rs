@@ -19,7 +19,7 @@ thread_local! {
     static RECENT: RefCell<VecDeque<(CacheKey, Option<String>)>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Everything that the field owners of a new object depend on.
+/// The cache key: every input that determines a new object's managed fields.
 #[derive(Clone)]
 pub(super) struct CacheKey {
     /// The object as JSON, with blank name and uid.

@@ -44,11 +44,11 @@ use crate::admission::{
     quota::{self, Charges, QuotaTurn},
 };
 
-/// Attempts to write an object that others keep changing, before the client gets a conflict.
+/// Maximum attempts to write a concurrently modified object before the client gets a conflict.
 pub(super) const MAX_ATTEMPTS: usize = 64;
 /// Maximum number of attempts that wait for in-flight writes, which may leave too little of a quota.
 const MAX_STEPS_BACK: usize = 16;
-/// Generated names that are tried before giving up.
+/// Maximum attempts to generate an unused name.
 const MAX_NAMES: usize = 8;
 
 /// Reads and writes objects of all kinds, for HTTP handlers and controllers alike.
@@ -448,8 +448,7 @@ impl Registry {
         Ok((json, entry))
     }
 
-    /// Writes the new state. Removes the object if it is being deleted and this update took its last
-    /// finalizer.
+    /// Writes the new state. Removes the object if it is being deleted and this update removed its last finalizer.
     pub(super) async fn put(
         &self,
         call: &ApiCall<'_>,
@@ -516,7 +515,7 @@ fn written_entry(
 pub(super) enum WriteError {
     /// An object with this name exists.
     AlreadyExists,
-    /// Another writer was faster; a new attempt may succeed.
+    /// A concurrent write came first; a retry may succeed.
     Conflict,
     Other(ApiError),
 }
@@ -531,7 +530,7 @@ pub(super) fn draft(object: &dyn AnyObject) -> Result<Draft, ApiError> {
     object.draft().map_err(|error| ApiError::Internal(format!("cannot serialize the object: {error}")))
 }
 
-/// Whether nothing keeps an object that is being deleted.
+/// Whether an object that is being deleted can be removed: no finalizer or grace period remains.
 pub(super) fn is_finished(is_held: bool, meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some()
         && meta.finalizers.as_ref().is_none_or(Vec::is_empty)

@@ -12,7 +12,7 @@ use rand::Rng;
 use super::{AnyObject, ApiCall, Context, Subresource, subresource};
 use naru_model::ApiError;
 
-/// A write whose object has been prepared; keeps what it takes to prepare it again.
+/// The context in which a write's object was prepared, kept to prepare it again after mutating admission.
 pub struct Preparation<'a> {
     pub call: &'a ApiCall<'a>,
     pub context: Context<'a>,
@@ -44,7 +44,7 @@ impl<'a> Preparation<'a> {
         }
     }
 
-    /// Prepares `new` again, which admission made from the prepared object `before`.
+    /// Prepares `new` again after mutating admission; `before` is the prepared object before the mutation.
     pub fn again(&self, new: &mut dyn AnyObject, before: &dyn AnyObject) -> Result<(), ApiError> {
         let kind = &self.call.served.kind;
         match self.stage {
@@ -200,7 +200,7 @@ fn drop_empty(meta: &mut ObjectMeta) {
     meta.owner_references.take_if(|owners| owners.is_empty());
 }
 
-/// Restores metadata that an update may not change or need not repeat.
+/// Copies from the old object the metadata that an update may not change or may omit.
 fn carry_over(new: &mut ObjectMeta, old: &ObjectMeta, subresource: Subresource) {
     new.uid.clone_from(&old.uid);
     new.namespace.clone_from(&old.namespace);

@@ -9,7 +9,7 @@ use crate::api::openapi;
 const WRITE_ONLY: &[&str] = &["Secret.stringData"];
 const TIME: &str = "2026-01-02T03:04:05";
 
-/// A value for `schema` with all fields set; `None` if the schema is inside itself.
+/// A value for `schema` with all fields set; `None` where the schema is recursive.
 fn fill(schema: &Value, definitions: &Value, within: &mut Vec<String>) -> Option<Value> {
     let reference = schema.get("$ref").or_else(|| schema.pointer("/allOf/0/$ref")).and_then(Value::as_str);
     if let Some(name) = reference.and_then(|reference| reference.rsplit('/').next()) {
@@ -73,7 +73,7 @@ fn lost(before: &Value, after: &Value, path: &str, places: &mut Vec<String>) {
     }
 }
 
-/// Returns the fields that an object of this kind loses.
+/// Returns the fields that an object of this kind loses in a round trip.
 fn check(served: &Served, definitions: &Value) -> Vec<String> {
     let schema = &definitions[&served.type_name];
     assert!(schema["properties"].is_object(), "{} has no schema", served.type_name);

@@ -42,7 +42,7 @@ pub struct Window {
     pub length: SignedDuration,
 }
 
-/// Defines the type and the kind of one sort of metrics. They differ only in the field for the usage.
+/// Defines the type and kind for node or pod metrics, which differ only in their usage field.
 macro_rules! metrics {
     (
         $(#[$doc:meta])*

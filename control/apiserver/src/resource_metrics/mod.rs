@@ -45,12 +45,12 @@ pub fn add_kinds(kinds: &mut Kinds) {
     kinds.add_virtual(kinds::PodUsages);
 }
 
-/// The times at which nodes are read.
+/// The intervals at which nodes are scraped.
 #[derive(Debug, Clone, Copy)]
 struct ReadingSchedule {
-    /// Time between two readings of a node.
+    /// Interval between two scrapes of a node.
     resolution: Duration,
-    /// Time between the first two readings.
+    /// Interval between the first two scrapes.
     first_window: Duration,
     /// How long scraping continues after the last request.
     interest: Duration,
@@ -63,9 +63,9 @@ const SCHEDULE: ReadingSchedule = ReadingSchedule {
 };
 /// Timeout for one agent's response.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a request waits for the first figures.
+/// How long a request waits for the first metrics.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Greatest age of a reading that is compared with a new one; a node may miss a round or two.
+/// Maximum age of the earlier sample from which a rate is computed; a node may miss a scrape or two.
 const MAX_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// Number of agents that are scraped concurrently.
 const CONCURRENT_READINGS: usize = 16;
@@ -80,7 +80,7 @@ pub struct ResourceMetrics {
     /// The time of the last client request. Locked for one statement.
     requested_at: Mutex<Option<Instant>>,
     wanted: Notify,
-    /// `None` while no nodes are read.
+    /// The latest usage; `None` while nodes are not being scraped.
     usages: watch::Sender<Option<Arc<Usages>>>,
 }
 

@@ -22,7 +22,7 @@ impl Tolerances {
     }
 }
 
-/// The average usage per pod that the autoscaler aims for.
+/// The autoscaler's target: the average usage per pod.
 pub enum Aim<'a> {
     /// A percentage of the pods' requests.
     Percent { percent: i32, requests: &'a BTreeMap<String, i64> },
@@ -60,7 +60,7 @@ impl Aim<'_> {
         }
     }
 
-    /// The usage to assume for a pod without values when the others use too little.
+    /// The usage to assume for a pod with missing metrics when scaling down.
     fn at_least(&self, pod: &str) -> i64 {
         match self {
             Self::Amount(aim) => *aim,
@@ -102,7 +102,7 @@ pub fn replicas(
     Ok((if stays { current } else { wanted }, usage))
 }
 
-/// The replicas needed if a single value, such as a queue's length, is to reach the target `aim`.
+/// The desired replicas for a Value target: a single metric, such as a queue's length, should equal `aim`.
 pub fn replicas_for_whole(figure: i64, aim: i64, current: i32, ready: usize, tolerances: Tolerances) -> i32 {
     let ratio = figure as f64 / aim as f64;
     match current {
@@ -112,7 +112,7 @@ pub fn replicas_for_whole(figure: i64, aim: i64, current: i32, ready: usize, tol
     }
 }
 
-/// The replicas needed for `aim` per replica, and the current value per replica.
+/// The desired replicas for an AverageValue target of `aim` per replica, and the current value per replica.
 pub fn replicas_for_share(figure: i64, aim: i64, current: i32, tolerances: Tolerances) -> (i32, i64) {
     let ratio = figure as f64 / (aim as f64 * f64::from(current));
     let wanted = if tolerances.covers(ratio) { current } else { count(figure as f64 / aim as f64) };

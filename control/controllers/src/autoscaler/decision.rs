@@ -31,7 +31,7 @@ const SCALING_LIMITED: &str = "ScalingLimited";
 /// left alone.
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
-/// The input for one decision about an autoscaler.
+/// The input for one reconcile of an autoscaler.
 pub struct Reconciliation<'a> {
     pub autoscaler: &'a HorizontalPodAutoscaler,
     pub cache: &'a Cache,
@@ -45,7 +45,7 @@ pub struct Reconciliation<'a> {
 }
 
 pub enum Outcome {
-    /// These values must be fetched before a decision is possible.
+    /// These metrics must be fetched before a decision is possible.
     Fetch(MetricQueries, Memory),
     Decided(Box<Decision>),
 }
@@ -57,7 +57,7 @@ pub struct Decision {
     pub rescale: Option<Rescale>,
 }
 
-/// The new size of a target.
+/// A new replica count for the scale target.
 pub struct Rescale {
     pub target: Target,
     pub replicas: i32,
@@ -70,7 +70,7 @@ struct LargestProposal {
     metric: String,
 }
 
-/// Why no metric can be used: an event and a condition.
+/// The event and condition to report when no metric is usable.
 struct Undecided {
     event: Event,
     reason: &'static str,
@@ -101,7 +101,7 @@ impl Reconciliation<'_> {
         Outcome::Decided(Box::new(decision))
     }
 
-    /// Decides about the target. Returns values that must be fetched first, if any.
+    /// Decides how to scale the target. Returns the metrics that must be fetched first, if any.
     fn decide_on(&self, target: Target, decision: &mut Decision) -> Option<MetricQueries> {
         let spec = &self.autoscaler.spec;
         let (current, min, max) =
@@ -262,7 +262,7 @@ impl Reconciliation<'_> {
         Err(undecided("AmbiguousSelector", message))
     }
 
-    /// The new size after all limits, and the reason for it.
+    /// The new replica count after applying all limits, and the reason for it.
     fn limited(&self, wanted: &LargestProposal, current: i32, decision: &mut Decision) -> (i32, String) {
         let spec = &self.autoscaler.spec;
         let (behavior, min) = (spec.behavior.as_ref(), spec.min_replicas.unwrap_or(1));
@@ -302,7 +302,7 @@ impl Reconciliation<'_> {
         Tolerances { down, up }
     }
 
-    /// Whether there are metrics that exist without any pod of the target.
+    /// Whether the autoscaler has Object or External metrics, which exist even when the target has no pods.
     fn measures_others(&self) -> bool {
         let mut metrics = self.autoscaler.spec.metrics.iter().flatten();
         metrics.any(|metric| metric.object.is_some() || metric.external.is_some())

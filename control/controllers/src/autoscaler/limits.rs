@@ -29,7 +29,7 @@ const TOO_MANY: (&str, &str) =
 const TOO_FEW: (&str, &str) =
     ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
 
-/// The data that limits a target's size.
+/// The inputs that limit a target's replica count: bounds, scaling behaviour and history.
 pub struct Limits<'a> {
     pub behavior: Option<&'a HorizontalPodAutoscalerBehavior>,
     pub min: i32,
@@ -39,7 +39,7 @@ pub struct Limits<'a> {
     pub now: Timestamp,
 }
 
-/// The limited size, with reasons and messages for two conditions.
+/// The replica count after applying the limits, with reasons and messages for two conditions.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Limited {
     pub replicas: i32,
@@ -76,7 +76,7 @@ impl Limits<'_> {
         self.current.max(least).min(most)
     }
 
-    /// Limits the speed without rules in the spec: the target can at most double, or grow to 4.
+    /// The default rate limit, used if the spec has no scaling behaviour: the target can at most double, or grow to 4.
     fn bounded(&self, wanted: i32) -> (i32, (&'static str, &'static str)) {
         let fastest = self.current.saturating_mul(2).max(4);
         match () {
@@ -140,7 +140,7 @@ fn window(rules: Option<&HPAScalingRules>, usual: SignedDuration) -> SignedDurat
     seconds.map_or(usual, |seconds| SignedDuration::from_secs(seconds.into()))
 }
 
-/// How long recommendations and changes of size must be remembered.
+/// How long to keep past recommendations and past scale events, respectively.
 pub fn horizons(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> (SignedDuration, SignedDuration) {
     let rules =
         behavior.into_iter().flat_map(|behavior| [&behavior.scale_up, &behavior.scale_down]).flatten();

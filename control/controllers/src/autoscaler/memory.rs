@@ -25,7 +25,7 @@ pub struct Memory {
     decided: Option<(Timestamp, i64)>,
     /// The replicas that the metrics proposed, before any limit.
     recommendations: Vec<(Timestamp, i32)>,
-    /// The changes of the target's size; negative when it shrank.
+    /// Past scale events: their time and replica delta, negative for a scale-down.
     rescales: Vec<(Timestamp, i32)>,
     /// The selector of the target's pods, with which other autoscalers can detect an overlap.
     pub pods: Option<Selector>,
@@ -62,7 +62,7 @@ impl Memory {
         }
     }
 
-    /// The change of the target's size in the last `period`; negative if it shrank.
+    /// The net change in replicas during the last `period`; negative for a scale-down.
     pub fn growth(&self, period: SignedDuration, now: Timestamp) -> i32 {
         let recent = self.rescales.iter().filter(|(at, _)| now.duration_since(*at) < period);
         recent.fold(0, |sum, (_, by)| sum.saturating_add(*by))

@@ -17,14 +17,14 @@ use naru_apimachinery::resource_usage::Usages;
 
 use crate::framework::Effect;
 
-/// The values that a decision needs.
+/// The metrics to fetch for one scaling decision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetricQueries {
     pub usages: bool,
     pub others: BTreeSet<MetricQuery>,
 }
 
-/// The fetched values.
+/// The fetched metric values.
 #[derive(Clone, Default)]
 pub struct MetricValues {
     usages: Option<Arc<Usages>>,

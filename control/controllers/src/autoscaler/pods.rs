@@ -16,15 +16,15 @@ use serde::Deserialize;
 
 use crate::framework::{Cache, Member};
 
-/// The time after its start in which a pod's cpu usage may come from starting, not from load.
+/// The period after a pod starts during which its CPU usage may be due to start-up rather than load.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
-/// A pod that became unready this soon after its start was never ready.
+/// A pod that became unready within this time of starting counts as never having been ready.
 const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
 pub const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
-/// The parts of a pod that autoscaling needs. They are decoded each time and not kept: every 15 seconds all
-/// pods of all targets are read, which would otherwise stay in memory.
+/// The pod fields that autoscaling needs. They are decoded on each use, not cached: all pods of all targets are read
+/// every 15 seconds, and would otherwise stay in memory.
 pub struct Worker {
     entry: Arc<Entry>,
     facts: Facts,
@@ -70,7 +70,7 @@ struct Condition {
     last_transition_time: Option<Time>,
 }
 
-/// A pod's measured usage in thousandths, over a time span that ended at a certain time.
+/// A pod's measured usage in milli-units, with the end and length of the measurement window.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     pub milli: i64,
@@ -78,13 +78,13 @@ pub struct Sample {
     pub length: SignedDuration,
 }
 
-/// Pods grouped by what is known about them. Those that failed or are being deleted are in no group.
+/// Pods grouped into ready, unready and missing metrics. Failed and terminating pods are in no group.
 pub struct Groups<'a> {
-    /// Pods with a usable value, and that value.
+    /// Pods with a usable metric, each with its value.
     pub ready: Vec<(&'a str, i64)>,
     /// Pods that are still starting.
     pub unready: Vec<&'a str>,
-    /// Pods without a value.
+    /// Pods with missing metrics.
     pub missing: Vec<&'a str>,
 }
 
@@ -142,7 +142,7 @@ impl Worker {
         }
     }
 
-    /// The request for a resource in thousandths, of the whole pod or of one container.
+    /// The resource request of the whole pod or of one container, in milli-units.
     ///
     /// # Errors
     /// If a request is missing. The text is for the autoscaler's condition.
@@ -181,7 +181,7 @@ impl Worker {
     }
 }
 
-/// Whether there is a request for a resource that can be requested for the pod as a whole.
+/// Whether any resource that supports pod-level requests is requested.
 fn requests_anything(resources: &ResourceRequirements) -> bool {
     let mut names = resources.requests.iter().flat_map(BTreeMap::keys);
     names.any(|name| matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-"))
@@ -199,7 +199,7 @@ pub fn requests(
     pods.iter().map(|pod| Ok((pod.name().to_owned(), pod.request(resource, container)?))).collect()
 }
 
-/// Groups pods by what is known about them. Pods that are starting matter for cpu only.
+/// Groups pods into ready, unready and missing metrics. Start-up is taken into account for CPU only.
 ///
 /// # Errors
 /// If no pod has a usable value. The text is for the autoscaler's condition.

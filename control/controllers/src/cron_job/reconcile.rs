@@ -131,7 +131,8 @@ fn start(
     Some((job, moment))
 }
 
-/// The time after which scheduled times count: the last scheduled time, but not before the starting deadline.
+/// The time from which to search for due runs: the last scheduled time, but no earlier than the starting deadline
+/// allows.
 fn earliest(deadline_seconds: Option<i64>, last: Timestamp, now: Timestamp) -> Timestamp {
     let deadline =
         deadline_seconds.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok());

@@ -10,7 +10,7 @@ use naru_model::{Object, owner::controller_reference};
 /// The annotation with the time for which a job was scheduled.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// The name of the job for a scheduled time. It is always the same, so the job cannot be created twice.
+/// The Job's name for a scheduled time. It is deterministic, so the Job cannot be created twice.
 pub fn name(cron_job: &CronJob, moment: Timestamp) -> String {
     format!("{}-{}", cron_job.name(), moment.as_second() / 60)
 }

@@ -9,9 +9,9 @@ use k8s_openapi::{
 use naru_model::cron::{Field, Fields, Schedule};
 
 const MINUTE: i64 = 60;
-/// A schedule without any time in this span has none at all, such as February 31st.
+/// How far ahead to search. A schedule that does not fire within this span never fires, such as February 31st.
 const HORIZON: SignedDuration = SignedDuration::from_hours(5 * 366 * 24);
-/// The number of missed times that indicates a wrong clock or a missing deadline.
+/// The number of missed runs that indicates a wrong clock or a missing starting deadline.
 const MANY: usize = 100;
 
 pub struct Times {
@@ -68,14 +68,14 @@ impl Times {
         Some(latest)
     }
 
-    /// Whether there are more scheduled times in between than could be missed by accident.
+    /// Whether too many runs were missed between the two times for it to be accidental.
     pub fn has_many(&self, since: Timestamp, now: Timestamp) -> bool {
         let moments = iter::successors(self.after(since), |moment| self.after(*moment));
         moments.take_while(|moment| *moment <= now).nth(MANY).is_some()
     }
 
-    /// Steps through real time, so that an hour skipped by daylight saving has no scheduled times, and a
-    /// repeated one has them twice.
+    /// The next matching time. Steps through absolute time, so a schedule does not fire in an hour skipped by daylight
+    /// saving, and fires twice in a repeated one.
     fn next(&self, fields: &Fields, then: Timestamp) -> Option<Timestamp> {
         let first = (then.as_second().div_euclid(MINUTE) + 1) * MINUTE;
         let mut at = Timestamp::from_second(first).ok()?;

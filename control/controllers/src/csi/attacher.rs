@@ -149,7 +149,7 @@ impl Attacher {
         }
     }
 
-    /// Whether the volume is detached.
+    /// Calls ControllerUnpublishVolume. Returns whether the volume is now detached.
     fn detach(
         &self,
         attachment: &VolumeAttachment,

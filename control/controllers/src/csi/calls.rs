@@ -25,7 +25,7 @@ const SLOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which a response is dropped if it was never collected, because its object was deleted.
 const FORGET_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
-/// The state of a call.
+/// The state of a call to a CSI driver.
 pub enum Progress<T> {
     /// The call was added to the plan, or the plan waits until it may be retried.
     Waiting,
@@ -38,7 +38,7 @@ pub enum Progress<T> {
 pub struct Calls {
     drivers: Arc<dyn StorageDrivers>,
     clock: fn() -> Timestamp,
-    /// The lock is held for a few lines.
+    /// The lock is held only briefly.
     responses: Mutex<HashMap<String, LastResponse>>,
     /// Concurrency slots by method and driver, with a reference for each call that is planned or in flight. Locked
     /// briefly.

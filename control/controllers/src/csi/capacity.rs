@@ -89,7 +89,8 @@ impl Reconciler for Capacities {
     }
 }
 
-/// The topologies in which volumes of the class may be. A driver without topology has a single, empty one.
+/// The topology segments in which the StorageClass's volumes can be provisioned. A driver without topology has a
+/// single, empty one.
 fn topologies(cache: &Cache, class: &StorageClass) -> Vec<BTreeMap<String, String>> {
     let nodes = cache.list::<CSINode>(None);
     let nodes = nodes.filter(|node| node.spec.drivers.iter().any(|of| of.name == class.provisioner));

@@ -53,12 +53,12 @@ pub struct Provisioner {
     pub calls: Arc<Calls>,
 }
 
-/// Everything that a new volume is made from.
+/// The inputs for provisioning one volume.
 struct Order<'a> {
     claim: &'a PersistentVolumeClaim,
     class: &'a StorageClass,
     service: &'a Service,
-    /// The name of the PersistentVolume, and of the volume for the driver.
+    /// The PersistentVolume's name, also sent to the driver as the volume name.
     name: String,
 }
 

@@ -21,7 +21,7 @@ use crate::framework::Cache;
 
 const PREFIX: &str = "csi.storage.k8s.io/";
 
-/// The parameters that are meant for the driver.
+/// The StorageClass parameters to pass to the driver.
 pub fn parameters(class: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     class.iter().filter(|(key, _)| !key.starts_with(PREFIX)).map(|(k, v)| (k.clone(), v.clone())).collect()
 }
@@ -30,8 +30,8 @@ pub fn fs_type(class: &BTreeMap<String, String>) -> Option<String> {
     class.get(&format!("{PREFIX}fstype")).cloned()
 }
 
-/// The secret for one purpose (`node-stage`), after its name and namespace are completed with those of the claim
-/// and its volume.
+/// The reference to the StorageClass's Secret for one purpose (`node-stage`). Placeholders in its name and namespace
+/// are filled in from the claim and its volume.
 pub fn secret(
     class: &BTreeMap<String, String>,
     purpose: &str,
@@ -93,7 +93,7 @@ pub fn read_secret(
     secret.data.iter().flatten().map(text).collect()
 }
 
-/// How volumes with these properties may be used: one capability for each access mode.
+/// The CSI volume capabilities, one for each access mode.
 pub fn capabilities(
     access_modes: &[String],
     volume_mode: Option<&str>,
@@ -109,8 +109,8 @@ pub fn capabilities(
     access_modes.iter().map(|mode| capability(mode, mount.clone(), knows_writers)).collect()
 }
 
-/// The topologies in which a new volume may be, preferred ones first: that of the node that was chosen for its pod. `None` if
-/// the driver's volumes can be used everywhere.
+/// The topology requirement for a new volume, preferring the node selected for its pod. `None` if the driver's volumes
+/// are accessible everywhere.
 pub fn topology(
     cache: &Cache,
     driver: &str,

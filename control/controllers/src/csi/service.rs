@@ -22,7 +22,7 @@ use naru_model::{
 
 use crate::framework::Cache;
 
-/// A driver's controller service.
+/// A CSI driver's controller service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     pub driver: String,
@@ -40,14 +40,14 @@ impl Service {
     }
 }
 
-/// The program that does a sidecar's work for a driver.
+/// The component that performs a CSI sidecar's role for a driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sidecar {
-    /// The driver's own sidecars. It may have none, and then nobody does the work.
+    /// The driver's own sidecars. If it has none, the role is not performed.
     External,
     /// Naru, but the driver's controller service is not available on any node now. Contains the reason, for an event.
     Unavailable(String),
-    /// Naru, through this service.
+    /// Naru itself, by calling this controller service.
     Naru(Service),
 }
 

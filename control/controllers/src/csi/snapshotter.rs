@@ -89,7 +89,7 @@ impl Controller for Snapshotter {
     }
 }
 
-/// Creates the kinds of snapshots that are missing, if a driver needs them.
+/// Creates the missing volume snapshot CRDs, if a driver needs them.
 fn define_kinds(view: &ClusterView<'_>) -> Plan {
     let mut plan = Plan::nothing();
     let nodes = view.cache.list::<CSINode>(None);
@@ -108,7 +108,7 @@ fn define_kinds(view: &ClusterView<'_>) -> Plan {
     plan
 }
 
-/// Writes the content for a snapshot, and then the snapshot's status from the content's.
+/// Writes the VolumeSnapshotContent for a VolumeSnapshot, then updates the snapshot's status from it.
 fn snapshot(key: &Key, view: &ClusterView<'_>) -> Plan {
     let mut plan = Plan::nothing();
     let Some(snapshot) = custom(view.cache, SNAPSHOTS, key.namespace(), key.name()) else { return plan };
@@ -192,7 +192,7 @@ fn new_content(snapshot: &Value, name: &str, cache: &Cache) -> Result<Option<Val
     })))
 }
 
-/// The class of this name, or the driver's default one.
+/// The VolumeSnapshotClass with this name, or the driver's default class.
 fn class(cache: &Cache, name: Option<&str>, driver: &str) -> Result<Value, String> {
     if let Some(name) = name {
         let class =
@@ -215,7 +215,7 @@ fn class(cache: &Cache, name: Option<&str>, driver: &str) -> Result<Value, Strin
 }
 
 impl Snapshotter {
-    /// Has the driver make the snapshot of a content, or delete it.
+    /// Calls the driver to create or delete the snapshot of a VolumeSnapshotContent.
     fn content(&self, key: &Key, view: &ClusterView<'_>) -> Plan {
         let mut plan = Plan::nothing();
         let Some(content) = custom(view.cache, CONTENTS, "", key.name()) else { return plan };

@@ -18,7 +18,7 @@ use crate::framework::Cache;
 pub const SNAPSHOTS: &str = "volumesnapshots.snapshot.storage.k8s.io";
 pub const CONTENTS: &str = "volumesnapshotcontents.snapshot.storage.k8s.io";
 
-/// The source that the claim names, if any.
+/// The claim's data source as a CSI volume content source, if it has one.
 ///
 /// # Errors
 /// The source does not exist (yet), or cannot be used.
@@ -94,7 +94,7 @@ fn snapshot(
         .ok_or_else(|| format!("snapshot content {bound:?} has no handle"))
 }
 
-/// An object of a custom resource.
+/// Looks up a custom resource as JSON.
 pub fn custom(cache: &Cache, resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let entry = cache.entry(&Key::new(resource, namespace, name))?;
     serde_json::from_slice(&entry.json).ok()

@@ -31,7 +31,7 @@ use crate::{
 
 const DRIVER: &str = "disks.example";
 
-/// A driver that does what it is told, or fails with a code.
+/// A fake CSI driver whose calls succeed, or fail with a given gRPC code.
 #[derive(Default)]
 struct FakeDriver {
     calls: Mutex<Vec<String>>,
@@ -111,7 +111,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A node with the driver, whose sidecars are ours.
+    /// A node with the driver, for which Naru acts as the sidecars.
     fn new() -> Self {
         let mut cluster = SimulatedCluster::default();
         let driver = Arc::new(FakeDriver::default());

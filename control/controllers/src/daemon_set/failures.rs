@@ -31,7 +31,7 @@ struct FailureRecord {
 }
 
 impl Failures {
-    /// The time that a failed pod of the set must stay on the node before it is replaced.
+    /// The back-off before the DaemonSet's failed pod on this node is replaced.
     pub fn wait(&self, set: &DaemonSet, node: &str, now: Timestamp) -> Duration {
         self.with(|known| {
             let failure = known.get(&failure_key(set, node)).filter(|failure| failure.age(now) < REMEMBERED);

@@ -22,7 +22,7 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
     ("node.kubernetes.io/unschedulable", NO_SCHEDULE),
 ];
-/// Pods in the node's network also tolerate this taint, because they may be what sets up the network.
+/// Host-network pods also tolerate this taint, because they may be the ones that set up the network.
 const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
 const NO_EXECUTE: &str = "NoExecute";
 const NO_SCHEDULE: &str = "NoSchedule";
@@ -125,7 +125,7 @@ fn tolerate(spec: &mut PodSpec) {
     }
 }
 
-/// Replaces the required node affinity by one for this node, which has already met the old one.
+/// Replaces the required node affinity with one that pins the pod to this node, which already satisfies the original.
 fn require_node(spec: &mut PodSpec, node: &str) {
     let field = NodeSelectorRequirement {
         key: NODE_FIELD.into(),

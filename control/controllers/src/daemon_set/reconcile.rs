@@ -42,7 +42,7 @@ pub struct DaemonSets {
     failures: Failures,
 }
 
-/// The data for one decision about a set.
+/// The input for one reconcile of a DaemonSet.
 pub(super) struct Reconciliation<'a> {
     pub set: &'a DaemonSet,
     pub view: &'a ClusterView<'a>,
@@ -61,13 +61,13 @@ pub(super) struct Site {
     pub pods: Vec<Member>,
 }
 
-/// The changes that a decision leads to.
+/// The changes that one reconcile decides on.
 #[derive(Default)]
 pub(super) struct Steps {
     /// The nodes that get a new pod.
     pub create: Vec<String>,
     pub delete: Vec<Member>,
-    /// Events and records to write.
+    /// Events and pod failure records to write.
     pub records: Vec<Write>,
     pub again: Option<Duration>,
 }
@@ -146,7 +146,7 @@ fn is_selected(set: &DaemonSet, meta: &Meta) -> bool {
     matches_api(&set.spec.selector, &*meta.labels)
 }
 
-/// The hash of a revision. If somebody else created it without the label, its name serves as well.
+/// A revision's hash label, or its name if it was created externally without the label.
 fn hash_of(revision: &ControllerRevision) -> &str {
     let labels = revision.metadata.labels.as_ref();
     labels.and_then(|labels| labels.get(HASH_LABEL)).map_or(revision.name(), String::as_str)

@@ -23,7 +23,7 @@ impl Reconciliation<'_> {
         if self.max_surge() == 0 { self.replace(&pairs) } else { self.surge(&pairs) }
     }
 
-    /// After repairs, there is at most one of each.
+    /// The node's current and old pod. After the repair step there is at most one of each.
     fn pair<'a>(&self, site: &'a Site) -> Pair<'a> {
         let staying = || site.pods.iter().filter(|pod| !pod.is_deleting());
         Pair {
@@ -54,8 +54,8 @@ impl Reconciliation<'_> {
         Steps { delete: idle, ..Steps::default() }
     }
 
-    /// Creates new pods beside old ones, on as many nodes as may have two, and deletes an old pod once its
-    /// successor is available. Pods on nodes that no longer match are deleted as new ones become available.
+    /// Creates new pods beside old ones, up to the surge limit, and deletes an old pod once its replacement is
+    /// available. Pods on nodes that no longer match are deleted as new ones become available.
     fn surge(&self, pairs: &[Pair<'_>]) -> Steps {
         let (mut surging, mut available) = (0, 0);
         let (mut steps, mut candidates, mut leaving) = (Steps::default(), Vec::new(), Vec::new());

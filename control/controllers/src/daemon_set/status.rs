@@ -23,7 +23,7 @@ pub fn report(reconciliation: &Reconciliation<'_>, collisions: Option<i32>, plan
     }
 }
 
-/// If a node has several pods, only the first one is counted.
+/// Computes the DaemonSet's status. If a node has several pods, only the first is counted.
 fn status(reconciliation: &Reconciliation<'_>) -> DaemonSetStatus {
     let (wanted, unwanted): (Vec<_>, Vec<_>) =
         reconciliation.sites.iter().partition(|site| site.eligibility == NodeEligibility::MustRun);

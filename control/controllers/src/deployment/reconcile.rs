@@ -23,7 +23,7 @@ use crate::{
 /// Carries out the rollouts of Deployments.
 pub struct Deployments;
 
-/// The data for one decision about a Deployment, and its result.
+/// The input and result of one reconcile of a Deployment.
 pub(super) struct Reconciliation<'a> {
     pub deployment: &'a Deployment,
     pub spec: &'a DeploymentSpec,
@@ -134,8 +134,8 @@ impl Reconciliation<'_> {
         strategy == Some("Recreate")
     }
 
-    /// Builds the plan. Sets that grow come before sets that shrink, so that a failure costs no capacity. The
-    /// status comes last, or first if it must report a failure that may happen again.
+    /// Builds the plan. Scale-ups come before scale-downs, so that a failure loses no capacity. The status is written
+    /// last, or first if it must report a failure that may recur.
     fn write(self, mut plan: Plan) -> Plan {
         let about = reference(self.deployment);
         let (grow, shrink): (Vec<_>, Vec<_>) =

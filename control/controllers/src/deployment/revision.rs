@@ -116,7 +116,7 @@ impl Reconciliation<'_> {
     }
 }
 
-/// Records the Deployment's size in the set. Proportional scaling starts from these values.
+/// Annotates the ReplicaSet with the Deployment's desired and maximum replicas, which proportional scaling uses.
 pub fn annotate_sizes(set: &mut WorkingSet, desired: i32, maximum: i32) {
     set.annotate(DESIRED, &desired.to_string());
     set.annotate(MAXIMUM, &maximum.to_string());
@@ -127,7 +127,7 @@ pub fn revision_of(set: &WorkingSet) -> i64 {
     set.annotation(REVISION).and_then(|revision| revision.parse().ok()).unwrap_or(0)
 }
 
-/// The Deployment's size when the set was last scaled.
+/// The Deployment's desired replicas when the ReplicaSet was last scaled.
 pub fn desired_of(set: &WorkingSet) -> Option<i32> {
     set.annotation(DESIRED)?.parse().ok()
 }
@@ -136,8 +136,8 @@ pub fn maximum_of(set: &WorkingSet) -> Option<i32> {
     set.annotation(MAXIMUM)?.parse().ok()
 }
 
-/// Gives the set a higher revision number and adds the old one to its history. After a rollback, a set has
-/// several.
+/// Raises the ReplicaSet's revision number and adds the old one to its revision history. A rollback gives a ReplicaSet
+/// several revisions.
 fn raise_revision(set: &mut WorkingSet, revision: i64) {
     let old = set.annotation(REVISION).map(ToOwned::to_owned);
     if old.as_deref().is_some_and(|old| old.parse::<i64>().map_or(true, |old| old >= revision)) {

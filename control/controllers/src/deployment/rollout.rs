@@ -44,7 +44,7 @@ impl Reconciliation<'_> {
         }
     }
 
-    /// The replicas that the new set gets, if it now has `current`.
+    /// The desired replicas of the new ReplicaSet, which now has `current`.
     pub fn wanted_of_new(&self, current: i32) -> i32 {
         if self.is_recreate() {
             return self.replicas;
@@ -56,7 +56,7 @@ impl Reconciliation<'_> {
         if remaining <= 0 { current } else { current + remaining.min(self.replicas - current).max(0) }
     }
 
-    /// The set's desired replicas, or its existing pods if there are more.
+    /// The larger of the ReplicaSet's desired replicas and its number of existing pods.
     fn occupied(&self, set: &WorkingSet) -> i32 {
         let pods = self.view.cache.pods_controlled_by(set.set.uid()).filter(Member::is_active).count();
         set.replicas().max(i32::try_from(pods).unwrap_or(i32::MAX))
@@ -159,7 +159,7 @@ fn shrink(sets: &mut Sets, budget: i32, spare: impl Fn(&WorkingSet) -> i32) -> i
     gone
 }
 
-/// Whether the set has no pods left and its own controller has confirmed it.
+/// Whether the ReplicaSet is scaled to zero and its up-to-date status shows no pods.
 fn is_spent(set: &WorkingSet) -> bool {
     let status = set.set.status.as_ref();
     let observed = status.and_then(|status| status.observed_generation).unwrap_or(0);

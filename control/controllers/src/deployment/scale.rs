@@ -7,7 +7,7 @@ use super::{
 };
 
 impl Reconciliation<'_> {
-    /// Whether a set was last scaled for another size of the Deployment.
+    /// Whether the Deployment's replica count has changed since one of its ReplicaSets was last scaled.
     pub fn is_being_scaled(&self) -> bool {
         let mut active = self.sets.iter().filter(|set| set.replicas() > 0);
         active.any(|set| desired_of(set).is_some_and(|desired| desired != self.replicas))
@@ -73,7 +73,7 @@ impl Reconciliation<'_> {
     }
 }
 
-/// The change of the set's replicas that keeps its share of the Deployment.
+/// The replica delta that keeps the ReplicaSet's proportion of the Deployment.
 fn fraction(set: &WorkingSet, is_zero: bool, maximum: i32, status_replicas: i32) -> i32 {
     if is_zero {
         return -set.replicas();

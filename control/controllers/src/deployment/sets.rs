@@ -22,7 +22,7 @@ pub struct WorkingSet {
     pub original: Option<Arc<ReplicaSet>>,
 }
 
-/// The set of the current template, if it exists, and all others, the oldest first.
+/// A Deployment's ReplicaSets: the new one (with the current template), if it exists, and the old ones, oldest first.
 #[derive(Debug, Default)]
 pub struct Sets {
     pub new: Option<WorkingSet>,
@@ -30,7 +30,8 @@ pub struct Sets {
 }
 
 impl Sets {
-    /// The new set is the oldest one with the Deployment's template. There can be two after an adoption.
+    /// Splits ReplicaSets into new and old. The new one is the oldest with the Deployment's template; after an adoption
+    /// two may match.
     pub fn sort(sets: Vec<Arc<ReplicaSet>>, spec: &DeploymentSpec) -> Self {
         let mut old = sets.into_iter().map(WorkingSet::of).collect::<Vec<_>>();
         old.sort_by_cached_key(|set| (set.created(), set.set.name().to_owned()));

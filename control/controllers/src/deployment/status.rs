@@ -23,7 +23,7 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
 const PAUSED: &str = "DeploymentPaused";
 
-/// The new status, and the time at which it may change by itself.
+/// The new status, and when it must be recomputed even if nothing changes.
 pub struct Progress {
     pub status: DeploymentStatus,
     pub requeue_after: Option<Duration>,
@@ -104,7 +104,7 @@ impl Reconciliation<'_> {
         }
     }
 
-    /// Updates counts and availability, if no step of a rollout was taken.
+    /// Updates the status's replica counts and availability, when no rollout step was taken.
     pub fn report_counts(&mut self) {
         self.count();
         let availability = self.availability();
@@ -205,7 +205,7 @@ impl Reconciliation<'_> {
         Some(SignedDuration::from_secs(seconds.into()))
     }
 
-    /// The time at which the rollout exceeds its deadline if there is no progress.
+    /// When the rollout's progress deadline expires.
     fn expiry(&self) -> Option<Timestamp> {
         let condition = self.progress.condition(PROGRESSING)?;
         let since = condition.last_update_time.as_ref()?.0;

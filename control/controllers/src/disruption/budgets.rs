@@ -109,7 +109,7 @@ impl Reconciler for Budgets {
     }
 }
 
-/// Whether this change of a pod can affect the counts.
+/// Whether this pod change can affect the pod counts in a PodDisruptionBudget's status.
 fn affects_counts(change: &Change<'_>) -> bool {
     let Some(previous) = change.previous.filter(|_| !change.is_deleted) else { return true };
     let (old, new) = (&previous.meta, &change.entry.meta);
@@ -168,7 +168,7 @@ impl Disrupted {
     }
 }
 
-/// The status with new counts.
+/// The budget's status with recomputed pod counts.
 fn counted(
     budget: &PodDisruptionBudget,
     pods: &[Member],

@@ -18,10 +18,10 @@ use naru_store::Entry;
 
 use crate::framework::{Cache, Member, controller_of};
 
-/// The numbers that a budget is based on.
+/// The expected and desired healthy pod counts of a PodDisruptionBudget.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Expected {
-    /// The pods that there should be.
+    /// The expected number of pods.
     pub pods: i32,
     /// The number of pods that must stay healthy.
     pub desired_healthy: i32,
@@ -29,7 +29,7 @@ pub struct Expected {
     pub has_unmanaged: bool,
 }
 
-/// Computes the numbers for a budget.
+/// Computes a budget's expected and desired healthy pod counts.
 ///
 /// An absolute `minAvailable` refers to the existing pods. Everything else refers to the replicas of the
 /// pods' controllers, and percentages are rounded up.
@@ -63,7 +63,7 @@ pub fn expected(
     }
 }
 
-/// The sum of the replicas of all controllers, and whether any pod has none.
+/// The total replicas of the pods' controllers, and whether any pod has no controller.
 fn total_scale(pods: &[Member], cache: &Cache, kinds: &Kinds) -> Result<(i32, bool), String> {
     let mut seen = HashSet::new();
     let mut scales = HashMap::new();
@@ -85,7 +85,7 @@ fn total_scale(pods: &[Member], cache: &Cache, kinds: &Kinds) -> Result<(i32, bo
     Ok((total, has_unmanaged))
 }
 
-/// The object that determines the number of pods, and that number. `None` if it was deleted.
+/// The workload that determines the number of pods, and its replicas. `None` if it was deleted.
 fn scale_of(
     owner: &OwnerReference,
     namespace: &str,

@@ -17,10 +17,10 @@ use crate::{
 };
 
 const CONDITION: &str = "DisruptionTarget";
-/// The time after which the pod should have been deleted.
+/// How long a pod may have the DisruptionTarget condition without being deleted before the condition is stale.
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// Resets outdated conditions. The key is a pod.
+/// Resets stale DisruptionTarget conditions. The key is a pod.
 pub struct StaleTargets;
 
 impl Controller for StaleTargets {
@@ -54,8 +54,7 @@ impl Controller for StaleTargets {
     }
 }
 
-/// The time since which the pod has had the condition, unless its kubelet has set it: kubelets may take
-/// longer.
+/// When the pod got the DisruptionTarget condition, unless its kubelet set it: kubelets may take longer.
 fn target_since(pod: &Pod) -> Option<Timestamp> {
     let is_stale = |condition: &&PodCondition| {
         condition.status == "True" && condition.reason.as_deref() != Some("TerminationByKubelet")

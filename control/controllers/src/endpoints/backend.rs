@@ -37,7 +37,7 @@ pub struct Backend {
     pub ports: Vec<BackendPort>,
 }
 
-/// Whether the Service has a selector, so that its endpoints are created here.
+/// Whether the Service has a selector, in which case this controller manages its endpoints.
 pub fn selects_pods(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| {
         spec.type_.as_deref() != Some("ExternalName")

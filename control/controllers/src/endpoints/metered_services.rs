@@ -45,7 +45,7 @@ pub fn services_of_autoscalers(change: &Change<'_>, cache: &Cache, enqueue: &mut
     }
 }
 
-/// The objects whose requests decide about the size of the autoscaler's target, and the target itself.
+/// The objects whose traffic metrics the autoscaler scales on, and its scale target.
 fn counted_objects(autoscaler: &HorizontalPodAutoscaler) -> Vec<&CrossVersionObjectReference> {
     let spec = &autoscaler.spec;
     let mut objects = Vec::new();

@@ -32,7 +32,7 @@ const OWN_ANNOTATIONS: [&str; 2] =
 /// The maximum number of endpoints per slice.
 const MAX_ENDPOINTS: usize = 1000;
 
-/// Keeps one slice for each combination of address family and ports.
+/// Mirrors Endpoints to EndpointSlices, one for each combination of address family and ports.
 pub struct MirroredEndpoints;
 
 impl Reconciler for MirroredEndpoints {

@@ -49,13 +49,13 @@ impl Change<'_> {
         rest.is_some_and(|rest| rest.starts_with('/'))
     }
 
-    /// The new state and the one before, as far as they exist.
+    /// The object's new and previous state, where they exist.
     pub fn states(&self) -> impl Iterator<Item = &Arc<Entry>> {
         std::iter::once(self.entry).chain(self.previous)
     }
 }
 
-/// A pod's entry with its brief, for decisions about many pods.
+/// A pod's store entry with a decoded summary, for decisions about many pods.
 #[derive(Clone)]
 pub struct Member {
     pub entry: Arc<Entry>,
@@ -151,7 +151,7 @@ pub struct Cache {
     pods_by_label: HashMap<String, Entries>,
     /// PodDisruptionBudgets by namespace, because every change of a pod needs them.
     budgets: HashMap<String, Entries>,
-    /// Workloads that sleep while they are idle, by namespace.
+    /// Workloads that scale to zero when idle, by namespace.
     sleepers: HashMap<String, BTreeMap<Key, Sleeper>>,
     /// When a node's heartbeat (its Lease or its Ready condition) last changed, by this process's clock. The timestamps
     /// in those objects come from another host, and may be older than this process.
@@ -170,7 +170,7 @@ pub struct Cache {
 #[derive(Default)]
 struct Followed {
     by_name: BTreeMap<String, ResourceInfo>,
-    /// The kinds with a scale, by qualified name.
+    /// The kinds with a scale subresource, by qualified name.
     scaled: HashMap<String, Arc<Served>>,
     /// Qualified resource names by group and kind, as in owner references.
     by_kind: HashMap<String, HashMap<String, String>>,
@@ -262,17 +262,17 @@ impl Cache {
         }
     }
 
-    /// The object's kind, if that has a scale.
+    /// The object's kind, if it has a scale subresource.
     pub fn scaled(&self, entry: &Entry) -> Option<&Served> {
         self.followed.scaled.get(entry.key.resource()).map(AsRef::as_ref)
     }
 
-    /// The workload with this key, if it sleeps while it is idle.
+    /// The workload with this key, if it scales to zero when idle.
     pub fn sleeper(&self, key: &Key) -> Option<&Sleeper> {
         self.sleepers.get(key.namespace())?.get(key)
     }
 
-    /// The workloads behind a Service that sleep while they are idle.
+    /// The workloads behind a Service that scale to zero when idle.
     pub fn sleepers_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Sleeper> {
         let sleepers = self.sleepers.get(service.namespace()).into_iter().flat_map(BTreeMap::values);
         sleepers.filter(|sleeper| sleeper.is_behind(service))
@@ -389,13 +389,13 @@ impl Cache {
         self.heartbeats.get(node).copied()
     }
 
-    /// Whether there are nodes, but none is ready. Then the problem is probably in the control plane. Nodes
-    /// with the label for exclusion are not considered.
+    /// Whether there are nodes but none is ready, which suggests a control-plane problem. Nodes with the exclusion
+    /// label are ignored.
     pub fn is_every_node_lost(&self) -> bool {
         self.ready_nodes.is_empty() && !self.counted_nodes.is_empty()
     }
 
-    /// The time since which a missing node has been missing.
+    /// Since when a node has been missing: the time its deletion was seen, or else the cache's start time.
     pub fn missing_since(&self, node: &str) -> Option<Timestamp> {
         self.vanished.get(node).copied().or(self.started)
     }

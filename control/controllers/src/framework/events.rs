@@ -27,13 +27,13 @@ use super::Event;
 const QUEUE: usize = 1024;
 /// The minimum delay before an event is written. In this time, a pod can be created, scheduled and started.
 const DELAY: Duration = Duration::from_millis(30);
-/// The number of different messages with the same reason and object after which they are combined.
+/// The number of distinct messages with the same reason and object after which events are aggregated.
 const SIMILAR: usize = 10;
 const SIMILAR_FOR: Duration = Duration::from_mins(10);
-/// The budget of events per object and source: a burst, then one every five minutes.
+/// Burst size of the event rate limit per object and source. After the burst, one event is allowed every five minutes.
 const BURST: f64 = 25.0;
 const REFILL_PER_SECOND: f64 = 1.0 / 300.0;
-/// The number of entries after which the older half is forgotten.
+/// Maximum number of cached entries; beyond it, the older half is evicted.
 const REMEMBERED: usize = 4096;
 
 /// An event as a controller reports it.
@@ -54,7 +54,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder. Its writing task runs as one of `supervisor`.
+    /// Creates a recorder. Its writer task runs under `supervisor`.
     pub fn new(client: ApiClient, component: &'static str, supervisor: &Supervisor) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE);
         let requests = Arc::new(Mutex::new(requests));
@@ -84,7 +84,7 @@ impl Recorder {
     }
 }
 
-/// An event to write, after combining and counting.
+/// An event to write, after aggregation and deduplication.
 #[derive(Debug, PartialEq)]
 struct EventWrite {
     message: String,
@@ -95,7 +95,7 @@ struct EventWrite {
 
 #[derive(Default)]
 struct Correlator {
-    /// Written events with their counts, by everything that identifies an event.
+    /// The name and count of each written event, by deduplication key.
     written: HashMap<String, (String, i32)>,
     similar: HashMap<String, (Vec<String>, Instant)>,
     budgets: HashMap<String, (f64, Instant)>,
@@ -124,7 +124,7 @@ impl Correlator {
         Some(EventWrite { message, memory, repeats })
     }
 
-    /// Whether there were so many different messages in the group that this one is combined with them.
+    /// Whether this event is aggregated, because its group has too many distinct messages.
     fn is_folded(&mut self, group: String, message: &str, now: Instant) -> bool {
         let (messages, since) = self.similar.entry(group).or_insert_with(|| (Vec::new(), now));
         if now.duration_since(*since) > SIMILAR_FOR {

@@ -72,7 +72,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates an empty hub for all served resources. Its users run as `supervisor`.
+    /// Creates an empty hub for all served resources. The tasks that use it run under `supervisor`.
     pub fn new(client: &ApiClient, supervisor: Supervisor) -> Self {
         let (progress, _) = watch::channel(Revision::default());
         Self {
@@ -104,8 +104,8 @@ impl Hub {
         decide(&self.wait_for(|| self.cache.read()))
     }
 
-    /// Like [`Self::read`], for a decision that takes many milliseconds, such as one about 10,000 routes. It gets an extra
-    /// thread, and so does each task that waits for the cache meanwhile. Otherwise they would stop the API server.
+    /// Like [`Self::read`], for a reconcile that takes many milliseconds, such as one over 10,000 routes. It gets an
+    /// extra thread, as does each task that waits for the cache meanwhile, so that they do not stall the API server.
     pub(super) fn read_long<T>(&self, decide: impl FnOnce(&Cache) -> T) -> T {
         let _running = Arc::clone(&self.long_reads);
         on_extra_thread(|| self.read(decide))
@@ -293,7 +293,7 @@ impl Hub {
     }
 }
 
-/// Runs `work` while another thread takes over the tasks of this one.
+/// Runs blocking `work`, while another thread takes over this thread's async tasks.
 fn on_extra_thread<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -52,7 +52,7 @@ pub trait Controller: Send + Sync + 'static {
         self.name()
     }
 
-    /// Calls `reconcile` for each key that must be reconciled because of `change`. Called for every change of every object.
+    /// Enqueues each key that `reconcile` must process because of `change`. Called for every change of every object.
     fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key));
 
     /// Decides what to do for a key. Pure: the same view gives the same plan.
@@ -69,7 +69,7 @@ pub trait Controller: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// The number of keys that are worked on at the same time.
+    /// Maximum number of keys reconciled concurrently.
     fn concurrency(&self) -> usize {
         8
     }
@@ -90,14 +90,14 @@ pub trait Reconciler: Send + Sync + 'static {
 
     fn reconcile(&self, object: &Self::Object, view: &ClusterView<'_>) -> Plan;
 
-    /// Calls `reconcile` for each object of this kind that must be reconciled because another object has changed.
+    /// Enqueues each object of this kind that `reconcile` must process because another object has changed.
     fn concerns(&self, _change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {}
 
     fn pace(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// The number of keys that are worked on at the same time.
+    /// Maximum number of keys reconciled concurrently.
     fn concurrency(&self) -> usize {
         8
     }
@@ -146,7 +146,7 @@ pub fn decoded<T: Object>(entry: &Arc<Entry>) -> Option<Arc<T>> {
         .ok()
 }
 
-/// Decodes the pod's brief. Logs an error and returns `None` if that fails.
+/// Decodes the pod's summary. Logs an error and returns `None` if that fails.
 pub fn brief(pod: &Entry) -> Option<Arc<PodBrief>> {
     pod.brief::<PodBrief>()
         .inspect_err(|error| tracing::error!(key = pod.key.as_str(), %error, "a pod does not decode"))

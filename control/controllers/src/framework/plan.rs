@@ -96,7 +96,7 @@ bodies!(
 #[derive(Debug, Clone)]
 pub enum Action {
     Create(Body),
-    /// Creates an object of a resource that has no type here, such as a custom one.
+    /// Creates an object of a resource without a Rust type, such as a custom resource.
     CreateResource {
         resource: &'static str,
         object: serde_json::Value,
@@ -120,7 +120,7 @@ pub enum Action {
         uid: String,
         replicas: i32,
     },
-    /// Only writes the events in its report.
+    /// Changes nothing; only emits the write's events.
     Tell,
     /// Runs a side effect instead of a request.
     Effect(Arc<dyn Effect>),
@@ -159,7 +159,7 @@ pub struct Report {
     pub failure: Option<Event>,
 }
 
-/// An action with its report.
+/// An action, with the events to emit on success or failure.
 #[derive(Debug, Clone)]
 pub struct Write {
     pub action: Action,
@@ -213,8 +213,8 @@ impl From<Action> for Write {
 #[derive(Debug, Clone, Default)]
 pub struct Stage {
     pub writes: Vec<Write>,
-    /// Starts with one write and doubles the number while all succeed. If all writes fail for the same
-    /// reason, such as a quota, few are wasted.
+    /// Starts with one write and doubles the batch size while all succeed. If all writes fail for the same reason, such
+    /// as a quota, few are wasted.
     pub slow_start: bool,
 }
 

@@ -13,7 +13,7 @@ use naru_tasks::BackoffSchedule;
 use tokio::time::Instant;
 
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(5), Duration::from_secs(1000));
-/// The maximum delay of a key that changed while a worker failed to process it.
+/// Maximum back-off for a key that changed during a failed reconcile.
 const DIRTY_DELAY: Duration = Duration::from_secs(1);
 /// In a rate-limited queue, the delay after a reconcile is at least this many times its duration.
 const DELAY_PER_RECONCILE: u32 = 8;
@@ -34,7 +34,7 @@ struct KeyState {
     took: Duration,
 }
 
-/// Keys that are ready, delayed or being worked on.
+/// A controller's work queue: keys that are ready, delayed or being reconciled.
 #[derive(Default)]
 pub struct Queue {
     ready: VecDeque<Key>,
@@ -102,12 +102,12 @@ impl Queue {
         }
     }
 
-    /// The time that the last decision about a key took. Zero if the queue has forgotten the key since.
+    /// The duration of the key's last reconcile; zero if the queue no longer tracks the key.
     pub fn last_decision(&self, key: &Key) -> Duration {
         self.states.get(key).map_or(Duration::ZERO, |state| state.took)
     }
 
-    /// Returns all keys whose workers have disappeared.
+    /// Requeues all in-flight keys as failed, after their workers have disappeared.
     pub fn take_back(&mut self, now: Instant) {
         let lost = self.states.iter().filter(|(_, state)| state.is_active).map(|(key, _)| key.clone());
         for key in lost.collect::<Vec<_>>() {
@@ -186,7 +186,7 @@ mod tests {
         Key::new("pods", "default", name)
     }
 
-    /// A queue whose key `a` has the longest delay, and the time at which that ends.
+    /// A queue whose key `a` has reached the maximum back-off, and the time at which that expires.
     fn often_failed() -> (Queue, Instant) {
         let (mut queue, mut now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now);

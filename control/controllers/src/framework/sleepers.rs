@@ -13,13 +13,13 @@ use serde::Deserialize;
 
 use super::controller_of;
 
-/// A workload with the annotation for sleeping.
+/// A workload annotated to scale to zero when idle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sleeper {
     pub key: Key,
     /// The time without requests after which the workload is scaled to zero.
     pub idle_timeout: Duration,
-    /// The labels of its pods, also while it has none.
+    /// The labels of its pods, known even while it is scaled to zero.
     pub pod_labels: BTreeMap<String, String>,
 }
 
@@ -51,7 +51,8 @@ struct Metadata {
 }
 
 impl Sleeper {
-    /// `None` for workloads that do not sleep, and for the ReplicaSets of a Deployment, which have its annotations.
+    /// `None` for workloads that do not scale to zero, and for a Deployment's ReplicaSets, which inherit its
+    /// annotations.
     pub fn of(entry: &Entry, served: &Served) -> Option<Self> {
         let text = std::str::from_utf8(&entry.json).ok()?;
         let is_part = entry.key.resource() == "replicasets.apps" && controller_of(&entry.meta).is_some();
@@ -92,7 +93,7 @@ fn selects(service: &Service, pod_labels: &BTreeMap<String, String>) -> bool {
     })
 }
 
-/// The labels that the workload's scale says its pods have.
+/// The pod labels in the selector of the workload's scale subresource.
 fn selected_labels(entry: &Entry, served: &Served) -> Option<BTreeMap<String, String>> {
     let scale = served.kind.scale(&*served.kind.load(entry).ok()?)?;
     let selector = Selector::parse(&scale.selector).ok()?;
@@ -117,7 +118,8 @@ mod tests {
     use super::*;
     use crate::{framework::key_of, testing::SimulatedCluster};
 
-    /// Checks the pod labels of an annotated workload that another object controls; `None` if it does not sleep.
+    /// Checks the pod labels of an annotated workload that another object controls; `None` if it does not scale to
+    /// zero.
     #[track_caller]
     fn check<T: Object>(spec: Value, expected: Option<&str>) {
         let owner =

@@ -19,7 +19,7 @@ pub struct GarbageCollector;
 enum Owner<'a> {
     /// The owner exists.
     Solid,
-    /// The owner is being deleted and waits for its dependents.
+    /// The owner is in foreground deletion, waiting for its dependents.
     Waiting(&'a Arc<Entry>),
     /// No object of that kind, name and uid exists where the owner must be.
     Absent,
@@ -27,7 +27,7 @@ enum Owner<'a> {
     Misplaced,
     /// Unknown, because the owner's kind or version is not served now. It may be served again later.
     Unresolvable,
-    /// Unknown for ever: the dependent is cluster-scoped, and its owner is namespaced.
+    /// The owner can never be resolved: it is namespaced, but the dependent is cluster-scoped.
     OutOfReach,
 }
 
@@ -55,7 +55,7 @@ impl GarbageCollector {
         }
     }
 
-    /// Decides about an object that has owners and is not being deleted.
+    /// Decides whether to collect an object that has owners and is not being deleted.
     fn check_owners(entry: &Arc<Entry>, cache: &Cache, plan: &mut Plan) {
         let (mut solid, mut waiting, mut dangling) = (Vec::new(), Vec::new(), Vec::new());
         let mut is_certain = true;
@@ -203,7 +203,7 @@ fn complain(entry: &Entry, reference: &OwnerReference, cache: &Cache) -> Write {
     Write::from(Action::Tell).reported(Report { about, success, failure: None })
 }
 
-/// Whether the object is being deleted and waits for its dependents.
+/// Whether the object is in foreground deletion, waiting for its dependents.
 fn is_waiting(meta: &Meta) -> bool {
     meta.deletion_timestamp.is_some() && has_finalizer(meta, FOREGROUND)
 }
@@ -225,7 +225,7 @@ fn set_owners(entry: &Entry, owners: &[OwnerReference]) -> Write {
     Write::merge_patch(entry.key.clone(), "", json!({"metadata": metadata}))
 }
 
-/// Changes the owner references such that no owner has to wait for this object.
+/// Clears blockOwnerDeletion in the object's owner references, so that no owner waits for it.
 fn unblock(entry: &Entry) -> Write {
     let mut owners = Vec::clone(&entry.meta.owner_references);
     for owner in &mut owners {

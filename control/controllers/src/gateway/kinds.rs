@@ -28,7 +28,7 @@ const ANNOTATIONS: [(&str, &str); 3] = [
     ),
 ];
 
-/// The definitions that are not there.
+/// The Gateway API CRDs that are not installed.
 pub fn missing(cache: &Cache) -> Vec<Value> {
     let is_missing = |plural: &str| {
         cache.entry(&Key::new(DEFINITIONS, "", &format!("{plural}.gateway.networking.k8s.io"))).is_none()
@@ -39,7 +39,7 @@ pub fn missing(cache: &Cache) -> Vec<Value> {
     all().into_iter().filter(|kind| is_missing(text(&kind["spec"]["names"]["plural"]))).collect()
 }
 
-/// All definitions.
+/// All Gateway API CRDs.
 pub fn all() -> Vec<Value> {
     let parsed: Value = serde_yaml::from_str(KINDS).expect("a test reads the file");
     parsed["kinds"].as_array().into_iter().flatten().map(definition).collect()

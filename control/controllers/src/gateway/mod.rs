@@ -34,7 +34,7 @@ use super::{
 const GATEWAY_CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
 const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
-/// Changes within this time are handled together.
+/// Changes within this interval are batched into one reconcile.
 const PACE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time that users have to create the Services and Secrets of a new Ingress.
@@ -120,7 +120,7 @@ impl Controller for Gateways {
 }
 
 impl Gateways {
-    /// Events about the new problems of Ingresses.
+    /// Warning events for newly found Ingress problems.
     fn warnings(
         &self,
         objects: &Objects,

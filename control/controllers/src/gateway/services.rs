@@ -18,7 +18,7 @@ const MANAGER: &str = MANAGED_BY.1;
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 const SERVICES: &str = "services";
 const SLICES: &str = "endpointslices.discovery.k8s.io";
-/// The most endpoints that a slice can have.
+/// Maximum number of endpoints per EndpointSlice.
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_LABEL: usize = 63;
 
@@ -95,7 +95,7 @@ fn new_port(port: u16) -> Value {
     json!({ "name": format!("port-{port}"), "port": port, "protocol": "TCP" })
 }
 
-/// Changes the Service as the Gateway has changed. Labels and annotations that are not the Gateway's stay.
+/// Updates the Service to match its Gateway. Labels and annotations from other sources are kept.
 fn update(wanted: &GatewayService, existing: &Service) -> Option<Write> {
     let mut patch = json!({});
     if let Some(ports) = changed_ports(wanted, existing) {

@@ -110,7 +110,7 @@ impl Writer<'_> {
         merge_conditions(old.unwrap_or_default(), new, &self.now)
     }
 
-    /// All Ingresses have the address of their Service.
+    /// Sets each Ingress's status to the load balancer address of the shared ingress Service.
     fn ingresses(&mut self, ingresses: &[Arc<Ingress>], statuses: &Statuses) {
         let (namespace, name) = INGRESS_SERVICE;
         let service = self.cache.get::<Service>(namespace, name).filter(|service| leads_to_gateway(service));

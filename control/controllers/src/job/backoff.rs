@@ -17,7 +17,7 @@ use crate::{
 };
 
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(10), Duration::from_mins(10));
-/// The number of failures after which the delay no longer grows.
+/// The number of failures at which the back-off reaches its maximum.
 const ENOUGH: usize = 7;
 
 /// The failures since the last success, the latest first: their time and the pod's uid.
@@ -38,7 +38,7 @@ impl Past {
         Self(failures)
     }
 
-    /// The time that the next pod must wait.
+    /// The remaining back-off before the next pod may be created.
     pub fn wait(&self, now: Timestamp) -> Duration {
         after(self.0.len() as i32, self.0.first().map(|(ended, _)| *ended), now)
     }

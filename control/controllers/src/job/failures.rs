@@ -19,7 +19,7 @@ pub enum FailureEffect {
     FailsJob(String),
 }
 
-/// Applies the first rule that matches the pod.
+/// Applies the first rule of the pod failure policy that matches the pod.
 pub fn effect_of(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureEffect {
     let empty = PodStatus::default();
     let status = pod.status.as_ref().unwrap_or(&empty);

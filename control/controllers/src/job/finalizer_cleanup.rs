@@ -16,7 +16,7 @@ use naru_store::{Entry, Key};
 
 use crate::framework::{Cache, Change, ClusterView, Controller, Plan, controller_of, decoded, key_of};
 
-/// Removes finalizers that no job will remove. The key is a pod.
+/// Removes job-tracking finalizers that no Job will remove. The key is a pod.
 pub struct FinalizerCleanup;
 
 impl Controller for FinalizerCleanup {
@@ -47,7 +47,7 @@ fn is_tracked(pod: &Entry) -> bool {
     pod.key.resource() == "pods" && pod.meta.finalizers.iter().any(|finalizer| finalizer == TRACKING)
 }
 
-/// Whether no job will count the pod.
+/// Whether the pod's tracking finalizer is stale, because no Job will count the pod.
 fn has_stale_finalizer(pod: &Entry, cache: &Cache) -> bool {
     if !is_tracked(pod) {
         return false;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Ranges with their first and last index, in ascending order and not adjacent.
+/// A set of completion indexes, as sorted, non-adjacent inclusive ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<(i32, i32)>);
 

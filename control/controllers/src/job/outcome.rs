@@ -32,7 +32,7 @@ impl JobOutcome {
         Self { is_success: true, reason: "CompletionsReached".into(), message: message.into() }
     }
 
-    /// The types of the condition that announces the end, and of the final one.
+    /// The interim and terminal condition types: SuccessCriteriaMet and Complete, or FailureTarget and Failed.
     pub fn conditions(&self) -> [&'static str; 2] {
         if self.is_success { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] }
     }
@@ -111,7 +111,7 @@ fn of_indexes(spec: &JobSpec, indexes: &IndexTally) -> Option<JobOutcome> {
     Some(JobOutcome { is_success: true, reason: "SuccessPolicy".into(), message })
 }
 
-/// The index of the first rule in the policy that is fulfilled.
+/// The index of the first rule of the success policy that is met.
 fn matched(policy: &SuccessPolicy, succeeded: &Indexes, completions: i32) -> Option<usize> {
     if succeeded.count() == 0 {
         return None;

@@ -46,7 +46,7 @@ pub struct RunningJob<'a> {
     pub pods: &'a [JobPod],
     pub past: &'a Past,
     pub tally: &'a Tally,
-    /// Failed pods by index, whose successors continue their failure counts.
+    /// Failed pods by completion index; their replacements inherit their failure counts.
     pub replaced: &'a HashMap<i32, &'a JobPod>,
     pub now: Timestamp,
 }
@@ -98,8 +98,7 @@ impl<'a> RunningJob<'a> {
         replaces_only_failed(self.spec) && pod.is_terminating()
     }
 
-    /// Active pods to delete: those with an invalid or duplicate index, and others until there are `at_least`
-    /// this many.
+    /// Active pods to delete: those with an invalid or duplicate index, plus others to reach a total of `at_least`.
     fn surplus(&self, active: &[&'a JobPod], at_least: usize) -> Vec<&'a JobPod> {
         let (mut gone, mut rest) = (Vec::new(), Vec::new());
         if is_indexed(self.spec) {
@@ -121,7 +120,7 @@ impl<'a> RunningJob<'a> {
         gone
     }
 
-    /// Creates pods for the first indexes without one.
+    /// Creates pods for the lowest completion indexes that have no pod.
     fn create_indexes(&self, missing: usize) -> PodChanges<'a> {
         let busy = self.pods.iter().filter(|pod| pod.is_active() || self.is_waited_for(pod));
         let mut taken = busy.filter_map(|pod| pod.index).collect::<Indexes>();
@@ -158,7 +157,7 @@ impl<'a> RunningJob<'a> {
     }
 }
 
-/// The `count` pods whose loss matters least, and the others.
+/// Splits the pods into the `count` best candidates for deletion, and the rest.
 fn split<'a>(pods: &[&'a JobPod], count: usize, now: Timestamp) -> (Vec<&'a JobPod>, Vec<&'a JobPod>) {
     if count == 0 || count >= pods.len() {
         return if count == 0 { (Vec::new(), pods.to_vec()) } else { (pods.to_vec(), Vec::new()) };

@@ -21,7 +21,8 @@ use crate::{
 pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 /// The label and the annotation with a pod's completion index.
 pub const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// Annotations with the number of earlier failed pods of the same index: those that count, and ignored ones.
+/// The annotation with the number of earlier counted failures of the pod's index. The next constant is for ignored
+/// failures.
 pub const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 pub const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
@@ -39,7 +40,7 @@ pub struct JobPod {
 /// Details of a failed pod.
 pub struct PodFailure {
     pub effect: FailureEffect,
-    /// The number of earlier failed pods of the same index: those that count, and ignored ones.
+    /// The number of earlier counted failures of the pod's index. The next field has the ignored ones.
     pub before: i32,
     pub ignored_before: i32,
 }
@@ -76,8 +77,8 @@ impl JobPod {
         self.member.is_deleting() && !self.member.brief.is_terminal
     }
 
-    /// Whether the pod has failed. A pod that is being deleted counts at once, unless the job replaces only
-    /// finished ones.
+    /// Whether the pod has failed. A terminating pod counts as failed immediately, unless the Job only replaces fully
+    /// terminated pods.
     fn has_failed(&self, spec: &JobSpec) -> bool {
         let brief = &self.member.brief;
         (brief.is_terminal && !brief.has_succeeded) || (self.is_terminating() && !replaces_only_failed(spec))

@@ -30,8 +30,7 @@ use crate::{
 /// The built-in controller's name. Jobs with another one in `managedBy` are skipped.
 const CONTROLLER: &str = "kubernetes.io/job-controller";
 
-/// The maximum delay before pods that could not be created are tried again, since nothing announces free
-/// quota.
+/// Maximum back-off for retrying failed pod creations, since no event signals that quota has been freed.
 const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// Runs the pods of Jobs until they are complete or have failed.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::framework::Event;
 
-/// The maximum number of pod uids in the status, which limits them to 20 kB.
+/// Maximum number of uncounted pod uids in the status, which keeps the lists within 20 kB.
 const RECORDED_AT_ONCE: usize = 500;
 
 /// The numbers of pods that are active, ready or terminating.
@@ -38,8 +38,8 @@ impl PodCounts {
     }
 }
 
-/// Replaces the uids of pods without a finalizer by an increased count. With `is_released`, does so for all
-/// uids.
+/// Moves pods that have lost their finalizer from the status's uncounted lists into its counters. With `is_released`,
+/// moves all of them.
 pub fn count(status: &mut JobStatus, pods: &[JobPod], is_released: bool) {
     let tracked = pods.iter().filter(|pod| pod.is_tracked && !is_released).map(JobPod::uid);
     let tracked = tracked.collect::<HashSet<_>>();
@@ -111,7 +111,7 @@ pub fn report_indexes(status: &mut JobStatus, tally: &Tally) {
     }
 }
 
-/// Adds the condition that announces the end of the job or, with `is_last`, the final one.
+/// Adds the Job's interim condition (SuccessCriteriaMet or FailureTarget) or, with `is_last`, its terminal one.
 pub fn announce(status: &mut JobStatus, outcome: &JobOutcome, is_last: bool, now: Timestamp) {
     let kind = outcome.conditions()[usize::from(is_last)];
     if condition::is_true(status.conditions.as_ref(), kind) {

@@ -17,10 +17,10 @@ pub struct Tally {
     pub indexes: Option<IndexTally>,
 }
 
-/// The results of the indexes of a job.
+/// The succeeded and failed completion indexes of a Job.
 pub struct IndexTally {
     pub succeeded: Indexes,
-    /// Indexes that have reached their own limit of failures; `None` if there is no limit per index.
+    /// Indexes that have reached the per-index back-off limit; `None` if the Job has no such limit.
     pub failed: Option<Indexes>,
 }
 
@@ -55,8 +55,8 @@ impl Tally {
         }
     }
 
-    /// The last failed pod of each index that must be tried again, if there is a limit per index. It is kept
-    /// until it has a successor, which continues its failure count.
+    /// The last failed pod of each index to retry, if there is a per-index back-off limit. It is kept until its
+    /// replacement exists and has inherited its failure count.
     pub fn to_be_replaced<'a>(&self, spec: &JobSpec, pods: &'a [JobPod]) -> HashMap<i32, &'a JobPod> {
         let Some(IndexTally { succeeded, failed: Some(failed) }) = &self.indexes else {
             return HashMap::new();

@@ -66,7 +66,7 @@ pub fn pod_of_index(job: &Job, spec: &JobSpec, index: i32, replaced: Option<&Job
     pod
 }
 
-/// The number of failed pods of the index, including the replaced one: those that count, and ignored ones.
+/// The index's counted and ignored failures, including the replaced pod.
 fn failures(replaced: Option<&JobPod>) -> (i32, i32) {
     match replaced.and_then(|pod| pod.failure.as_ref()) {
         Some(last) if last.effect == FailureEffect::Ignored => (last.before, last.ignored_before + 1),

@@ -39,7 +39,7 @@ struct Host {
     is_ready: bool,
 }
 
-/// The Services by address, protocol and port, as `NAMESPACE/NAME`.
+/// The Service (`NAMESPACE/NAME`) that holds each combination of address, protocol and port.
 type Owners = HashMap<(Ipv4Addr, (String, i32)), String>;
 
 impl Host {
@@ -87,9 +87,10 @@ pub fn has_address(service: &Service, cluster: Block) -> bool {
         .any(|address| !cluster.range().contains(&address))
 }
 
-/// The nodes' addresses for each Service by its uid, or why it cannot have them. Services that need the cluster's range are left out.
+/// Assigns node addresses to each Service, keyed by uid, or gives the reason why it gets none. Services that need the
+/// cluster's load balancer range are omitted.
 ///
-/// A Service that has its ports keeps them. Among the others, the oldest comes first.
+/// On a port conflict, a Service that already holds its ports keeps them; otherwise the oldest wins.
 pub fn share(
     services: &[Arc<Service>],
     cluster: Block,

@@ -126,7 +126,8 @@ impl LoadBalancers {
             .filter(|block| block.is_on_host() && block.load_balancer_range() == self.range)
     }
 
-    /// The addresses that the Service should have, one for each of its IP families: those that it has, if they fit.
+    /// Chooses one load balancer IP for each of the Service's IP families, keeping its current ones if they are still
+    /// valid.
     fn choose(&self, service: &Service, has: &[IpAddr], taken: &Taken) -> Result<Vec<IpAddr>, String> {
         let is_free = |address: &Ipv4Addr| taken.has_capacity(*address, service);
         let spec = service.spec.as_ref();

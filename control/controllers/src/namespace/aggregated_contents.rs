@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 
 use crate::framework::{Cache, Effect};
 
-/// The time for which a result is used.
+/// How long a cached result stays valid.
 pub(super) const FRESH: SignedDuration = SignedDuration::from_secs(5);
 
-/// The API versions of other servers, and whether each is marked as available.
+/// The API versions of aggregated API servers, and whether each is marked as available.
 pub(super) type Versions = BTreeMap<String, bool>;
 
 pub(super) fn versions(cache: &Cache) -> Versions {
@@ -38,7 +38,7 @@ pub(super) fn versions(cache: &Cache) -> Versions {
     theirs.collect()
 }
 
-/// The result for one namespace.
+/// The cached result of emptying one namespace on aggregated API servers.
 #[derive(Debug, Clone)]
 struct Seen {
     at: Timestamp,
@@ -47,7 +47,7 @@ struct Seen {
     found: RemainingContent,
 }
 
-/// The results for all namespaces, by uid.
+/// A cache of the objects remaining on aggregated API servers, by namespace uid.
 pub(super) struct AggregatedContents {
     servers: Arc<dyn OtherServers>,
     clock: fn() -> Timestamp,

@@ -106,7 +106,7 @@ fn content(remains: &[Remains<'_>], found: &RemainingContent) -> Option<String> 
     (!counts.is_empty()).then(|| format!("Some resources are remaining: {}", counts.join(", ")))
 }
 
-/// The finalizers that keep objects, each with the number of objects.
+/// A message listing the finalizers that block deletion, each with its number of objects.
 fn held_by_finalizers(remains: &[Remains<'_>], found: &RemainingContent) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> =
         found.finalizers.iter().map(|(finalizer, count)| (finalizer.as_str(), *count)).collect();
@@ -124,7 +124,8 @@ fn held_by_finalizers(remains: &[Remains<'_>], found: &RemainingContent) -> Opti
         .then(|| format!("Some content in the namespace has finalizers remaining: {}", each.join(", ")))
 }
 
-/// The condition with the text `fine`, or with `wrong` if there is a problem.
+/// Builds a condition: True with the reason and message in `wrong` if it has a message, else False with those in
+/// `fine`.
 fn either(kind: &str, fine: (&str, &str), wrong: (&str, Option<String>)) -> NamespaceCondition {
     let (status, reason, message) = match wrong {
         (reason, Some(message)) => ("True", reason, message),

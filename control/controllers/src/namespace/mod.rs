@@ -30,7 +30,7 @@ const FINALIZER: &str = "kubernetes";
 
 /// Deletes the contents of namespaces.
 pub struct Namespaces {
-    /// `None` if there is no access to other servers.
+    /// `None` if there is no access to aggregated API servers.
     aggregated: Option<Arc<AggregatedContents>>,
 }
 
@@ -45,8 +45,8 @@ impl Namespaces {
         Self { aggregated: servers.map(|servers| AggregatedContents::new(servers, Timestamp::now)) }
     }
 
-    /// The contents of the namespace on other servers. If they are not known, returns `None`, and the plan
-    /// requests them if `is_due`, that is, when nothing is left to delete first.
+    /// The namespace's remaining objects on aggregated API servers; `None` if unknown. In that case the plan requests
+    /// them if `is_due`, that is, once nothing else must be deleted first.
     fn find_aggregated(
         &self,
         namespace: &Namespace,

@@ -79,7 +79,7 @@ fn evict(pod: &Pod, now: Timestamp, plan: &mut Plan) {
     })]);
 }
 
-/// Writes the reason for the coming deletion to the pod's status.
+/// Sets the pod's DisruptionTarget condition, with the reason for its upcoming deletion.
 pub fn disruption(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Write {
     let condition = json!({
         "type": "DisruptionTarget",

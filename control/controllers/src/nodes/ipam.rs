@@ -18,9 +18,9 @@ use crate::{
 
 /// Sets `spec.podCIDR` of nodes.
 pub struct NodeIpam {
-    /// The ranges that are divided among nodes.
+    /// The cluster CIDRs from which nodes' pod CIDRs are allocated.
     pub pool: Vec<Ipv4Net>,
-    /// The prefix length of a node's range.
+    /// The prefix length of a node's pod CIDR.
     pub node_prefix: u8,
 }
 

@@ -74,7 +74,7 @@ impl Reconciler for NodeLifecycle {
     }
 }
 
-/// Sets the conditions of a silent node to `Unknown`.
+/// Sets the conditions of a node that stopped sending heartbeats to `Unknown`.
 fn mark_unknown(node: &Node, now: Timestamp) -> Option<Write> {
     let mut node = node.clone();
     let created = node.metadata.creation_timestamp.clone();

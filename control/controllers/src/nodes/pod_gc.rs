@@ -21,7 +21,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// The time to wait after a node was deleted, since it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 
-/// Removes lost pods. The key is a pod.
+/// Removes pods that no kubelet will finish, because their node was deleted or they never had one. The key is a pod.
 pub struct PodGc;
 
 impl Controller for PodGc {

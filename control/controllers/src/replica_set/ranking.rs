@@ -10,7 +10,7 @@ use naru_model::{
 
 use crate::common::ready_since;
 
-/// A pod with the values to compare, the most important first.
+/// A pod with its sort keys for scale-down, the most significant first.
 struct Candidate<'a> {
     pod: &'a Arc<Pod>,
     is_assigned: bool,
@@ -35,8 +35,8 @@ struct Candidate<'a> {
 /// 7. more restarts
 /// 8. newer
 ///
-/// Times are compared by their power of two. Among pods of similar age, the uid decides, so that it is not
-/// always the zone with the newest pods that loses them.
+/// Durations are compared on a base-2 logarithmic scale. Among pods of similar age the uid decides, so that scale-down
+/// does not always hit the zone with the newest pods.
 pub fn least_useful(
     pods: &[Arc<Pod>],
     neighbours: &[Arc<Pod>],

@@ -42,7 +42,8 @@ pub fn report<T: Replicated>(
     }
 }
 
-/// Whether only the observed generation differs. A first status also gets the number of terminating pods.
+/// Whether the statuses differ only in the observed generation. The terminating replica count is ignored if the old
+/// status has none.
 fn has_same_pods(new: &ReplicaSetStatus, old: &ReplicaSetStatus) -> bool {
     let old = ReplicaSetStatus {
         observed_generation: new.observed_generation,

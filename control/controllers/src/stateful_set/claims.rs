@@ -24,7 +24,7 @@ use crate::{
     framework::{Cache, Event, Member, Report, Write, key_of},
 };
 
-/// The names of a pod's volumes with claims, and the names of the claims.
+/// The volume name and PersistentVolumeClaim name for each of a pod's claim templates.
 pub fn of(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&str, String)> {
     templates(set).map(move |claim| (claim.name(), claim_name(set, claim, ordinal)))
 }
@@ -44,14 +44,14 @@ pub fn create_missing(set: &StatefulSet, ordinal: i32, cache: &Cache) -> Vec<Wri
     templates(set).filter(is_missing).map(|template| create(set, template, ordinal)).collect()
 }
 
-/// Whether a claim for a new pod is about to be deleted together with an earlier pod of that name.
+/// Whether one of a new pod's claims is still owned by an earlier pod of the same name, and so is about to be deleted.
 pub fn are_left_over(set: &StatefulSet, ordinal: i32, cache: &Cache) -> bool {
     let pod = identity::name(set, ordinal);
     let is_former = |owner: &OwnerReference| owner.kind == Pod::KIND && owner.name == pod;
     entries(set, ordinal, cache).any(|claim| claim.meta.owner_references.iter().any(is_former))
 }
 
-/// A claim of the pod that is being deleted, but still exists.
+/// One of the pod's claims that is terminating, if any.
 pub fn deleted<'a>(set: &'a StatefulSet, ordinal: i32, cache: &'a Cache) -> Option<&'a Arc<Entry>> {
     entries(set, ordinal, cache).find(|claim| claim.meta.deletion_timestamp.is_some())
 }

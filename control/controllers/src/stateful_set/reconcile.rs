@@ -34,13 +34,13 @@ const SHORTEST_LIFE: Duration = Duration::from_secs(1);
 /// Keeps the pods of StatefulSets running.
 pub struct StatefulSets;
 
-/// The data for one decision about a set.
+/// The inputs for one reconcile of a StatefulSet.
 pub(super) struct Reconciliation<'a> {
     pub set: &'a StatefulSet,
     pub view: &'a ClusterView<'a>,
     /// The ordinals that must have a pod.
     pub ordinals: Range<i32>,
-    /// The existing pods with these ordinals.
+    /// The existing pods within `ordinals`, by ordinal.
     pub pods: BTreeMap<i32, Member>,
     /// Pods with other ordinals, the highest first.
     pub surplus: Vec<(i32, Member)>,
@@ -51,7 +51,7 @@ pub(super) struct Reconciliation<'a> {
     pub current: Arc<ControllerRevision>,
 }
 
-/// The changes that a decision leads to.
+/// The writes that one reconcile plans.
 #[derive(Default)]
 pub(super) struct Steps {
     pub claims: Vec<Write>,
@@ -296,7 +296,8 @@ impl<'a> Reconciliation<'a> {
 }
 
 impl Steps {
-    /// Claims come first: a pod needs them when it starts, and they need their owner before it is deleted.
+    /// Adds the writes to the plan, claims first: a pod needs its claims when it starts, and they need their owner
+    /// reference before the owner is deleted.
     fn write(self, plan: &mut Plan) {
         plan.then(self.claims);
         plan.then_slowly(self.create);

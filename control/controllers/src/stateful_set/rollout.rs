@@ -12,8 +12,8 @@ use super::reconcile::{Reconciliation, Steps, revision_of};
 use crate::framework::Member;
 
 impl Reconciliation<'_> {
-    /// Deletes outdated pods, from the highest ordinal down, as long as not too many pods are unavailable. If
-    /// the order does not matter, outdated pods that are unavailable anyway are deleted at once.
+    /// Deletes outdated pods from the highest ordinal down, within `maxUnavailable`. With parallel pod management,
+    /// outdated pods that are already unavailable are deleted at once.
     pub fn roll(&self, steps: &mut Steps) {
         if self.strategy() == Some("OnDelete") {
             return;
@@ -33,8 +33,8 @@ impl Reconciliation<'_> {
         steps.delete.extend(standing.into_iter().take(budget).filter_map(|pod| self.delete(pod)));
     }
 
-    /// Whether a new pod for the ordinal gets the old template: below the partition or, if none was ever set,
-    /// while the rollout has not reached the ordinal.
+    /// Whether a new pod with this ordinal gets the old template. It does below the partition or, if no partition was
+    /// ever set, until the rollout reaches the ordinal.
     pub fn is_held_back(&self, ordinal: i32) -> bool {
         match self.rolling() {
             Some(rolling) => ordinal < self.ordinals.start.saturating_add(rolling.partition.unwrap_or(0)),

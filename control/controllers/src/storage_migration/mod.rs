@@ -40,12 +40,12 @@ const NAME: &str = "storage-version-migrator-controller";
 const RUNNING: &str = "Running";
 const SUCCEEDED: &str = "Succeeded";
 const FAILED: &str = "Failed";
-/// The condition of a definition whose objects are being migrated.
+/// The condition type set on a CRD while its objects are being migrated.
 const MIGRATING: &str = "StorageMigrating";
 const NEEDED_VERBS: [&str; 3] = ["update", "patch", "list"];
-/// The time after the migration's creation at which a resource that is not served counts as missing.
+/// How long after its creation a migration waits for its resource to be served, before treating it as missing.
 const GRACE: SignedDuration = SignedDuration::from_mins(1);
-/// The interval for checking whether the resource is served as defined now, and whether it is encrypted.
+/// The poll interval while waiting for the resource to be served according to its current CRD, or to be re-encrypted.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub struct Migrations {
@@ -54,7 +54,7 @@ pub struct Migrations {
 }
 
 impl Migrations {
-    /// `registry` is used to find and write the objects.
+    /// `client` is used to find and write the objects.
     pub fn new(client: &ApiClient) -> Self {
         let client = client.acting_as(&account_user("kube-system", NAME));
         Self { client, walks: Arc::default() }
@@ -168,7 +168,7 @@ impl Reconciler for Migrations {
     }
 }
 
-/// Starts the migration, after marking the resource's definition.
+/// Sets the migration condition on the resource's CRD, then starts the migration.
 fn begin(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
     let mut plan = Plan::nothing();
     if let Some(definition) = view.cache.get::<CustomResourceDefinition>("", &target(migration)) {
@@ -179,8 +179,8 @@ fn begin(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
     plan
 }
 
-/// Records the end of the migration in the resource's definition. If that has not changed since the start,
-/// all objects now have its storage version.
+/// Records the end of the migration in the resource's CRD. If the CRD has not changed since the start, all objects are
+/// now in its storage version.
 fn finish(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
     let mut plan = Plan::nothing();
     let definition = view.cache.get::<CustomResourceDefinition>("", &target(migration));
@@ -210,7 +210,7 @@ fn finish(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
     plan
 }
 
-/// The qualified name of the resource to migrate, which is also the name of its definition.
+/// The qualified name of the resource to migrate, which is also the name of its CRD.
 fn target(migration: &StorageVersionMigration) -> String {
     let resource = migration.spec.as_ref().map(|spec| &spec.resource);
     resource.map_or_else(String::new, |of| {
@@ -237,7 +237,7 @@ fn is_next(migration: &StorageVersionMigration, cache: &Cache) -> bool {
     !others.any(|other| is(&other, RUNNING) || (!is_over(&other) && rank(&other) < own_rank))
 }
 
-/// Whether objects are written in the storage version that the definition currently has.
+/// Whether objects are written in the CRD's current storage version.
 fn is_stored_as_defined(served: &Served, cache: &Cache) -> bool {
     let Some(definition) = cache.get::<CustomResourceDefinition>("", &served.qualified) else { return true };
     let version = storage_version(&definition).unwrap_or_default();
@@ -254,7 +254,7 @@ fn migrating(definition: &CustomResourceDefinition) -> Option<&CustomResourceDef
     conditions.into_iter().flatten().find(|condition| condition.type_ == MIGRATING)
 }
 
-/// Sets the definition's condition, and `stored` as the only stored version, if they have changed.
+/// Sets the CRD's condition and makes `stored` its only stored version. Writes only if that changes the CRD.
 fn mark(
     definition: &CustomResourceDefinition,
     (state, reason, message): (&str, &str, &str),

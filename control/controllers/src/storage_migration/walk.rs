@@ -52,7 +52,7 @@ pub enum WalkState {
     Done,
 }
 
-/// The progress of all migrations, by uid.
+/// The progress of each migration, by uid.
 #[derive(Default)]
 pub struct Walks(
     /// The lock is held for single statements only.

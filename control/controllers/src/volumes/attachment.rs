@@ -30,9 +30,9 @@ use crate::{
 
 const IN_USE: &str = "kubernetes.io/csi/";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// The time to wait after a node was deleted, since it may be registering again.
+/// The grace period after a Node is deleted, since the node may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
-/// The time after which a volume that is attached elsewhere is tried again.
+/// The retry delay for a volume that is still attached to another node.
 const RETRY: Duration = Duration::from_secs(15);
 
 /// Attaches and detaches the volumes of one node at a time. The key is the node.
@@ -211,7 +211,7 @@ fn report(
     }
 }
 
-/// The volumes that unfinished pods on the node need, by the name of the attachment.
+/// The volumes that the node's non-terminal pods need, by VolumeAttachment name.
 fn wanted(node: &str, cache: &Cache) -> BTreeMap<String, NeededVolume> {
     let mut wanted = BTreeMap::<String, NeededVolume>::new();
     for entry in cache.pods_on_node(node) {
@@ -239,7 +239,7 @@ fn wanted(node: &str, cache: &Cache) -> BTreeMap<String, NeededVolume> {
     wanted
 }
 
-/// The node's attachments that this controller made, by name. Others belong to whoever made them.
+/// The node's VolumeAttachments that this controller created, by name. It leaves all others alone.
 fn present(node: &str, cache: &Cache) -> BTreeMap<String, Arc<VolumeAttachment>> {
     let of_node = |attachment: &Arc<VolumeAttachment>| {
         let digest = attachment.name().strip_prefix("csi-").unwrap_or_default();
@@ -251,20 +251,20 @@ fn present(node: &str, cache: &Cache) -> BTreeMap<String, Arc<VolumeAttachment>>
     attachments.map(|attachment| (attachment.name().to_owned(), attachment)).collect()
 }
 
-/// The names of the attachments that the node still uses. None if it is out of service.
+/// The VolumeAttachment names for the node's `volumesInUse`. Empty if the node is out of service.
 fn used(node: &Node) -> Vec<Option<String>> {
     let volumes = node.status.as_ref().and_then(|status| status.volumes_in_use.as_ref());
     let volumes = volumes.into_iter().flatten().filter(|_| !is_out_of_service(node));
     volumes.map(|volume| attachment_of(volume, node.name())).collect()
 }
 
-/// The attachment's name for a volume as in a node's status.
+/// The VolumeAttachment name for an entry of a node's `volumesInUse`.
 fn attachment_of(volume: &str, node: &str) -> Option<String> {
     let (driver, handle) = volume.strip_prefix(IN_USE)?.split_once('^')?;
     Some(attachment_name(driver, handle, node))
 }
 
-/// The name under which agents look for an attachment.
+/// The VolumeAttachment name that node agents expect.
 fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", hex::encode(Sha256::digest([handle, driver, node].concat())))
 }
@@ -290,7 +290,7 @@ mod tests {
         cluster.add::<T>(serde_json::from_value(value).expect("a valid object"));
     }
 
-    /// A volume of a driver, its claim, and two nodes.
+    /// A cluster with a CSI volume, its claim and two nodes.
     fn cluster() -> SimulatedCluster {
         let mut cluster = SimulatedCluster::default();
         let csi = json!({"driver": "example.com", "volumeHandle": "1"});

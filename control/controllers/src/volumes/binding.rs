@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::framework::{Plan, Write, key_of};
 
-/// The size of a volume before it grew, while its file system is still that large.
+/// The annotation with a volume's size before expansion, present until its file system is resized too.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
-/// Binds the claim and the volume, as far as they are not bound yet.
+/// Binds the claim and the volume to each other, skipping the steps that are already done.
 pub fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(reservation(volume, claim).map(|patch| patch_volume(volume, "", patch)));
@@ -21,7 +21,7 @@ pub fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     plan
 }
 
-/// Frees a volume whose claim is bound to another one. If the user reserved the volume, it stays reserved.
+/// Unbinds a volume whose claim is bound to a different volume. If the user pre-bound the volume, it stays reserved.
 pub fn unbind(volume: &PersistentVolume) -> Plan {
     let is_ours = annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_some();
     let claim = if is_ours { Value::Null } else { json!({ "uid": null, "resourceVersion": null }) };
@@ -45,7 +45,8 @@ pub fn set_volume_phase(volume: &PersistentVolume, phase: &str, message: &str) -
     Some(patch_volume(volume, "status", json!({ "metadata": { "uid": volume.uid() }, "status": status })))
 }
 
-/// Sets the phase of a claim that has no volume, and removes what its status says of one.
+/// Sets the phase of a claim without a volume, and clears the volume's capacity, access modes and attributes class from
+/// its status.
 pub fn set_unbound(claim: &PersistentVolumeClaim, phase: &str) -> Option<Write> {
     let status = claim.status.clone().unwrap_or_default();
     if status.phase.as_deref() == Some(phase) && status.capacity.is_none() && status.access_modes.is_none() {

@@ -142,7 +142,7 @@ fn wait_for_pod(claim: &PersistentVolumeClaim, cache: &Cache) -> Event {
     Event::normal("WaitForPodScheduled", message)
 }
 
-/// The newest class that is marked as the default one; of equally new ones, the first by name.
+/// The newest StorageClass that is marked as default. Ties are broken by name.
 fn default_class(cache: &Cache) -> Option<Arc<StorageClass>> {
     let is_default = |class: &Arc<StorageClass>| {
         IS_DEFAULT_CLASS.iter().any(|name| annotation(&class.metadata, name) == Some("true"))

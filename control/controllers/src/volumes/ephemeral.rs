@@ -18,7 +18,7 @@ use crate::{
     framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, brief},
 };
 
-/// Works on pods with such volumes.
+/// Reconciles pods with generic ephemeral volumes.
 pub struct EphemeralVolumes;
 
 impl Controller for EphemeralVolumes {

@@ -42,13 +42,13 @@ use super::{
     framework::{Cache, Change, ClusterView, Controller, Plan, decoded, key_of},
 };
 
-/// The time after which a claim that still waits gets its event again, because events expire.
+/// The interval at which a pending claim's event is repeated, because events expire.
 const REMIND: Duration = Duration::from_mins(5);
 
 /// Binds claims and volumes. Works on the keys of both, because each binding concerns one of each.
 #[derive(Default)]
 pub struct VolumeBinder {
-    /// The image store, to which the program that empties volumes is added. Without it, the image must exist already.
+    /// The image store to which the recycler image is added. If `None`, the image must exist already.
     pub images: Option<Arc<dyn ImageStore>>,
 }
 
@@ -123,7 +123,7 @@ fn volumes_of<'a>(
     own.into_iter().chain(others.map(|volume| key_of::<PersistentVolume>("", volume.name())))
 }
 
-/// The claims that have no volume and whose class `is_concerned`.
+/// The keys of unbound claims whose storage class satisfies `is_concerned`.
 fn waiting<'a>(
     cache: &'a Cache,
     is_concerned: impl Fn(Option<&str>) -> bool + 'a,

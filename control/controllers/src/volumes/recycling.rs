@@ -38,7 +38,7 @@ const DEADLINE_SECONDS: i64 = 300;
 const INITIAL_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_mins(30);
 
-/// The cluster's image store, to which the program is added when it is first needed.
+/// The cluster's image store, to which the recycler image is added on first use.
 pub trait ImageStore: Send + Sync {
     fn import(&self, name: &'static str, module: &'static [u8]) -> BoxFuture<'_, Result<(), String>>;
 }
@@ -63,12 +63,12 @@ impl Effect for Import {
     }
 }
 
-/// The name of the volume that the pod empties.
+/// The name of the volume that this recycler pod empties.
 pub fn volume_of(pod: &str) -> Option<&str> {
     pod.strip_prefix(PREFIX)
 }
 
-/// Decides about a released volume.
+/// Plans the next step in recycling a released volume.
 pub fn recycle(
     volume: &PersistentVolume,
     view: &ClusterView<'_>,
@@ -119,8 +119,8 @@ pub fn recycle(
     plan
 }
 
-/// When to replace a failed pod. The time between two pods doubles, as it is the time since the volume has failed. `None` if that
-/// is not on record yet.
+/// When to replace a failed recycler pod. The back-off is how long the volume had been `Failed` when the pod was
+/// created, so it doubles each time. `None` until the volume's status records the failure.
 fn next_try(volume: &PersistentVolume, pod: &Pod) -> Option<Timestamp> {
     let status = volume.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))?;
     let failed = status.last_phase_transition_time.as_ref()?.0;

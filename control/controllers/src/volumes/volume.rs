@@ -46,7 +46,8 @@ fn set_phase(volume: &PersistentVolume, phase: &str) -> Plan {
     plan
 }
 
-/// Marks a volume whose claim is gone. Provisioners delete it then, if that is its policy, and try again when they fail.
+/// Marks a volume as released after its claim is deleted. If its reclaim policy says so, its provisioner then deletes
+/// it, retrying on failure.
 fn release(volume: &PersistentVolume, view: &ClusterView<'_>, images: Option<&Arc<dyn ImageStore>>) -> Plan {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
     if !matches!(phase, "Released" | "Failed") {

@@ -173,7 +173,7 @@ fn validate_resource_names(resources: &[String], path: &Path, errors: &mut Field
     }
 }
 
-/// Conditions may only use `params` if `has_params`.
+/// Checks match conditions. They may use `params` only if `has_params`.
 pub fn validate_conditions(
     conditions: &[MatchCondition],
     has_params: bool,

@@ -35,7 +35,7 @@ pub(super) fn add(kinds: &mut Kinds) {
     kinds.add(bindings::ValidatingBindings);
 }
 
-/// Checks an expression. Its value must have one of the types `wanted`; if there are none, any type will do.
+/// Checks a CEL expression. Its result must have one of the types in `wanted`, or any type if that list is empty.
 fn validate_expression(
     text: &str,
     (environment, wanted): (&Environment, &[Type]),
@@ -54,7 +54,7 @@ fn validate_expression(
     }
 }
 
-/// Checks a choice that must be present, because it has a default.
+/// Checks an enum field that must be set, since defaulting fills it in.
 fn required_choice(value: Option<&str>, supported: &[&str], path: &Path, errors: &mut FieldErrors) {
     match value {
         None => errors.required(path, ""),
@@ -62,7 +62,7 @@ fn required_choice(value: Option<&str>, supported: &[&str], path: &Path, errors:
     }
 }
 
-/// Names with this ending are reserved for configuration from files.
+/// Rejects names with the suffix that is reserved for configuration loaded from files.
 fn validate_new_name(meta: &ObjectMeta, errors: &mut FieldErrors) {
     const RESERVED: &str = ".static.k8s.io";
     let name = meta.name.or_empty();

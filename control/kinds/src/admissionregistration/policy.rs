@@ -49,7 +49,7 @@ pub(super) fn default(failure_policy: &mut Option<String>, constraints: Option<&
     constraints.into_iter().for_each(matching::default_resources);
 }
 
-/// The table columns. `count` is the one for the number of expressions.
+/// The table columns. `count` is the column with the number of expressions.
 pub(super) const fn columns(count: Column) -> [Column; 4] {
     const KIND: Column = column(
         "ParamKind",

@@ -29,7 +29,7 @@ const DEFAULT_TIMEOUT_SECONDS: i32 = 10;
 const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 
-/// Resources for which no webhook is called, because they are queries and not objects.
+/// The review resources, which bypass webhooks because they are queries and not stored objects.
 const EXCLUDED: &[(&str, &str)] = &[
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authentication.k8s.io", "tokenreviews"),

@@ -64,7 +64,7 @@ pub(super) fn row(autoscaler: &HorizontalPodAutoscaler, now: Timestamp) -> Vec<V
     ]
 }
 
-/// `cpu: 12%/80%, 3/10 (avg) + 1 more...`
+/// The table cell for the metrics: `cpu: 12%/80%, 3/10 (avg) + 1 more...`
 fn metrics(specs: &[MetricSpec], statuses: &[MetricStatus]) -> String {
     if specs.is_empty() {
         return "<none>".into();

@@ -64,7 +64,7 @@ pub(super) fn validate(metric: &MetricSpec, path: &Path, errors: &mut FieldError
     }
 }
 
-/// Checks the source, which is in the field `name`.
+/// Checks the metric source in the field `name`.
 fn source(metric: &MetricSpec, name: &str, path: &Path, errors: &mut FieldErrors) {
     let target_path = path.child("target");
     match name {

@@ -200,14 +200,15 @@ fn default_rules(rules: &mut HPAScalingRules, policies: &[(&str, i32)]) {
     });
 }
 
-/// Checks a reference to the scaled object, or to one that a metric is about.
+/// Checks a reference to the scale target, or to a metric's described object.
 fn reference(reference: &CrossVersionObjectReference, path: &Path, errors: &mut FieldErrors) {
     for (name, value) in [("kind", &reference.kind), ("name", &reference.name)] {
         path_segment(value, "", &path.child(name), errors);
     }
 }
 
-/// Requires an API group, because names are only unique within one. Replication controllers have none.
+/// Requires an API group, because names are only unique within a group. ReplicationControllers are exempt: they have no
+/// group.
 fn group(reference: &CrossVersionObjectReference, path: &Path, errors: &mut FieldErrors) {
     let version = reference.api_version.or_empty();
     let slashes = version.matches('/').count();

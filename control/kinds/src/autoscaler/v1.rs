@@ -27,7 +27,7 @@ const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 
-/// For each type of source: paths of fields in v2, with their names in v1's annotations.
+/// For each metric source type: the field paths in v2 and their names in v1's annotations.
 type Fields = &'static [(&'static str, &'static [(&'static str, &'static str)])];
 
 const SPECS: Fields = &[
@@ -278,7 +278,7 @@ fn from_v1(metric: &Value, fields: Fields) -> Value {
     converted
 }
 
-/// Changes the first letter of all field names, because annotations have them in Go's notation.
+/// Changes the case of the first letter of all field names, because the annotations use Go's field names.
 fn recased(value: Value, case: fn(&char) -> char) -> Value {
     match value {
         Value::Object(map) => map

@@ -142,7 +142,7 @@ fn versions(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &
     selectable_of_each(versions, path, errors);
 }
 
-/// Checks selectable fields by the schema of their own version, even if all versions have the same ones.
+/// Checks each version's selectable fields against its own schema, even if all versions list the same fields.
 fn selectable_of_each(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &mut FieldErrors) {
     let Some((first, others)) = versions.split_first() else { return };
     let are_same = others.iter().all(|other| other.selectable_fields == first.selectable_fields);
@@ -158,7 +158,7 @@ fn selectable_of_each(versions: &[CustomResourceDefinitionVersion], path: &Path,
     }
 }
 
-/// Checks a part of each version, or only once if it is the same in all versions.
+/// Checks a per-version field in each version, or only once if it is the same in all versions.
 fn each<'a, T: PartialEq + 'a>(
     versions: &'a [CustomResourceDefinitionVersion],
     path: &Path,

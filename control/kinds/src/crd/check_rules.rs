@@ -19,7 +19,7 @@ use crate::{
     podspec::OrEmpty as _,
 };
 
-/// Facts about a schema that its rules are checked with.
+/// The context in which a schema's CEL rules are checked.
 struct Node<'a> {
     type_of: Type,
     bounds: Bounds,
@@ -31,7 +31,7 @@ struct Node<'a> {
 struct Findings<'a> {
     errors: &'a mut FieldErrors,
     costs: Costs,
-    /// Paths of rules with formal errors.
+    /// The paths of malformed rules.
     malformed: Vec<String>,
 }
 
@@ -52,11 +52,11 @@ struct GoRule<'a> {
 struct SchemaContext<'a> {
     is_resource: bool,
     uncorrelated: Option<&'a Path>,
-    /// The most values with this schema that one object may have; `None` if there is no limit.
+    /// The maximum cardinality: how many values of this schema one object can hold. `None` if unbounded.
     count: Option<u64>,
 }
 
-/// Reports rules that cannot work or may cost too much.
+/// Reports CEL rules that are invalid or whose estimated cost is too high.
 pub fn check(schema: &Schema, path: &Path, errors: &mut FieldErrors) {
     let before = errors.0.len();
     check_forms(schema, path, errors);
@@ -68,7 +68,7 @@ pub fn check(schema: &Schema, path: &Path, errors: &mut FieldErrors) {
     costs.check_total(path, errors);
 }
 
-/// Checks the form of rules without compiling them.
+/// Checks that rules are well-formed, without compiling them.
 fn check_forms(schema: &Schema, path: &Path, errors: &mut FieldErrors) {
     if !schema.has_rules {
         return;

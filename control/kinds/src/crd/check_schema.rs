@@ -335,7 +335,7 @@ fn alternative(
     }
 }
 
-/// The path outside the alternative at which the field `name` must be described.
+/// The path at which the field `name` must be declared, outside any `allOf`, `anyOf`, `oneOf` or `not`.
 fn outside(path: &Path, name: &str) -> String {
     let text = path.as_str();
     let cut = [".allOf[", ".anyOf[", ".oneOf[", ".not"].iter().filter_map(|mark| text.find(mark)).min();

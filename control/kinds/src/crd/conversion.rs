@@ -15,7 +15,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Objects that are sent in one request.
+/// The maximum number of objects per conversion request.
 const BATCH: usize = 500;
 /// Memory limit of the cache of converted objects, in bytes, including the originals.
 const MAX_CACHE_BYTES: usize = 128 << 20;

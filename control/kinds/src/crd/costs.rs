@@ -11,28 +11,28 @@ use serde_json::Value;
 use super::schema::{Additional, Schema, Type};
 use crate::cel::{Extent, MAX_REQUEST_BYTES, Program};
 
-/// The highest cost of one expression, for all values in an object that it applies to.
+/// The cost limit for one CEL expression, summed over all values in an object that it applies to.
 const RULE_LIMIT: u64 = 10_000_000;
-/// The highest cost of all expressions of a schema together.
+/// The cost limit for all CEL expressions of a schema together.
 const TOTAL_LIMIT: u64 = 100_000_000;
-/// If the total is too high, this many of the most expensive expressions are named.
+/// How many of the most expensive expressions are reported when the total cost is too high.
 const NAMED: usize = 4;
 
-/// The least bytes that a value takes in JSON.
+/// Minimum sizes of values in JSON, in bytes.
 const MIN_TEXT: u64 = 2;
 const MIN_BOOLEAN: u64 = 4;
 const MIN_NUMBER: u64 = 1;
 const MIN_DURATION: u64 = 3;
 const DATE: u64 = 12;
 const MIN_TIME: u64 = 21;
-/// The most bytes that a value takes in JSON.
+/// Maximum sizes of values in JSON, in bytes.
 const MAX_DURATION: u64 = 32;
 const MAX_TIME: u64 = 32;
-/// The longest name of an object, in characters. The server adds at least one to a `generateName`.
+/// The maximum length of an object's name. The server appends at least one character to a `generateName`.
 const MAX_NAME: u64 = 253;
 const MAX_GENERATE_NAME: u64 = MAX_NAME - 1;
 
-/// The largest size of a schema's values, and how many one object may have.
+/// The maximum size of a schema's values, and their maximum number per object.
 #[derive(Debug)]
 pub struct Bounds {
     extent: Extent,
@@ -105,7 +105,7 @@ fn excess(what: &str, cost: u64, limit: u64) -> String {
     )
 }
 
-/// The largest size of the schema's values, and the fewest bytes that one takes in JSON.
+/// The maximum size of the schema's values, and their minimum size in bytes of JSON.
 fn extent(schema: &Schema, is_resource: bool) -> (Extent, u64) {
     let most = |bound: Option<i64>| bound.map(|bound| u64::try_from(bound).unwrap_or(0));
     let longest = MAX_REQUEST_BYTES - 2;

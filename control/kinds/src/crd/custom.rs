@@ -30,7 +30,7 @@ use crate::{
     table,
 };
 
-/// Facts that all objects of one version share.
+/// The type information that all objects of one CRD version share.
 pub struct Identity {
     pub kind: String,
     /// `example.com/v1`
@@ -43,8 +43,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Prunes `object` by the schema of its own version. If it `is_read` from the store, also sets that
-    /// version's defaults.
+    /// Prunes `object` against the schema of its own version. With `is_read` (it comes from the store), also applies
+    /// that version's defaults.
     fn normalize(&self, object: &mut Value, is_read: bool) {
         let schema = object["apiVersion"].as_str().and_then(|version| self.schemas.get(version));
         if let (Some(schema), Value::Object(object)) = (schema, object) {
@@ -135,7 +135,7 @@ pub struct CustomKind {
     pub type_name: String,
     pub schema: Arc<Schema>,
     pub rules: Option<Rules>,
-    /// The schema as written in the definition, for OpenAPI. As `JSONSchemaProps`, it would take several times the memory.
+    /// The schema as written in the CRD, for OpenAPI. As `JSONSchemaProps`, it would take several times the memory.
     pub props: Value,
     pub has_status: bool,
     pub scale: Option<ScalePaths>,
@@ -145,14 +145,14 @@ pub struct CustomKind {
     pub selectable: Vec<(String, JsonPath)>,
     /// The warning for clients of a deprecated version.
     pub deprecation: Option<String>,
-    /// Whether all stored objects already have this version and schema, because the definition never changed.
+    /// Whether all stored objects already have this version and schema, because the CRD never changed.
     pub is_uniform: bool,
     /// Objects written after this revision have the current schema.
     pub since: AtomicU64,
 }
 
 impl CustomKind {
-    /// Called when this schema is in use, at `revision`.
+    /// Records that this schema is served from `revision` on.
     pub fn mark_served(&self, revision: Revision) {
         self.since.fetch_min(revision.0, Ordering::Release);
     }
@@ -176,7 +176,7 @@ impl CustomKind {
         Ok(self.object(value, &mut |_| ())?)
     }
 
-    /// Validates by the schema, and then by the rules, which need an object that is roughly valid.
+    /// Validates against the OpenAPI schema, then against the CEL rules, which need a mostly valid object.
     fn check(&self, object: &CustomObject, old: Option<&CustomObject>, errors: &mut FieldErrors) {
         let (value, before) = match (object.value(), old.map(CustomObject::value).transpose()) {
             (Ok(value), Ok(old)) => (value, old),
@@ -416,8 +416,8 @@ const BLOCKING: [FieldErrorKind; 5] = [
     FieldErrorKind::TypeInvalid,
 ];
 
-/// Drops errors about values that an update does not change, because the schema may be newer than the object.
-/// For a missing field, the object around it is compared.
+/// Validation ratcheting: drops errors about values that an update leaves unchanged, because the schema may be newer
+/// than the object. For a missing field, its parent is compared.
 fn ratchet(new: &CustomObject, old: &CustomObject, errors: &mut FieldErrors) {
     errors.0.retain(|error| {
         let Some(mut steps) = steps(&error.field) else { return true };
@@ -429,7 +429,7 @@ fn ratchet(new: &CustomObject, old: &CustomObject, errors: &mut FieldErrors) {
     });
 }
 
-/// The steps of a path such as `spec.ports[0].name`; `None` for the whole object.
+/// The segments of a path such as `spec.ports[0].name`; `None` for the whole object.
 fn steps(field: &str) -> Option<Vec<&str>> {
     if field == "<nil>" || field.is_empty() {
         return None;
@@ -451,14 +451,14 @@ fn at<'a>(body: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
     rest.iter().try_fold(body.get(first)?, |value, name| value.get(name))
 }
 
-/// Replaces the fields that `chooses` accepts by those of `old`.
+/// Restores from `old` the fields whose names satisfy `chooses`.
 fn carry(new: &mut Map<String, Value>, old: &Map<String, Value>, chooses: impl Fn(&str) -> bool) {
     new.retain(|key, _| !chooses(key));
     let carried = old.iter().filter(|(key, _)| chooses(key));
     new.extend(carried.map(|(key, value)| (key.clone(), value.clone())));
 }
 
-/// A table cell with the value that a column's path found.
+/// The table cell for the value at a printer column's JSONPath.
 fn cell(kind: &str, found: Option<&Value>, now: Timestamp) -> Value {
     let Some(found) = found.filter(|found| !found.is_null()) else { return Value::Null };
     match (kind, found) {

@@ -36,14 +36,14 @@ fn list<'a>(texts: impl IntoIterator<Item = &'a String>) -> &'static [&'static s
     kept
 }
 
-/// The facts that describe one version of a custom resource.
+/// The properties of one version of a custom resource.
 pub struct VersionFacts<'a> {
     pub group: &'a str,
     pub version: &'a str,
     pub names: &'a CustomResourceDefinitionNames,
     pub is_namespaced: bool,
     pub subresources: &'static [&'static str],
-    /// If the definition is being deleted, no more objects can be created.
+    /// Whether the CRD is being deleted, so that no more objects can be created.
     pub is_terminating: bool,
 }
 

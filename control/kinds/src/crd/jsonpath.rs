@@ -74,7 +74,7 @@ impl JsonPath {
         find(value, &self.0)
     }
 
-    /// The path's field names; `None` if it has other parts.
+    /// The path's field names; `None` if it has other steps, such as indexes or filters.
     pub fn fields(&self) -> Option<Vec<&str>> {
         fn name(step: &Step) -> Option<&str> {
             match step {
@@ -123,7 +123,7 @@ fn field(text: &str) -> Result<(String, &str), String> {
     Ok((name, ""))
 }
 
-/// The position of the bracket that closes the first one.
+/// The offset of the bracket that matches the first opening bracket.
 fn closing(text: &str) -> Option<usize> {
     let (mut depth, mut quote) = (0, None);
     for (at, byte) in text.bytes().enumerate() {

@@ -22,5 +22,5 @@ pub use custom::CustomKind;
 pub use definition::Definitions;
 pub use serving::CustomResources;
 
-/// The resource under which definitions are stored.
+/// The resource name under which CRDs are stored.
 pub const RESOURCE: &str = "customresourcedefinitions.apiextensions.k8s.io";

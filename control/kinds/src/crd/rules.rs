@@ -28,7 +28,7 @@ const MAX_MESSAGE_BYTES: usize = 5 << 10;
 pub(super) const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// The compiled rules of a schema and of all schemas inside it.
+/// The compiled CEL rules of a schema and its nested schemas.
 #[derive(Debug, Default)]
 pub struct Rules {
     own: Vec<Rule>,
@@ -51,7 +51,7 @@ pub(super) fn variables(of: &Type, is_old_optional: bool) -> [(&'static str, Typ
     [("self", of.clone()), ("oldSelf", old)]
 }
 
-/// The type of a schema's values in expressions. Fields without a type are left out.
+/// The CEL type of a schema's values. Fields without a type are left out.
 pub(super) fn type_of(schema: &Schema, is_resource: bool) -> Type {
     known_type(schema, is_resource).unwrap_or(Type::Dyn)
 }
@@ -94,7 +94,7 @@ fn known_type(schema: &Schema, is_resource: bool) -> Option<Type> {
     })
 }
 
-/// Converts `json` to the value that expressions use.
+/// Converts `json` to a CEL value.
 fn value_of(schema: Option<&Schema>, json: &Json) -> Value {
     let Some(schema) = schema else { return Value::from_json(json) };
     match (json, schema.kind) {
@@ -236,7 +236,7 @@ impl Run<'_> {
         self.errors.0.push(FieldError { kind, field: field.into(), message });
     }
 
-    /// Evaluates a program within the limits of one rule and of the whole write.
+    /// Evaluates a CEL program within the per-rule and per-write cost limits.
     fn evaluate(&mut self, program: &Program, values: Vec<Value>) -> Result<Value, EvalError> {
         program.evaluate_within(RULE_STEPS, values, &mut self.budget)
     }

@@ -37,17 +37,17 @@ pub struct CustomResources {
     store: Store,
     catalog: Arc<Catalog>,
     builtin: Arc<Kinds>,
-    /// Definitions that are served now; `None` before the first call of `refresh`.
+    /// The CRDs currently served; `None` before the first call of `refresh`.
     known: Option<HashMap<String, ServedDefinition>>,
 }
 
-/// A definition and its resources.
+/// A CRD and the resources served for it.
 struct ServedDefinition {
     inputs: ServingInputs,
     served: Vec<Arc<Served>>,
 }
 
-/// The parts of a definition that decide how its objects are served.
+/// The fields of a CRD that determine how its objects are served.
 #[derive(PartialEq)]
 struct ServingInputs {
     uid: String,
@@ -63,7 +63,7 @@ impl CustomResources {
         Self { store, catalog, builtin, known: None }
     }
 
-    /// A copy that has not read any definitions yet.
+    /// A copy of this value that has not loaded any CRDs yet.
     pub fn anew(&self) -> Self {
         Self {
             store: self.store.clone(),
@@ -84,7 +84,7 @@ impl CustomResources {
         }
     }
 
-    /// Waits until any definition changes after the revision `seen`.
+    /// Waits until any CRD changes after the revision `seen`.
     async fn changed(&self, seen: Revision) {
         match self.store.watch(Scope::all(RESOURCE), seen) {
             Ok(mut watch) => match watch.next().await {
@@ -97,7 +97,7 @@ impl CustomResources {
         }
     }
 
-    /// Serves the current definitions. Returns the revision of the store that they were read at.
+    /// Serves the current CRDs. Returns the store revision at which they were read.
     pub fn refresh(&mut self) -> Revision {
         let view = self.store.snapshot();
         let mut known = HashMap::new();

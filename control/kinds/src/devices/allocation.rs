@@ -35,7 +35,7 @@ pub fn allocated(status: &ResourceClaimStatus) -> BTreeSet<Device<'_>> {
         .collect()
 }
 
-/// The feature DRAOptionalNodeOperations is off.
+/// Drops the fields behind the feature gate DRAOptionalNodeOperations, which is off.
 pub fn drop_disabled(status: &mut ResourceClaimStatus, before: &ResourceClaimStatus) {
     if results(before).iter().any(|result| result.skip_node_operations.is_some()) {
         return;

@@ -29,7 +29,7 @@ pub fn canonicalize_counters(counters: &mut BTreeMap<String, Counter>) {
     canonicalize_all(counters.values_mut().map(|counter| &mut counter.value));
 }
 
-/// Checks a named set of counters. `field` is the field with its name.
+/// Checks a counter set. `field` is the field that holds the set's name.
 pub fn validate_counters(
     name: &str,
     field: &str,

@@ -113,7 +113,7 @@ impl Kind for ResourceClaims {
     }
 }
 
-/// Off by default in Kubernetes 1.37: DRADerivedAttributes.
+/// The feature gates that are off by default in Kubernetes 1.37: DRADerivedAttributes.
 const FEATURES: &[Feature<ResourceClaimSpec>] = &[|spec, action| {
     let requests = spec.devices.iter_mut().flat_map(|devices| devices.requests.iter_mut().flatten());
     action.apply(requests.flat_map(|request| {

@@ -31,7 +31,7 @@ pub fn canonicalize(device: &mut Device) {
     }
 }
 
-/// Whether the device has taints or uses counters. A slice may have fewer of these.
+/// Whether the device has taints or consumes counters. A ResourceSlice with such devices has a lower device limit.
 pub fn is_complex(device: &Device) -> bool {
     !device.taints.or_empty().is_empty() || !device.consumes_counters.or_empty().is_empty()
 }
@@ -75,7 +75,7 @@ pub fn validate(device: &Device, is_per_device: bool, path: &Path, errors: &mut 
     }
 }
 
-/// The number of values. Each item of a list counts.
+/// The number of values in an attribute, counting each list item.
 fn values(attribute: &DeviceAttribute) -> usize {
     let one = [
         attribute.bool.is_some(),
@@ -130,7 +130,7 @@ fn limit(text: &str, path: &Path, errors: &mut FieldErrors) {
     }
 }
 
-/// `1.2.3-rc.1+build.5`
+/// Whether the text is a semantic version, such as `1.2.3-rc.1+build.5`.
 fn is_semantic_version(text: &str) -> bool {
     let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
     let (core, release) = text.split_once('-').map_or((text, None), |(core, release)| (core, Some(release)));
@@ -150,7 +150,7 @@ fn is_semantic_version(text: &str) -> bool {
         && build.is_none_or(|build| build.split('.').all(is_word))
 }
 
-/// Checks which nodes have the device. Only allowed if the slice sets `perDeviceNodeSelection`.
+/// Checks a device's node selection, which is only allowed if the slice sets `perDeviceNodeSelection`.
 fn validate_place(device: &Device, is_per_device: bool, path: &Path, errors: &mut FieldErrors) {
     if !is_per_device {
         if device.node_name.is_some() || device.node_selector.is_some() || device.all_nodes.is_some() {

@@ -165,7 +165,7 @@ fn validate_taint(taint: &DeviceTaint, path: &Path, errors: &mut FieldErrors) {
     check::required_one_of(&taint.effect, EFFECTS, &path.child("effect"), errors);
 }
 
-/// Checks the conditions that a pod's binding waits for, and those that make it fail.
+/// Checks `bindingConditions` and `bindingFailureConditions`.
 fn validate_binding_conditions(
     conditions: &[String],
     failures: &[String],

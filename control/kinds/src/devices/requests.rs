@@ -23,7 +23,7 @@ const MAX_TOLERATIONS: usize = 16;
 const MAX_EXPRESSION: usize = 10 * 1024;
 const MAX_PARAMETERS: usize = 10 * 1024;
 
-/// The names of a claim's requests, each with the names of its alternatives.
+/// The names of a claim's requests, each with the names of its subrequests.
 pub type RequestNames<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 pub fn default(claim: &mut DeviceClaim) {

@@ -7,12 +7,12 @@ use naru_model::validation::{FieldErrors, Path};
 use crate::cel::{CompileError, Extent, ObjectType, Program, QUANTITY_TYPE, Type};
 
 const MAX_COST: u64 = 1_000_000;
-/// The most domains of attributes, and the most names in each.
+/// The maximum number of attribute domains, and of names per domain.
 const MAX_NAMES: u64 = 32;
 const MAX_DRIVER: u64 = 63;
 const MAX_ATTRIBUTE: u64 = 64;
 
-/// The type of `device`.
+/// The CEL type of the variable `device`.
 static DEVICE: LazyLock<Type> = LazyLock::new(|| {
     let by_domain = |value: Type| Type::map(Type::String, Type::map(Type::String, value));
     let fields = [
@@ -40,7 +40,7 @@ fn extent() -> Extent {
     Extent::Fields(fields.map(|(name, of)| (name.to_owned(), of)).into())
 }
 
-/// Reports an expression that does not compile, is not a condition, or may cost too much.
+/// Reports a CEL expression that does not compile, is not boolean, or may exceed the cost limit.
 pub fn validate(expression: &str, path: &Path, errors: &mut FieldErrors) {
     let program = match Program::compile_selector(expression, &[("device", DEVICE.clone())]) {
         Ok(program) => program,

@@ -50,7 +50,7 @@ const COLUMNS: &[Column] = &[
     table::AGE,
 ];
 
-/// Off by default in Kubernetes 1.37.
+/// The feature gates that are off by default in Kubernetes 1.37.
 const FEATURES: &[Feature<ResourceSliceSpec>] = &[
     // DRADeviceCompatibilityGroups
     |spec, action| {
@@ -190,7 +190,7 @@ fn validate_spec(spec: &ResourceSliceSpec, path: &Path, errors: &mut FieldErrors
     distinct(sets.iter().map(|set| set.name.as_str()), &at, errors);
 }
 
-/// Checks which nodes have the devices. Exactly one way to select them must be used.
+/// Checks that exactly one of `nodeName`, `nodeSelector`, `allNodes` and `perDeviceNodeSelection` is set.
 fn validate_place(spec: &ResourceSliceSpec, path: &Path, errors: &mut FieldErrors) {
     const WAYS: &str =
         "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";

@@ -10,7 +10,7 @@ use crate::podspec::OrEmpty;
 const MAX_TEXT_BYTES: usize = 128;
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// The rules for all events.
+/// Runs the checks that apply to all Events.
 pub(super) fn validate(event: &Event, errors: &mut FieldErrors) {
     let (own, of) = (event.metadata.namespace.or_empty(), event.involved_object.namespace.or_empty());
     let is_new = event.event_time.is_some();
@@ -53,7 +53,7 @@ fn at_most(field: &str, text: &str, max: usize, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules for new events that are sent as `events.k8s.io`.
+/// Validates an Event that is created through `events.k8s.io`.
 pub(super) fn validate_create(event: &Event, errors: &mut FieldErrors) {
     series(event, errors);
     if event.event_time.is_none() {
@@ -78,7 +78,7 @@ pub(super) fn validate_create(event: &Event, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules for updates that are sent as `events.k8s.io`.
+/// Validates an Event that is updated through `events.k8s.io`.
 pub(super) fn validate_update(new: &Event, old: &Event, errors: &mut FieldErrors) {
     if new.series != old.series {
         series(new, errors);

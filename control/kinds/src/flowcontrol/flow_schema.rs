@@ -226,7 +226,7 @@ fn has_wildcard(texts: &[String]) -> bool {
     texts.iter().any(|text| text == "*")
 }
 
-/// Refuses other entries beside a wildcard. `items` is the word for entries in the message.
+/// Rejects a list that has both a wildcard and other entries. `items` names the entries in the error message.
 fn only_wildcard(texts: &[String], items: &str, path: &Path, errors: &mut FieldErrors) {
     if texts.len() > 1 && has_wildcard(texts) {
         errors.invalid(path, json!(texts), &format!("if '*' is present, must not specify other {items}"));

@@ -20,7 +20,7 @@ use crate::{Column, Kind, kind::Context, podspec::OrEmpty, table};
 pub struct PriorityLevels;
 
 const MAX_QUEUES: i32 = 10_000_000;
-/// A flow's queues are chosen by this many bits of its hash, which limits queues and hand size.
+/// The hash bits available for shuffle sharding. They limit the number of queues and the hand size.
 const MAX_HASH_BITS: i32 = 60;
 const POSITIVE: &str = "must be positive";
 const NOT_NEGATIVE: &str = "must be a non-negative integer";

@@ -1,6 +1,6 @@
 //! Parses lists of indexes such as `1,3-5`. They must be ascending, and below the job's completions.
 
-/// Parses `text` to intervals, which include both ends. Errors are in Kubernetes' words.
+/// Parses `text` into inclusive index ranges. Error messages match Kubernetes'.
 pub(super) fn parse(text: &str, completions: i32) -> Result<Vec<(i32, i32)>, String> {
     let mut intervals: Vec<(i32, i32)> = Vec::new();
     for part in text.split(',').filter(|_| !text.is_empty()) {

@@ -124,8 +124,8 @@ fn indexed(spec: &JobSpec, path: &Path, errors: &mut FieldErrors) {
     }
 }
 
-/// The old template with the changes from the new one that are allowed. For a suspended job without running
-/// pods, scheduling and resources may change.
+/// The old template with the mutable fields taken from the new one. For a suspended job without running pods,
+/// scheduling and resources are mutable.
 pub(super) fn changeable_template(new: &PodTemplateSpec, old: &JobSpec, is_at_rest: bool) -> PodTemplateSpec {
     let mut template = old.template.clone();
     if !is_at_rest {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::testing::{assert_errors, at, check, check_update, create, now, update, update_status};
 
-/// A job with further fields of the spec, indented by two.
+/// A Job manifest with extra spec fields, indented by two spaces.
 fn job(fields: &str) -> String {
     format!(
         "metadata: {{name: count, namespace: shop, uid: u-1}}\nspec:\n  {fields}\n  template:\n    spec:\n      \

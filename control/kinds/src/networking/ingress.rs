@@ -29,7 +29,7 @@ pub struct Ingresses;
 /// The annotation for the class, from before there was `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-/// The class that every cluster has.
+/// The built-in IngressClass.
 const OWN_CLASS: &str = "naru";
 
 static RESOURCE: ResourceInfo = ResourceInfo {

@@ -19,7 +19,7 @@ use crate::{
 pub struct IngressClasses;
 
 const MAX_CONTROLLER: usize = 250;
-/// The annotation of the default class.
+/// The annotation that marks the default IngressClass.
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 
 static RESOURCE: ResourceInfo = ResourceInfo {

@@ -17,7 +17,7 @@ pub(super) const RESIZE: &str = "resize";
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const RESIZABLE: &[&str] = &["cpu", "memory"];
 
-/// Restores `old`, except for the fields that an update of `part` may change.
+/// Resets the pod to `old`, except for the fields that the subresource `part` may change.
 pub(super) fn prepare(part: &str, new: &mut Pod, old: &Pod) {
     let requested = new.spec.take().unwrap_or_default();
     let mut spec = old.spec.clone().unwrap_or_default();
@@ -78,8 +78,8 @@ pub(super) fn validate(part: &str, new: &Pod, old: &Pod, errors: &mut FieldError
     only_resized(spec, before, &Path::new("spec"), errors);
 }
 
-/// Whether the node reports the containers' resources, which it needs for a resize. Assumed if none is
-/// running.
+/// Whether the node supports resizing, judged by whether it reports container resources. Assumed true if no container
+/// is running.
 fn has_support(pod: &Pod) -> bool {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref());
     let is_running =
@@ -207,7 +207,7 @@ mod tests {
 
     const POD: &str = "{metadata: {name: p, namespace: n}, spec: {containers: [{name: c, image: i, resources: {requests: {cpu: 100m, memory: 64Mi, example.com/gpu: '1'}, limits: {cpu: 200m, memory: 64Mi, example.com/gpu: '1'}}}]}}";
 
-    /// Applies `change` as an update of `part`. Returns the pod with the validation errors.
+    /// Applies `change` as an update of the subresource `part`. Returns the pod with the validation errors.
     fn changed(part: &'static str, change: impl FnOnce(&mut Pod)) -> (Pod, Vec<String>) {
         let (old, errors) = create(&Pods, POD);
         assert_eq!(errors, [] as [&str; 0]);

@@ -56,7 +56,7 @@ pub(super) fn validate(new: &Pod, old: &Pod, errors: &mut FieldErrors) {
     }
 }
 
-/// The deadline may only be set or become shorter. Returns whether to check the rest.
+/// Checks that `activeDeadlineSeconds` is only set or reduced. Returns whether validation should continue.
 fn deadline(new: Option<i64>, old: Option<i64>, path: &Path, errors: &mut FieldErrors) -> bool {
     let path = path.child("activeDeadlineSeconds");
     match (new, old) {

@@ -74,7 +74,7 @@ fn weight(weight: i32, path: &Path, errors: &mut FieldErrors) {
     }
 }
 
-/// Checks `matchLabelKeys`, which are names of the pod's own labels and need a selector beside them.
+/// Checks `matchLabelKeys`, which name the pod's own labels and require a label selector.
 pub(super) fn label_keys(
     keys: &[String],
     selector: Option<&LabelSelector>,
@@ -92,8 +92,8 @@ pub(super) fn label_keys(
     }
 }
 
-/// Reports keys that are in `matchLabelKeys` and in the selector. In a pod, the selector has one expression
-/// for each of `matchLabelKeys` that the server added, so only a second one is an error.
+/// Reports keys that are both in `matchLabelKeys` and in the selector. In a pod, the server has added one expression
+/// per key in `matchLabelKeys`, so only a second expression is an error.
 pub(super) fn repeated_keys(
     keys: &[String],
     selector: Option<&LabelSelector>,
@@ -137,7 +137,7 @@ pub(crate) fn node_selector(selector: &NodeSelector, path: &Path, errors: &mut F
     }
 }
 
-/// Checks a term for nodes. Invalid label values are an error in required terms only; preferred terms get a
+/// Checks a node selector term. Invalid label values are an error in required terms only; preferred terms get a
 /// warning.
 fn node_term(term: &NodeSelectorTerm, is_required: bool, path: &Path, errors: &mut FieldErrors) {
     for (index, requirement) in term.match_expressions.or_empty().iter().enumerate() {

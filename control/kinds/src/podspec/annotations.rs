@@ -158,7 +158,7 @@ pub(super) fn app_armor_matches(
     }
 }
 
-/// Checks that an update does not change certain annotations.
+/// Checks that an update does not change the mirror pod or AppArmor annotations.
 pub(crate) fn annotation_updates(new: &ObjectMeta, old: &ObjectMeta, path: &Path, errors: &mut FieldErrors) {
     let empty = BTreeMap::new();
     let (new, old) = (new.annotations.as_ref().unwrap_or(&empty), old.annotations.as_ref().unwrap_or(&empty));

@@ -69,7 +69,7 @@ impl Check<'_> {
         }
     }
 
-    /// The rules for all types of containers.
+    /// Runs the checks that apply to all types of containers.
     pub(super) fn common(&self, container: &Container, path: &Path, errors: &mut FieldErrors) {
         let name_path = path.child("name");
         if container.name.is_empty() {
@@ -135,7 +135,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks for spaces around images. Templates may have them, for compatibility with old manifests.
+    /// Rejects leading or trailing whitespace in image names. Templates may have it, for compatibility with old
+    /// manifests.
     pub(super) fn image_padding(&self, path: &Path, errors: &mut FieldErrors) {
         let groups = [
             ("containers", self.spec.containers.as_slice()),

@@ -35,7 +35,7 @@ const FEATURES: &[Feature<PodSpec>] = &[
     },
 ];
 
-/// Drops these fields from `spec`, unless `old`, the state before an update, has them.
+/// Drops the fields of disabled feature gates from `spec`, unless `old`, the state before an update, has them.
 pub fn drop_disabled(spec: &mut PodSpec, old: Option<&PodSpec>) {
     features::drop_disabled(FEATURES, spec, old);
 }
@@ -111,7 +111,7 @@ fn http_protocols(spec: &mut PodSpec, action: FieldAction) -> bool {
     has_any
 }
 
-/// The owners of files in volumes.
+/// Applies `action` to the fields that set the owner of a volume's files.
 fn owners_of_files(spec: &mut PodSpec, action: FieldAction) -> bool {
     let mut has_any = false;
     for volume in spec.volumes.iter_mut().flatten() {

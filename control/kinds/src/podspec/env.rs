@@ -7,7 +7,7 @@ use naru_model::validation::{FieldErrors, Path};
 
 use super::{Check, OrEmpty, check, resources};
 
-/// The pod fields that an environment variable can have as its value.
+/// The pod fields that the downward API exposes as environment variables.
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -20,7 +20,7 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 
-/// The pod fields that a file can have as its contents.
+/// The pod fields that the downward API exposes as files.
 pub(super) const FILE_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 

@@ -58,7 +58,7 @@ fn forbidden_fields(container: &EphemeralContainer, path: &Path, errors: &mut Fi
     }
 }
 
-/// The fields that the common rules check.
+/// Converts an ephemeral container to a `Container` with the fields that the shared checks need.
 fn as_container(container: &EphemeralContainer) -> Container {
     Container {
         name: container.name.clone(),

@@ -69,7 +69,7 @@ impl<T> OrEmpty for Option<Vec<T>> {
     }
 }
 
-/// The object that has the spec. Some rules are for pods only, others for templates only.
+/// Whether the spec belongs to a pod or a template. Some rules apply to only one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpecOwner<'a> {
     /// A pod with this name; "" if it will be generated.

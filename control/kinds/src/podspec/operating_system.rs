@@ -83,8 +83,8 @@ impl Check<'_> {
         });
     }
 
-    /// Checks Windows host processes: either all containers of a pod are such processes or none. They need
-    /// the host's network.
+    /// Checks Windows HostProcess containers: a pod cannot mix them with other containers, and they require
+    /// `hostNetwork`.
     pub(super) fn windows_host_process(&self, path: &Path, errors: &mut FieldErrors) {
         let context = self.spec.security_context.as_ref();
         let of_pod =

@@ -110,7 +110,7 @@ fn fields<'a>(items: &'a [DownwardAPIVolumeFile], source: Option<Source<'a>>) ->
     items.iter().map(|item| File::new(&item.path, source)).collect()
 }
 
-/// The files of one source that the pod lists by name.
+/// The files that one projected source lists explicitly.
 fn projection(source: &VolumeProjection) -> Vec<File<'_>> {
     if let Some(map) = &source.config_map {
         return keys(map.items.or_empty(), Some(Source::named("ConfigMap", &map.name)));

@@ -82,7 +82,7 @@ fn one_source<'a>(
     count
 }
 
-/// As in Kubernetes, errors of the path are reported at the volume, those of the lifetime at the source.
+/// Checks a token projection. As in Kubernetes, path errors are reported on the volume and expiry errors on the source.
 fn service_account_token(
     token: &ServiceAccountTokenProjection,
     volume: &Path,

@@ -270,8 +270,8 @@ fn request_within_limit(
     }
 }
 
-/// The pod's total requests. Ordinary containers and sidecars run together, init containers before them one
-/// at a time; the larger sum counts.
+/// The pod's effective requests. Main containers and sidecars run together, init containers one at a time before them;
+/// the larger total is used.
 pub fn container_requests(spec: &PodSpec) -> BTreeMap<String, Quantity> {
     together(spec, |resources| resources.requests.as_ref())
 }
@@ -320,8 +320,8 @@ pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Completes `spec.resources` from the containers' requests and limits, if the client set a part of it. Only
-/// called when a pod is created or resized: later, defaults cannot be told from values that the client set.
+/// Fills in a partly set `spec.resources` from the containers' requests and limits. Only called when a pod is created
+/// or resized: later, defaults are indistinguishable from the client's values.
 pub fn default_pod_level(spec: &mut PodSpec) {
     let Some(mut resources) = spec.resources.take() else { return };
     let (mut limits, mut requests) =

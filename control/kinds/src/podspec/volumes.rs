@@ -18,7 +18,7 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// Checks `source` if it is set. Refuses it if there was another one.
+    /// Checks `source` if it is set. Rejects it if the volume already has a source.
     pub(super) fn take<T>(
         &mut self,
         source: Option<&T>,
@@ -38,7 +38,7 @@ impl Sources<'_> {
 }
 
 impl<'a> Check<'a> {
-    /// Checks all volumes. Only valid ones are recorded, so that mounts of others are reported, too.
+    /// Checks all volumes. Only valid ones are recorded, so mounts of invalid volumes are reported too.
     pub(super) fn volumes(&mut self, path: &Path, errors: &mut FieldErrors) {
         let volumes = self.spec.volumes.or_empty();
         let claims_made: BTreeSet<String> = match self.pod_name() {
@@ -171,7 +171,7 @@ pub(crate) fn storage_source(volume: &Volume, path: &Path, errors: &mut FieldErr
     sources.count
 }
 
-/// The path of the volume that has the source at `source`.
+/// The field path of a volume, given the path of its `source`.
 fn sources_path(source: &Path) -> Path {
     let text = source.as_str();
     Path::new(text.rsplit_once('.').map_or(text, |(volume, _)| volume))

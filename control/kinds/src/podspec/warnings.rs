@@ -208,7 +208,7 @@ fn profiles(meta: &ObjectMeta, spec: &PodSpec, path: &Path, is_template: bool, t
     });
 }
 
-/// Warns of missing selectors for other pods, which match no pod and not all.
+/// Warns of pod affinity terms without a label selector, which match no pods rather than all.
 fn pod_affinity(spec: &PodSpec, path: &Path, texts: &mut Vec<String>) {
     let Some(affinity) = &spec.affinity else { return };
     let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());

@@ -24,7 +24,7 @@ const fn resource(
     ResourceInfo { group: GROUP, namespaced, ..ResourceInfo::core(kind, plural, singular, &[]) }
 }
 
-/// Names may have all characters that are valid in a URL's path.
+/// Checks that the name is a valid URL path segment.
 fn validate_name(name: &str, errors: &mut FieldErrors) {
     let path = Path::new("metadata").child("name");
     errors.problems(&path, name, names::path_segment_name(name, false));

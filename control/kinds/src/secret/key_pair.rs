@@ -7,7 +7,8 @@ use rustls::{
 };
 use x509_parser::pem::Pem;
 
-/// The error of a TLS server with this pair. Types of keys that we cannot read are accepted.
+/// The error that a TLS server would get when loading this certificate and key. Key types that we cannot parse are
+/// accepted.
 pub(super) fn problem(certificate: &[u8], key: &[u8]) -> Option<String> {
     let labels = labels(certificate);
     if !labels.iter().any(|label| label == "CERTIFICATE") {

@@ -271,7 +271,8 @@ fn default_spec(spec: &mut ServiceSpec) {
     }
 }
 
-/// Sets the IP families. Only a headless service without a selector has both by default, because its endpoints are not ours.
+/// Defaults the IP families. Only a headless Service without a selector is dual-stack by default, because the cluster
+/// does not manage its endpoints.
 fn default_families(spec: &mut ServiceSpec) {
     if !has_cluster_ip(spec) {
         return;

@@ -311,7 +311,7 @@ pub(super) fn validate_update(new: &Service, old: &Service, errors: &mut FieldEr
     }
 }
 
-/// Checks that the first address does not change. A second one may be added or removed.
+/// Checks that the primary cluster IP does not change. A secondary one may be added or removed.
 fn kept_addresses(new: &ServiceSpec, old: &ServiceSpec, path: &Path, errors: &mut FieldErrors) {
     let (now, before) = (new.cluster_ips.or_empty(), old.cluster_ips.or_empty());
     let path_of = |index| path.child("clusterIPs").index(index);

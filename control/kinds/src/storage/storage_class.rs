@@ -31,7 +31,7 @@ static RESOURCE: ResourceInfo = ResourceInfo {
     ..ResourceInfo::core("StorageClass", "storageclasses", "storageclass", &["sc"])
 };
 
-/// The annotations of the default class.
+/// The annotations that mark the default StorageClass.
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 

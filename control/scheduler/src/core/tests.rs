@@ -317,7 +317,7 @@ fn updates_of_bound_pods_only_matter_if_their_resources_may_change() {
     assert_eq!(simulation.step(), "z: 0/1 nodes are available: 1 Insufficient cpu.");
 }
 
-/// A pod with a claim of a class that waits for its first pod.
+/// A pod with a claim of a `WaitForFirstConsumer` class.
 fn pod_with_claim(name: &str) -> Value {
     let mut pod = pod_value(name, "1");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
@@ -425,7 +425,7 @@ fn labelled(name: &str, app: &str) -> Value {
     pod
 }
 
-/// A pod with the label `app` that keeps out of the zones of pods with the label `other`.
+/// A pod with the label `app` and zone anti-affinity to pods with the label `other`.
 fn loner(name: &str, app: &str, other: &str) -> Value {
     let terms = json!([{"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": other}}}]);
     let mut pod = labelled(name, app);

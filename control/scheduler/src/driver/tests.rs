@@ -21,7 +21,7 @@ use crate::{BindFailure, Cluster, PodInfo, VolumeRequest};
 struct Bare {
     store: Store,
     events: Mutex<Vec<String>>,
-    /// The number of binds that are refused first.
+    /// The number of binds to reject before accepting any.
     rejections: AtomicUsize,
 }
 

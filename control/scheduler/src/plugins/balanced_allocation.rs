@@ -7,7 +7,7 @@ use crate::{
 
 pub struct BalancedAllocation;
 
-/// Points: 100 minus the distance of the used percentages of cpu and memory from their average.
+/// Score: 100 minus the deviation of CPU and memory utilisation (in percent) from their mean.
 impl Score for BalancedAllocation {
     fn weight(&self) -> i64 {
         1

@@ -11,7 +11,7 @@ use crate::{
 
 pub struct EvenSpread;
 
-/// Points: the number of the workload's pods on the node. Fewer are better.
+/// Score: the number of the workload's pods on the node. Fewer are better.
 impl Score for EvenSpread {
     fn weight(&self) -> i64 {
         2

@@ -21,7 +21,7 @@ use super::framework::Profile;
 
 pub(super) use pod_affinity::REPELLED;
 
-/// The rules of `default-scheduler`. Filters that are cheap and exclude many nodes come first.
+/// The plugins of `default-scheduler`. Filters that are cheap and exclude many nodes come first.
 pub fn default_profile() -> Profile {
     Profile {
         queue_sort: Box::new(priority_sort::PrioritySort),
@@ -52,7 +52,7 @@ pub fn default_profile() -> Profile {
     }
 }
 
-/// Helpers for the rules' tests.
+/// Helpers for the plugins' tests.
 #[cfg(test)]
 pub(super) mod testing {
     use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) mod testing {
         preparations::Preparations,
     };
 
-    /// A cluster whose state a test gives.
+    /// A cluster fixture for plugin tests.
     #[derive(Default)]
     pub struct Cluster {
         objects: Snapshot,
@@ -118,7 +118,7 @@ pub(super) mod testing {
             self.cache.nodes().iter().map(rejection).collect()
         }
 
-        /// The points of each node before conversion to 0–100; 0 if the rule does not concern the pod.
+        /// Each node's raw score; 0 if the plugin does not apply to the pod.
         pub fn points(&self, score: &dyn Score, pod: &PodInfo) -> Vec<i64> {
             let points = score.prepare(pod, self.view());
             let nodes = self.cache.nodes().iter();
@@ -214,7 +214,7 @@ pub(super) mod testing {
         store.snapshot()
     }
 
-    /// The points before conversion to 0–100; 0 if the rule does not concern the pod.
+    /// The node's raw score; 0 if the plugin does not apply to the pod.
     pub fn points(score: &dyn Score, pod: &PodInfo, node: &NodeInfo) -> i64 {
         Cluster::of(std::slice::from_ref(node)).points(score, pod)[0]
     }

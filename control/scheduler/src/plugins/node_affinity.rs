@@ -20,7 +20,7 @@ impl Filter for NodeAffinity {
     }
 }
 
-/// Points: the sum of the weights of the preferences that match the node.
+/// Score: the sum of the weights of the preferred terms that match the node.
 impl Score for NodeAffinity {
     fn weight(&self) -> i64 {
         2

@@ -22,12 +22,12 @@ pub struct InterPodAffinity;
 
 const NOT_NEAR: &str = "node(s) didn't match pod affinity rules";
 const NOT_APART: &str = "node(s) didn't match pod anti-affinity rules";
-/// The reason of nodes that only the rules of other pods exclude.
+/// The rejection reason for nodes that are excluded only by existing pods' anti-affinity.
 pub const REPELLED: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
-/// The weight of other pods' required affinity to the pod.
+/// The score weight of an existing pod's required affinity term that selects the incoming pod.
 const REQUIRED_WEIGHT: i64 = 1;
 
-/// The key and the value of a node's label.
+/// A topology domain: the key and value of a node label.
 type Domain<'a> = (&'a str, &'a str);
 
 impl Filter for InterPodAffinity {
@@ -63,8 +63,9 @@ impl Filter for InterPodAffinity {
     }
 }
 
-/// Points: for each other pod in the node's domains, the weights of the preferred terms that select it, and of its
-/// terms that select this pod. Weights of anti-affinity are negative.
+/// Score: a sum over the existing pods in the node's topology domains. Each adds the weights of the incoming pod's
+/// preferred terms that select it, and of its own terms that select the incoming pod. Anti-affinity weights are
+/// negative.
 impl Score for InterPodAffinity {
     fn weight(&self) -> i64 {
         2
@@ -98,7 +99,7 @@ impl Score for InterPodAffinity {
     }
 }
 
-/// The domains that the required anti-affinity of other pods closes to this one.
+/// The topology domains from which other pods' required anti-affinity excludes this pod.
 fn closed_domains<'a>(pod: &PodInfo, cluster: ClusterView<'a>) -> AHashSet<Domain<'a>> {
     let mut closed = AHashSet::default();
     for other in cluster.cache.pods_with_affinity() {
@@ -110,7 +111,7 @@ fn closed_domains<'a>(pod: &PodInfo, cluster: ClusterView<'a>) -> AHashSet<Domai
     closed
 }
 
-/// The domains of the pods that all these terms of `pod` select, once for each of them.
+/// The topology domains of each pod that matches all these terms of `pod`.
 fn occupied<'a>(
     terms: &'a [PodAffinityTerm],
     pod: &'a PodInfo,
@@ -147,7 +148,7 @@ fn is_about(
             || term.namespace_selector.as_ref().is_some_and(is_selected))
 }
 
-/// Whether the term is about pods in the namespace of its own pod, as most are.
+/// Whether the term selects pods only in its owner's namespace, as most do.
 fn is_local(term: &PodAffinityTerm) -> bool {
     term.namespace_selector.is_none() && term.namespaces.as_ref().is_none_or(Vec::is_empty)
 }
@@ -156,12 +157,12 @@ fn selects(term: &PodAffinityTerm, labels: Option<&BTreeMap<String, String>>) ->
     term.label_selector.as_ref().is_some_and(|selector| matches_api(selector, labels))
 }
 
-/// The domain of a node for a term. `None` if the node lacks the label.
+/// The node's topology domain for a term. `None` if the node lacks the `topologyKey` label.
 fn domain<'a>(node: &'a NodeInfo, term: &'a PodAffinityTerm) -> Option<Domain<'a>> {
     Some((term.topology_key.as_str(), node.label(&term.topology_key)?))
 }
 
-/// The domain of a pod that is on a node.
+/// The topology domain of the pod's node for a term.
 fn domain_of<'a>(pod: &Footprint, term: &'a PodAffinityTerm, cluster: ClusterView<'a>) -> Option<Domain<'a>> {
     domain(cluster.cache.node_of(&pod.key)?, term)
 }
@@ -214,7 +215,7 @@ mod tests {
         json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}})
     }
 
-    /// Where the pod `web-9` with these rules may run, beside other `pods`.
+    /// Checks on which nodes the pod `web-9` may run with these affinity rules, given the existing `pods`.
     fn check(rules: &Value, pods: &[&str], expected: [&str; 4]) {
         let found =
             Cluster::with(&zones(pods)).rejections(&InterPodAffinity, &info(&labelled_pod("web-9", rules)));

@@ -49,7 +49,7 @@ fn missing(pod: &PodInfo, node: &NodeInfo, reasons: &mut Vec<Reason>) {
     }
 }
 
-/// Points: the average percentage of cpu and memory that stays free.
+/// Score: the average percentage of CPU and memory that stays free.
 impl Score for ResourcesFit {
     fn weight(&self) -> i64 {
         1

@@ -21,7 +21,7 @@ impl Filter for TaintToleration {
     }
 }
 
-/// Points: the number of `PreferNoSchedule` taints that the pod does not tolerate. Fewer are better.
+/// Score: the number of `PreferNoSchedule` taints that the pod does not tolerate. Fewer are better.
 impl Score for TaintToleration {
     fn weight(&self) -> i64 {
         3

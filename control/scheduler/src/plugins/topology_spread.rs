@@ -23,7 +23,7 @@ const REQUIRED: &str = "DoNotSchedule";
 const UNEVEN: &str = "node(s) didn't match pod topology spread constraints";
 const WITHOUT_LABEL: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 
-/// A constraint and the present spread.
+/// A topology spread constraint with the current pod count per domain.
 struct Spread<'a> {
     constraint: &'a TopologySpreadConstraint,
     /// The number of selected pods in each domain.
@@ -60,8 +60,8 @@ impl Filter for PodTopologySpread {
     }
 }
 
-/// Points: the number of selected pods in the node's domains. Fewer are better. With many domains, each pod counts
-/// more, as there are fewer in each; with a high `maxSkew`, differences count less.
+/// Score: the number of selected pods in the node's topology domains. Fewer are better. With many domains, each pod
+/// weighs more, as each domain has fewer; with a high `maxSkew`, differences weigh less.
 impl Score for PodTopologySpread {
     fn weight(&self) -> i64 {
         2
@@ -154,7 +154,7 @@ mod tests {
 
     const FITS: &str = "";
 
-    /// A rule for zones, with these changes.
+    /// A zone spread constraint, with the overrides in `change`.
     fn rule(change: &Value) -> Value {
         let mut constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": {"app": "web"}}});
@@ -162,7 +162,7 @@ mod tests {
         json!({"topologySpreadConstraints": [constraint]})
     }
 
-    /// Where the pod `web-9` may run, beside other `pods`.
+    /// Checks on which nodes the pod `web-9` may run, given the existing `pods`.
     fn check(change: &Value, pods: &[&str], expected: [&str; 4]) {
         let pod = info(&labelled_pod("web-9", &rule(change)));
         let found = Cluster::with(&zones(pods)).rejections(&PodTopologySpread, &pod);

@@ -49,7 +49,7 @@ impl Filter for NodeVolumeLimits {
     }
 }
 
-/// The limits of the node's drivers that have one.
+/// The attach limit of each CSI driver on the node that has a limit.
 fn limits(node: &NodeInfo, objects: &Snapshot) -> Vec<(String, usize)> {
     let Some(csi_node) = object::<CSINode>(objects, "csinodes.storage.k8s.io", "", &node.name) else {
         return Vec::new();

@@ -53,8 +53,8 @@ impl Cipher {
         Ok(Self::AesGcm(Box::new(LessSafeKey::new(key))))
     }
 
-    /// AES in cipher block chaining mode with a random initialization vector and PKCS#7 padding. It does not
-    /// detect changed or exchanged values. Use it only to read existing data, or where it is required.
+    /// AES-CBC with a random IV and PKCS#7 padding. It is unauthenticated, so it does not detect modified or swapped
+    /// values. Use it only to read existing data, or where it is required.
     pub fn aes_cbc(secret: &[u8]) -> Result<Self, String> {
         match secret.len() {
             16 | 24 | 32 => Ok(Self::AesCbc(secret.to_vec())),
@@ -83,7 +83,7 @@ impl Provider {
         }
     }
 
-    /// Encrypts `plain` for the object with the key `place`.
+    /// Encrypts `plain` for the object whose store key is `place`.
     pub fn encrypt<'a>(&self, place: &str, plain: &'a [u8]) -> Cow<'a, [u8]> {
         let Self::Key { prefix, cipher } = self else { return Cow::Borrowed(plain) };
         let mut encrypted = prefix.clone().into_bytes();
@@ -187,8 +187,8 @@ fn cbc_decrypted(key: &[u8], first: &[u8; CBC_BLOCK], text: &[u8]) -> Option<Vec
     cbc_of!(Decryptor, key, first, |cipher| cipher.decrypt_padded_vec_mut::<Pkcs7>(text).ok())
 }
 
-/// The key of the object and its content. Secretbox cannot authenticate additional data, so the object's key
-/// is encrypted, too.
+/// Prefixes the plaintext with the object's store key. Secretbox cannot authenticate additional data, so the store key
+/// is encrypted too.
 fn with_object_key(place: &str, plain: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(place.len() + 1 + plain.len());
     bytes.extend_from_slice(place.as_bytes());

@@ -109,7 +109,7 @@ impl Keyring {
         Some(rules.flat_map(|rule| &rule.providers))
     }
 
-    /// Identifies the resources and their writing providers. It changes when data must be encrypted again.
+    /// A fingerprint of the resources and their write providers. It changes when data must be re-encrypted.
     pub fn fingerprint(&self) -> String {
         let mut text = String::new();
         for rule in &self.rules {
@@ -136,8 +136,7 @@ impl Rule {
         Ok(Self { resources: file.resources, providers, writer })
     }
 
-    /// Checks that no pattern before it, in this rule or in the `earlier` ones, already covers a resource of
-    /// this rule.
+    /// Checks that no resource of this rule is shadowed by a preceding pattern, in this rule or in the `earlier` ones.
     fn check_against(&self, earlier: &[Self]) -> Result<(), String> {
         for (index, resource) in self.resources.iter().enumerate() {
             if resource.bytes().any(|byte| byte.is_ascii_uppercase()) {

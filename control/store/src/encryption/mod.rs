@@ -37,7 +37,8 @@ impl fmt::Debug for Encryptor {
 /// The first bytes of every encrypted value.
 pub const PREFIX: &[u8] = b"k8s:enc:";
 
-/// Encrypts and decrypts values with the keys of a file. Without a file, it leaves them as they are.
+/// Encrypts and decrypts values with the keys from the encryption configuration file. Without a file, values pass
+/// through unchanged.
 #[derive(Default)]
 pub struct Encryptor {
     file: Option<Source>,
@@ -75,18 +76,18 @@ impl Encryptor {
         Ok(())
     }
 
-    /// The current stamp of the file.
+    /// The configuration file's current modification time and size.
     pub fn stamp(&self) -> Stamp {
         let metadata = self.file.as_ref().and_then(|file| std::fs::metadata(&file.path).ok());
         Stamp(metadata.and_then(|of| Some((of.modified().ok()?, of.len()))))
     }
 
-    /// Identifies the current encryption of all resources; "" without encryption.
+    /// A fingerprint of the current encryption settings of all resources; "" without encryption.
     pub fn fingerprint(&self) -> String {
         self.file.as_ref().map(|file| file.keyring.load().fingerprint()).unwrap_or_default()
     }
 
-    /// Whether there is a file with keys.
+    /// Whether there is an encryption configuration file.
     pub fn is_configured(&self) -> bool {
         self.file.is_some()
     }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::Encryptor;
 use crate::raft::Member;
 
-/// The interval between checks of the file. A check is one system call.
+/// The poll interval for the encryption configuration file. A poll is one system call.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a failed attempt to encrypt everything again.
+/// The retry delay after a failed re-encryption.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Runs until it is dropped.
+/// Re-encrypts the store whenever the keys change. Runs until the future is dropped.
 pub async fn reencrypt_on_key_change(member: &Member, encryptor: &Encryptor) {
     let mut seen = encryptor.stamp();
     loop {

@@ -52,7 +52,7 @@ const FORMAT_OF_ENTRIES: u32 = 1;
 const ROW_HEADER: usize = 16;
 /// The size of a full chunk, with its overhead just below a page size of redb (a power of two).
 const CHUNK_BYTES: usize = (64 << 10) - 256;
-/// Outdated bytes that a file may have, in addition to as many as are valid, before it is replaced.
+/// The file is compacted when its stale bytes exceed its live bytes by this amount.
 const SPARE_BYTES: usize = 64 << 20;
 /// As `SPARE_BYTES`, while the disk is full.
 const SPARE_BYTES_IN_NEED: usize = 1 << 20;
@@ -71,7 +71,7 @@ pub struct Position {
     pub is_installed: bool,
 }
 
-/// The position, and checks over all rows, including outdated ones.
+/// The checkpoint's position, with a count and a checksum of all rows, including stale ones.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Record {
     format: u32,
@@ -269,7 +269,7 @@ impl Checkpoint {
         }
     }
 
-    /// Runs `work`, and reports panics as damage, since redb panics on some damaged files.
+    /// Runs `work` and reports a panic as corruption, since redb panics on some corrupted files.
     fn guarded<T>(&self, work: impl FnOnce() -> Result<T, CheckpointFailure>) -> Result<T, CheckpointError> {
         let damaged = |reason: String| CheckpointError::Corrupted { path: self.path.clone(), reason };
         match catch_unwind(AssertUnwindSafe(work)) {
@@ -286,7 +286,7 @@ impl Checkpoint {
     }
 }
 
-/// Why reading or writing failed, by what the caller has to do about it.
+/// A read or write error, classified by how the caller must handle it.
 enum CheckpointFailure {
     Io(io::Error),
     Damage(String),

@@ -225,7 +225,7 @@ fn write_optional(writer: &mut Writer, entry: Option<&Entry>) {
     }
 }
 
-/// If `view` has the entry, it is taken from there instead of being decoded.
+/// Reads an optional entry. If `view` has the entry, it is reused instead of being decoded.
 fn read_optional(reader: &mut Reader, view: &Snapshot) -> Result<Option<Arc<Entry>>, Malformed> {
     match reader.u8()? {
         0 => return Ok(None),
@@ -283,7 +283,7 @@ pub fn pass_reply(reader: &mut Reader) -> Result<Reader, Malformed> {
     Ok(reply)
 }
 
-/// Entries that `view` has are shared with it.
+/// Reads a reply, reusing the entries that `view` already has.
 pub fn read_reply(reader: &mut Reader, view: &Snapshot) -> Result<Reply, Malformed> {
     let outcomes = (0..reader.u32()?)
         .map(|_| match reader.u8()? {

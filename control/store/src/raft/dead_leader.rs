@@ -17,10 +17,10 @@ const MISSED: Duration = Duration::from_millis(250);
 /// The time without a heartbeat after which the other members grant votes. They may have heard from the leader a little
 /// later than this member.
 const VOTES_ARE_FREE: Duration = Duration::from_millis(ELECTION_TIMEOUT_MAX + 30);
-/// The time that a follower has to be elected before the next one tries. Two candidates at once could delay each other.
+/// The delay between the election attempts of successive followers. Two simultaneous candidates could delay each other.
 const TURN: Duration = Duration::from_millis(100);
 
-/// Runs until it is dropped, or the store is closed.
+/// Starts an election when the leader is found dead. Runs until the future is dropped or the store is closed.
 pub async fn replace(handover: Handover) {
     let raft = &handover.raft;
     let mut server = raft.server_metrics();
@@ -53,8 +53,9 @@ async fn last_heard(raft: &Raft<Types>) -> Option<Instant> {
 
 /// If this member is a voting follower: the leader's address, and the delay that lets other members be elected first.
 ///
-/// Members with lower ids come first. Of two candidates in one term, Raft prefers the higher id. So if the first one fails, as it
-/// lacks the latest entries, it can still vote for the next.
+/// The leader's address, and this member's delay before it starts an election. Lower ids go first, because Raft prefers
+/// the higher id of two candidates in one term. So if the first candidate loses for lack of the latest entries, it can
+/// still vote for the next.
 fn turn(now: &RaftServerMetrics<u64, Peer>) -> Option<(String, Duration)> {
     let leader = now.current_leader.filter(|leader| *leader != now.id)?;
     let membership = now.membership_config.membership();

@@ -10,11 +10,10 @@ use std::{
 
 use crate::StoreError;
 
-/// The version of the format of everything in the directory. Increase it when earlier builds could no longer
-/// read what this one writes.
+/// The on-disk format version of the data directory. Increase it when earlier builds could no longer read what this one
+/// writes.
 const FORMAT: u32 = 1;
-/// The file that records the version. It is missing in directories of version 1 that were made before there
-/// were versions.
+/// The file that records the format version. Directories from before versioning lack it and have version 1.
 const FORMAT_FILE: &str = "format";
 
 /// A locked directory. Dropping this unlocks it.
@@ -171,7 +170,8 @@ pub fn set_identity(dir: &Path, identity: Identity) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The file with the address of the member through which this one has joined. It knows no other until it has data.
+/// The file with the address of the member through which this member joined: its only known peer until it receives
+/// data.
 const INTRODUCER_FILE: &str = "introducer";
 
 pub fn introducer(dir: &Path) -> Option<String> {

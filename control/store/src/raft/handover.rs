@@ -15,7 +15,7 @@ use tokio::{sync::watch, time::timeout};
 use super::{MetricsReceiver, Types, leadership, messages::Request, peers::Peers};
 use crate::Term;
 
-/// The time that another member has to take over.
+/// The timeout of a leadership transfer.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Transfers this member's leadership. Clones share their state.
@@ -24,7 +24,7 @@ pub struct Handover {
     pub raft: Raft<Types>,
     pub metrics: MetricsReceiver,
     pub peers: Peers,
-    /// The term in which this member leads.
+    /// The current term while this member is the leader.
     pub leading: watch::Receiver<Option<Term>>,
     pub is_in_flight: Arc<AtomicBool>,
     /// Set for good by [`Handover::before_stop`].
@@ -32,7 +32,7 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Whether writes wait for another leader.
+    /// Whether a leadership transfer is in flight, during which writes wait.
     pub fn is_in_flight(&self) -> bool {
         self.is_in_flight.load(Ordering::Relaxed)
     }

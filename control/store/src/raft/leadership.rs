@@ -11,18 +11,18 @@ use crate::Term;
 
 /// A leader that has not heard from a majority for this time, in milliseconds, may have been replaced.
 const MAJORITY_SILENCE: u64 = 1000;
-/// The time for which a member that has followed this one votes for no other. Shorter than the longest election timeout, for clocks
-/// that run at different speeds.
+/// The leader lease: how long a follower votes for no other candidate after acknowledging this leader. Shorter than the
+/// maximum election timeout, to allow for clock drift.
 const LEASE: Duration = Duration::from_millis(super::ELECTION_TIMEOUT_MAX * 6 / 7);
 /// A learner must have responded within this time to be promoted.
 const RECENTLY: Duration = Duration::from_secs(1);
-/// The period of checks while there are several members.
+/// The interval between leadership checks in a cluster with several members.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The interval for polling a leader that is about to be ready.
 const NEARLY: Duration = Duration::from_millis(5);
 /// The number of log entries by which a learner may lag behind and still be promoted.
 const MAX_LAG: u64 = 64;
-/// More voters would only make writes slower.
+/// The maximum number of voters. More would only make writes slower.
 const MAX_VOTERS: usize = 5;
 
 /// The current leader, as far as this member knows.
@@ -150,7 +150,7 @@ pub fn successors(metrics: &Metrics, peers: &Peers) -> Vec<(u64, String)> {
     membership.voter_ids().filter(has_all).filter_map(with_address).collect()
 }
 
-/// Whether no other member can lead yet, since a majority has followed this one too recently to vote for another.
+/// Whether this member holds the leader lease: a quorum acknowledged it too recently to elect another leader.
 pub fn has_lease(metrics: &Metrics, peers: &Peers) -> bool {
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();

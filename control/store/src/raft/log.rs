@@ -42,14 +42,13 @@ use super::{
 };
 use crate::encryption::{self, DecryptionError, Encryptor};
 
-/// The newest entry is always kept decoded, since it is applied at once. These limits, in entries and bytes,
-/// are for the ones before it, which serve members that lag slightly.
+/// The limits of the decoded entry cache, in entries and bytes. It serves members that lag slightly. The newest entry
+/// is cached regardless, since it is applied at once.
 const RECENT_ENTRIES: usize = 1024;
 const RECENT_BYTES: usize = 512 << 10;
-/// Bytes of the first writes after a start that may use the reserve, so that a cluster can start on a full
-/// disk.
+/// How many bytes written after start-up may use the disk reserve, so that a cluster can start on a full disk.
 const FIRST_BYTES: u64 = 1 << 20;
-/// Bytes taken from the reserve in addition to those of a write, because the log allocates space in steps.
+/// Extra bytes taken from the disk reserve for a write, because the log preallocates space in steps.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// An upper bound for the size of a vote's frame, in bytes.
@@ -90,7 +89,7 @@ struct Index {
     /// The newest entries, decoded, with their sizes.
     recent: VecDeque<(Entry<Types>, usize)>,
     recent_bytes: usize,
-    /// For each file: its number, and the index of the first entry that it may contain.
+    /// For each segment: its number, and the index of the first entry that it may contain.
     starts: VecDeque<(u64, u64)>,
 }
 
@@ -101,7 +100,7 @@ struct Slot {
     may_be_encrypted: bool,
 }
 
-/// Facts from the checkpoint that are needed to open the log.
+/// The requirements that the log must meet when it is opened, given the checkpoint.
 #[derive(Debug, Default)]
 pub struct Expectation {
     /// Whether a log must exist.
@@ -181,7 +180,7 @@ impl Log {
         Ok(())
     }
 
-    /// Begins a new file, and returns the index of the last entry before it.
+    /// Starts a new segment, and returns the index of the last entry before it.
     pub async fn roll(&self) -> io::Result<Option<u64>> {
         self.shared
             .clone()
@@ -193,8 +192,8 @@ impl Log {
             .await
     }
 
-    /// Allocates disk space for Raft's first frames, which are written without a call of [`Log::reserve`].
-    /// Also makes sure that no term up to that of `applied` is used again, even if the log has lost its end.
+    /// Preallocates disk space for Raft's first frames, which are written without a call of [`Log::reserve`]. Also
+    /// ensures that no term up to that of `applied` is reused, even if the log's tail was lost.
     pub fn prepare(&self, applied: Option<LogId>) -> io::Result<()> {
         let mut files = self.shared.files.lock();
         self.shared.claim(&mut files, 64 << 10, true)?;
@@ -305,7 +304,7 @@ impl LogInner {
         Ok(())
     }
 
-    /// Begins a new file whose entries follow `before`.
+    /// Starts a new segment whose entries follow `before`.
     fn roll(&self, files: &mut Segments, before: Option<LogId>) -> io::Result<()> {
         let vote = self.index().vote;
         files.roll(&start_frame(before, vote))?;
@@ -313,7 +312,7 @@ impl LogInner {
         Ok(())
     }
 
-    /// As [`LogInner::roll`], also on a full disk.
+    /// As [`LogInner::roll`], but works even on a full disk.
     fn roll_anyway(&self, files: &mut Segments, before: Option<LogId>) -> io::Result<()> {
         self.reserve.help(STEP_BYTES, is_full, || self.roll(files, before))
     }
@@ -355,7 +354,7 @@ impl Index {
         self.purged.map_or(0, |id| id.index + 1)
     }
 
-    /// Registers a new file whose entries follow `before`. Any entries after that are void.
+    /// Registers a new segment whose entries follow `before`. Existing entries after that point are discarded.
     fn start(&mut self, segment: u64, before: Option<LogId>) {
         let next = before.map_or(0, |id| id.index + 1);
         self.starts.push_back((segment, next));

@@ -18,19 +18,19 @@ use crate::{Encryptor, Snapshot, StoreError, cache::Outcome};
 pub enum Request {
     Append(AppendEntriesRequest<Types>),
     Vote(VoteRequest<u64>),
-    /// The whole state, for a member that is far behind.
+    /// A snapshot of the whole state, for a member that is far behind.
     Install {
         vote: Vote,
         meta: SnapshotMeta,
         state: Bytes,
     },
-    /// Transactions for the leader.
+    /// Transactions forwarded to the leader.
     Write(Command),
     /// Queries the leader for the log entry that a member must have applied before it serves a read, or begins a write.
     ReadPoint {
         is_for_write: bool,
     },
-    /// A change to the list of members, for the leader.
+    /// A membership change forwarded to the leader.
     Change(MembersChange),
     /// Requests the member list from the leader.
     Members,
@@ -50,7 +50,7 @@ pub enum MembersChange {
     Add(Peer),
     /// Removes the member of this name.
     Remove(String),
-    /// A member has another address than before.
+    /// A member's address has changed.
     Move(u64, Peer),
 }
 
@@ -64,7 +64,7 @@ pub const REMOVED: &str =
 /// The recipient id in the requests of a new member, which knows no ids yet. No member has this id.
 pub const ANYONE: u64 = 0;
 
-/// Bytes of a message that are written together with its length. TLS takes as many at once.
+/// How many bytes of a message are sent in the same write as its length prefix. TLS accepts this many at once.
 const FIRST_BYTES: usize = 60 << 10;
 
 /// The sender and recipient of a request. An address may belong to another member than before.
@@ -193,7 +193,7 @@ pub fn write_outcomes(writer: &mut Writer, applied: u64, outcomes: Vec<Result<Ou
 pub struct SentOutcome(Reader);
 
 impl SentOutcome {
-    /// Entries that `view` has are shared with it instead of being decoded.
+    /// Decodes the outcome, reusing the entries that `view` already has.
     pub fn read(mut self, view: &Snapshot) -> Result<Outcome, StoreError> {
         let reply = codec::read_reply(&mut self.0, view).ok();
         reply.and_then(|mut reply| reply.0.pop()).ok_or(StoreError::OutcomeUnknown)
@@ -214,7 +214,7 @@ pub fn read_outcomes(reader: &mut Reader) -> Result<(u64, Vec<Result<SentOutcome
     Ok((applied, outcomes.collect::<Result<_, Malformed>>()?))
 }
 
-/// Writes a message with its length in front.
+/// Writes a length-prefixed message.
 pub async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let len = u32::try_from(message.len()).map_err(io::Error::other)?;
     // The length alone would be a packet of its own, for which the other member is woken.

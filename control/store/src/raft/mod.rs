@@ -104,7 +104,7 @@ type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
 type Metrics = RaftMetrics<u64, Peer>;
 type MetricsReceiver = watch::Receiver<Metrics>;
 
-/// A member as all others know it.
+/// A member's record in the Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// `10.0.0.2:6443`; empty until another member needs it.
@@ -123,13 +123,13 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION_TIMEOUT_MAX: u64 = 350;
 /// The time that a read waits for the leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that a start may take. The election takes milliseconds, but applying a long log takes longer.
+/// The start-up timeout. The election takes milliseconds, but replaying a long log takes longer.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
-/// Bytes that the log grows between checkpoints. This limits the time of a restart.
+/// The log growth between checkpoints, in bytes. It bounds the restart time.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// On a full disk, the time to wait for further deletes before the space of deleted objects is freed.
 const FULL_DISK_DELAY: Duration = Duration::from_secs(1);
-/// Applied entries that stay in the log, for members that lag slightly.
+/// The number of applied entries kept in the log, for members that lag slightly.
 const KEPT_ENTRIES: u64 = 256;
 
 /// Why the member stopped writing, if it did. Clones share it.
@@ -167,13 +167,13 @@ pub struct Member {
     raft: Raft<Types>,
     /// A copy of the Raft metrics receiver, because every read needs it.
     metrics: MetricsReceiver,
-    /// The term in which this member leads.
+    /// The current term while this member is the leader.
     leading: watch::Receiver<Option<Term>>,
     peers: Peers,
     handover: Handover,
     reads: Reads,
     reads_for_writes: Reads,
-    /// Held while the list of members is changed.
+    /// Held during a membership change.
     changing: tokio::sync::Mutex<()>,
     state_machine: StateMachine,
     proposals: mpsc::Sender<Proposal>,
@@ -333,7 +333,7 @@ impl Member {
         Peer { address: self.address.get().cloned().unwrap_or_default(), name: self.name.clone() }
     }
 
-    /// The term in which this member leads.
+    /// A receiver of the current term while this member is the leader.
     pub fn leading(&self) -> watch::Receiver<Option<Term>> {
         self.leading.clone()
     }
@@ -425,13 +425,12 @@ impl Member {
         self.raft.trigger().snapshot().await.map_err(|error| StoreError::Internal(error.into()))
     }
 
-    /// The encryption of everything on disk, as passed to [`Member::rewrite`]; "" without encryption.
+    /// The encryption fingerprint of the data on disk, as passed to [`Member::rewrite`]; "" without encryption.
     pub fn mark(&self) -> String {
         fs::read_to_string(&self.mark).unwrap_or_default()
     }
 
-    /// Writes everything on disk again, so that no data in the old encryption is left, and then records
-    /// `mark`.
+    /// Rewrites all data on disk with the current encryption settings, then records `mark`.
     pub async fn rewrite(&self, mark: &str) -> Result<(), StoreError> {
         let internal = |error: anyhow::Error| StoreError::Internal(error);
         replace_log(&self.raft, &self.log, &self.state_machine, StateMachine::rewrite).await?;
@@ -507,8 +506,8 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     Ok(Some(old))
 }
 
-/// Creates the files of a store with the objects of `view` in `dir`. Its member has an id that no earlier one had, so that old
-/// members that come back are no part of it.
+/// Creates a store in `dir` with the objects of `view`. Its member gets a new id, so that returning members of the old
+/// cluster do not belong to it.
 pub fn create(dir: &Path, view: &Snapshot, encryptor: Arc<Encryptor>) -> Result<(), StoreError> {
     let failed = |error: &dyn std::fmt::Display| StoreError::Unusable(error.to_string());
     let _directory = Directory::lock(dir)?;
@@ -628,7 +627,7 @@ async fn lead_if_alone(raft: &Raft<Types>, identity: Identity, last: u64) -> Res
     Ok(())
 }
 
-/// Writes a checkpoint and purges the log whenever that has grown enough.
+/// Writes a checkpoint and purges the log whenever the log has grown enough.
 ///
 /// On a full disk, it does both after every few writes and purges the log completely, because only then do
 /// deletes free space.

@@ -71,7 +71,7 @@ pub struct Peers(Arc<PeersInner>);
 struct PeersInner {
     /// This member's id.
     own: u64,
-    /// `None` for a member that will always be alone.
+    /// `None` for a store that will never have other members.
     transport: Option<Arc<dyn Transport>>,
     /// The connection state for each address.
     links: Mutex<HashMap<String, PeerLink>>,
@@ -111,7 +111,7 @@ impl Peers {
         self.0.connect(address).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Whether a member followed this one in `term` at some moment within the last `time`.
+    /// Whether member `id` acknowledged this member as the leader of `term` within the last `time`.
     pub fn has_followed(&self, id: u64, term: u64, time: Duration) -> bool {
         let followed = self.0.followed.lock();
         followed.get(&id).is_some_and(|(of, requested_at)| *of == term && requested_at.elapsed() < time)
@@ -283,8 +283,8 @@ impl Line {
         Ok(())
     }
 
-    /// Refuses a later vote for this member's id, which a copy of its data has won. Raft would take it as this member's own, and
-    /// both would lead in one term.
+    /// Rejects a higher vote that names this member's own id, which means that a copy of this member won an election.
+    /// Raft would adopt the vote, giving two leaders in one term.
     fn check_is_for_another(&self, later: &Vote) -> Result<(), NetworkError> {
         if later.leader_id().node_id == self.peers.0.own {
             return Err(NetworkError::new(&io::Error::other("it follows a copy of this member")));

@@ -54,9 +54,9 @@ const HANDOVER_BACKOFF: Duration = Duration::from_secs(5);
 /// Which member may write a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AllowedWriter {
-    /// The leader, on any member.
+    /// Whichever member is the leader.
     AnyLeader,
-    /// Only this member, for transactions that another member has sent here.
+    /// Only this member, for transactions that another member has forwarded to it.
     ThisMember,
     /// Only this member, and only in this term, for controllers and scheduler.
     LeaderIn(Term),
@@ -86,7 +86,7 @@ pub struct Proposer {
     pub failure: FailureCell,
 }
 
-/// The batches that this leader has begun and that are not committed yet, if there are several voters. Clones share them.
+/// This leader's proposed but uncommitted batches, tracked if there are several voters. Clones share them.
 #[derive(Clone, Default)]
 pub struct InFlight(watch::Sender<Load>);
 
@@ -109,7 +109,7 @@ impl Load {
 }
 
 impl InFlight {
-    /// Adds a batch until the returned value is dropped.
+    /// Counts a batch as in flight until the returned guard is dropped.
     fn begin(&self, transactions: usize, bytes: usize) -> Turn {
         self.0.send_modify(|load| {
             load.batches += 1;
@@ -151,8 +151,8 @@ impl Proposer {
         }
     }
 
-    /// Collects a batch from `first` and the waiting transactions, within the limits, until it may begin. Those whose callers
-    /// gave up are left out: they have been told that the outcome is unknown.
+    /// Builds a batch from `first` and the queued transactions, within the batch limits, until it can be proposed.
+    /// Skips transactions whose callers gave up: they have been told that the outcome is unknown.
     async fn fill(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut in_flight = self.in_flight.0.subscribe();
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -219,8 +219,8 @@ impl Proposer {
         }
     }
 
-    /// Writes a batch as the leader, and returns when the next one may begin. If another member leads now, as the disk is full here,
-    /// returns the batch.
+    /// Writes a batch as the leader, and returns when the next one may begin. Returns the batch unwritten if leadership
+    /// was transferred because the local disk is full.
     async fn write(&mut self, mut batch: Vec<Proposal>) -> Vec<Proposal> {
         if let Err(error) = self.reserve(&batch, false).await {
             let reason = format!("{error}; nothing was written");
@@ -426,7 +426,7 @@ pub fn frees_space(ops: &[Op]) -> bool {
 
 type OutcomeSender = oneshot::Sender<Result<Outcome, StoreError>>;
 
-/// A batch as a command, and the rest of its proposals.
+/// Splits a batch into one command, and each proposal's allowed writer and reply channel.
 fn split(batch: Vec<Proposal>) -> (Command, Vec<(AllowedWriter, OutcomeSender)>) {
     let (transactions, replies) =
         batch.into_iter().map(|proposal| (proposal.ops, (proposal.writer, proposal.reply))).unzip();

@@ -23,8 +23,8 @@ pub struct RegularlyFlushedFile {
     file: FileBackend,
     /// Bytes written since the last flush.
     unflushed: AtomicUsize,
-    /// The error of a failed flush. Earlier data may be lost then without later flushes reporting it, so all
-    /// of them fail.
+    /// The error of a failed flush. All later flushes fail with it, since they might not report that earlier data was
+    /// lost.
     failure: OnceLock<io::ErrorKind>,
 }
 

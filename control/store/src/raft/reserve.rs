@@ -60,7 +60,7 @@ impl Reserve {
         }
     }
 
-    /// Bytes that the log may grow between checkpoints, such that there is always space for the next one.
+    /// How many bytes the log may grow between checkpoints, leaving enough disk space for the next checkpoint.
     pub fn checkpoint_bytes(&self) -> u64 {
         if self.size == 0 { super::CHECKPOINT_BYTES } else { self.size / 5 * 4 }
     }
@@ -126,7 +126,7 @@ impl Reserve {
         true
     }
 
-    /// Reports that the disk is full, so that the log and the state are made smaller.
+    /// Signals that the disk is full, which triggers compaction of the log and the checkpoint.
     pub fn call_for_space(&self) {
         self.is_needed.store(true, Ordering::Relaxed);
         self.needed.notify_one();

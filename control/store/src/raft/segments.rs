@@ -26,11 +26,11 @@ const MAGIC: u32 = u32::from_le_bytes(*b"NrF1");
 const HEADER: usize = 16;
 /// The last byte of each frame. It is not zero, so the end of a frame never looks like an unwritten sector.
 const TRAILER: u8 = 0xA5;
-/// Bytes that a disk writes completely or not at all.
+/// The size of a disk's atomic write unit, in bytes.
 const SECTOR: usize = 512;
-/// The size in bytes above which a new file is begun.
+/// The size in bytes above which a new segment is started.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Bytes by which disk space is allocated in advance.
+/// The preallocation step, in bytes.
 const RESERVE_BYTES: u64 = 1 << 20;
 
 /// Why a log cannot be opened. The text has the name of the file.
@@ -55,7 +55,7 @@ pub struct Location {
     pub len: u32,
 }
 
-/// The files of a log, the oldest first. New frames go to the last one.
+/// The segment files of a log, oldest first. New frames are appended to the last one.
 pub struct Segments {
     dir: PathBuf,
     files: VecDeque<(u64, Arc<File>)>,
@@ -245,7 +245,7 @@ impl Segments {
     }
 }
 
-/// The file `end`, with the position up to which frames were flushed: `FILE END CRC`, with a fixed length.
+/// The file `end`, which records how far the log was flushed, in the fixed-length format `FILE END CRC`.
 struct Mark(Option<File>);
 
 impl Mark {
@@ -348,8 +348,8 @@ fn frame_at(segment: u64, text: &[u8], offset: usize) -> Option<(&[u8], usize)> 
     is_sound.then_some((payload, start + len + 1))
 }
 
-/// Whether the invalid frame at `offset` looks like an interrupted write rather than damage. It must be the
-/// last one in the file and partly missing: beyond the end of the file, or as a sector of zeros.
+/// Whether the invalid frame at `offset` looks like a torn write rather than corruption. It must be the file's last
+/// frame, and either be truncated or contain a sector of zeros.
 fn is_torn(segment: u64, text: &[u8], offset: usize) -> bool {
     if let Some((len, _)) = header_at(segment, text, offset) {
         let end = offset + HEADER + len + 1;

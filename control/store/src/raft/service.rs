@@ -193,7 +193,7 @@ impl Member {
         members
     }
 
-    /// The members that this one knows.
+    /// The membership as this member knows it.
     pub fn members(&self) -> Vec<MemberStatus> {
         let metrics = self.metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -219,7 +219,7 @@ impl Member {
         membership.nodes().map(|(id, known)| status(id, peer_of(id, known))).collect()
     }
 
-    /// Has the leader change the list of members. Returns the id of the member concerned.
+    /// Requests a membership change from the leader. Returns the id of the affected member.
     pub async fn change(&self, change: MembersChange) -> Result<u64, StoreError> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {

@@ -47,7 +47,7 @@ impl SnapshotStream {
         Ok(self.bytes.into_inner())
     }
 
-    /// The bytes, which the first call reads from the checkpoint. That blocks for a moment.
+    /// The serialized snapshot. The first call reads it from the checkpoint, which blocks briefly.
     fn bytes(&mut self) -> io::Result<&mut Cursor<Vec<u8>>> {
         if let Some((checkpoint, position)) = self.source.take() {
             let found = checkpoint.load().map_err(io::Error::other)?;

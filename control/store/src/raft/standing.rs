@@ -24,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts to reach a member at its new address.
 const ATTEMPTS: usize = 3;
 
-/// The entry of one member in the current list.
+/// One member's record in the current membership.
 #[derive(Serialize, Deserialize)]
 pub struct Record {
     /// `None` if the member was removed.
     peer: Option<Peer>,
-    /// The log entry with the list.
+    /// The id of the log entry that holds this membership.
     as_of: Option<LogId>,
 }
 
@@ -114,8 +114,8 @@ impl Member {
         }
     }
 
-    /// Refuses a new address at which no other member reaches this one. Once recorded, it could cost the majority that is needed
-    /// to correct it.
+    /// Rejects a new address at which no other member can reach this one. Once recorded, it could break the quorum
+    /// needed to correct it.
     pub(super) async fn check_new_address(&self, address: &str) -> Result<(), StoreError> {
         let checked = self.check_is_reached(self.others(), address).await;
         let has_only_vote = self.metrics.borrow().membership_config.voter_ids().eq([self.id]);

@@ -37,8 +37,8 @@ pub enum Installed {
 
 struct StateMachineInner {
     cache: Arc<Cache>,
-    /// The index of the last applied log entry. Raft's metrics have it, too, but change several times for each entry, which would
-    /// wake all who wait.
+    /// The index of the last applied log entry. Raft's metrics have it too, but they change several times per entry,
+    /// which would wake every waiter each time.
     applied: watch::Sender<u64>,
     installed: watch::Sender<Installed>,
     checkpoint: Checkpoint,
@@ -50,7 +50,7 @@ struct StateMachineInner {
 
 struct Saved {
     position: Option<Position>,
-    /// After an I/O error, it is unknown what reached the disk. The next checkpoint must then be a new file.
+    /// Set after an I/O error, when it is unknown what reached the disk. The next checkpoint must then be a new file.
     is_doubtful: bool,
     /// Whether the directory was released. Then nothing may be written to it.
     is_closed: bool,

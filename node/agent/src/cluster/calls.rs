@@ -199,7 +199,7 @@ impl Cluster for KubeClient {
     }
 }
 
-/// The response, unless its status is that of an error.
+/// Converts a response with an error status into an error.
 async fn check(response: http::Response<Body>) -> ClusterResult<http::Response<Body>> {
     let code = response.status();
     if code.is_success() {

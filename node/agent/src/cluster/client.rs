@@ -28,7 +28,7 @@ use super::{
     servers::{ApiServers, Dialer, SERVER_NAME},
 };
 
-/// The agent does the kubelet's job, and the fields that it writes are known as the kubelet's.
+/// The agent identifies as the kubelet, whose job it does, so that its writes have the kubelet's field manager.
 const USER_AGENT: http::HeaderValue = http::HeaderValue::from_static("kubelet/v1.37.0 (naru)");
 
 /// HTTP/2 flow-control windows in bytes, per stream and per connection. With a small connection window, data arrives in
@@ -48,7 +48,7 @@ pub type WatchEvent<K> = Result<watcher::Event<K>, watcher::Error>;
 pub struct KubeClient(Client);
 
 impl KubeClient {
-    /// Connects with the first request. Hundreds of requests share one connection, where the server speaks HTTP/2.
+    /// Creates a client that connects on the first request. With HTTP/2, hundreds of requests share one connection.
     pub fn new(
         config: &kube::Config,
         certificate: Option<&Arc<dyn ResolvesClientCert>>,
@@ -105,7 +105,7 @@ impl KubeClient {
         self.watch_custom(&ApiResource::erase::<K>(&()), config)
     }
 
-    /// As [`Self::watch`], for any type that has the fields which matter.
+    /// As [`Self::watch`], but decodes into any type, which may declare only the fields that it needs.
     pub fn watch_custom<K: DeserializeOwned>(
         &self,
         kind: &ApiResource,
@@ -213,7 +213,7 @@ fn connect(
 /// An object of any kind that is not decoded yet.
 #[derive(Debug, Clone)]
 struct TextObject {
-    /// Has the `resourceVersion` alone, which `kube` needs to resume a watch.
+    /// Holds only the `resourceVersion`, which `kube` needs to resume a watch.
     metadata: ObjectMeta,
     json: Box<RawValue>,
 }

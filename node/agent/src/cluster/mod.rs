@@ -59,7 +59,7 @@ pub struct ClusterImage {
     pub archive: Option<String>,
     #[serde(default)]
     pub size: u64,
-    /// The time of the import. The same file counts as another image when it is imported again.
+    /// The import time. Importing the same file again counts as a new image.
     #[serde(default)]
     pub created: String,
 }
@@ -121,9 +121,8 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> ClusterResult<PodCertificateRequestStatus>;
     async fn create_event(&self, event: &Event) -> ClusterResult<()>;
     async fn patch_event(&self, namespace: &str, name: &str, patch: &Value) -> ClusterResult<()>;
-    /// The images of the cluster's own store. `since` is the revision that the caller knows (0 for none).
-    /// With `waits`, the request returns when the images have changed, or after minutes. `None` if the
-    /// cluster has no image store.
+    /// Lists the cluster's image store. `since` is the last revision that the caller saw (0 for none). With `waits`,
+    /// long-polls until the images change, or for some minutes. `None` if the cluster has no image store.
     async fn images(&self, since: u64, waits: bool) -> ClusterResult<Option<ImageListing>>;
     async fn image_blob(&self, digest: &str) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>>;
 }
@@ -145,7 +144,7 @@ impl From<kube::Error> for ClusterError {
     }
 }
 
-/// The whole chain of an error in one line.
+/// Formats an error and its sources on one line.
 pub fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -23,10 +23,10 @@ use parking_lot::Mutex;
 use super::{Cluster, ClusterError, ClusterResult, trust_bundles};
 use crate::identity::PodIdentity;
 
-/// The greatest age of a cached object for a starting container. It is short, so that users who have just
-/// changed the object see their change.
+/// The maximum age of a cached object when a container starts. It is short, so that users who have just changed the
+/// object see their change.
 pub const FRESH: Duration = Duration::from_millis(500);
-/// The greatest age of a cached object when mounted volumes are refreshed.
+/// The maximum age of a cached object when mounted volumes are refreshed.
 pub const RECENT: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_mins(2);
 const SWEEP_ABOVE: usize = 1024;
@@ -36,10 +36,10 @@ pub struct Objects {
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
     runtime_classes: Cache<RuntimeClass>,
-    /// PEM, by the name of a ClusterTrustBundle, or by a signer and a selector.
+    /// Trust anchors as PEM, keyed by ClusterTrustBundle name or by signer and selector.
     trust_anchors: Cache<String>,
-    /// Random for each agent, so that nobody relies on the order of certificates. Constant while it runs, so
-    /// that files do not change without need.
+    /// The seed for ordering certificates. Random per agent, so that nobody relies on the order; constant while it
+    /// runs, so that files do not change needlessly.
     certificate_order: RandomState,
 }
 
@@ -153,7 +153,7 @@ impl Objects {
         result.map_err(|error| as_kubelet(error, KIND, name))
     }
 
-    /// The certificates of all ClusterTrustBundles of the signer that `selector` matches. No selector matches none.
+    /// The certificates of the signer's ClusterTrustBundles that match `selector`. An absent selector matches nothing.
     pub async fn trust_anchors_of(
         &self,
         signer: &str,
@@ -178,7 +178,7 @@ impl Objects {
     }
 }
 
-/// The kubelet names the missing object by its kind, not its resource.
+/// Rewords a not-found error as the kubelet does, with the object's kind instead of its resource.
 fn as_kubelet(error: ClusterError, kind: &str, name: &str) -> ClusterError {
     match error {
         ClusterError::NotFound(_) => ClusterError::NotFound(format!("{kind} {name:?} not found")),

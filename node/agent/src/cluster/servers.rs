@@ -28,9 +28,9 @@ use tower::Service;
 
 use super::KubeClient;
 
-/// The name that the certificate of every server has.
+/// The TLS server name in every API server's certificate.
 pub const SERVER_NAME: &str = "kubernetes";
-/// The time that a server has to accept a connection before the next one is tried.
+/// The connect timeout, after which the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of connections that are tracked so that they can be closed. A node has one or two.
 const MAX_CONNECTIONS: usize = 8;
@@ -53,7 +53,7 @@ struct ApiServersInner {
 }
 
 impl ApiServers {
-    /// The servers that `file` names, after `first`.
+    /// Loads the server addresses from `file`, and puts `first` at the front.
     pub fn open(first: Option<SocketAddr>, file: PathBuf) -> Self {
         let known = std::fs::read_to_string(&file).unwrap_or_default();
         let mut addresses: Vec<SocketAddr> = first.into_iter().collect();
@@ -90,7 +90,7 @@ impl ApiServers {
         Err(last)
     }
 
-    /// Connects the node's client, until [`ApiServers::leave`].
+    /// Opens a connection for the node's API client. [`ApiServers::leave`] closes it.
     async fn connect_client(&self) -> io::Result<TcpStream> {
         let stream = self.connect().await?;
         let mut connections = self.connections();

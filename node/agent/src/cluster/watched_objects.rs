@@ -6,8 +6,8 @@ use kube::runtime::watcher::Event;
 
 /// The objects of a watch, or their relevant fields, by key.
 ///
-/// A watch that has missed something lists all objects again. Until that list is complete, the last one counts. Then everything
-/// that it lacks has been deleted.
+/// The objects of a watch. A watch that missed events relists. The previous list stays in effect until the new one is
+/// complete; objects missing from the new one are then treated as deleted.
 pub struct Listed<K, V> {
     objects: BTreeMap<K, V>,
     /// The objects of a list that is not complete yet.
@@ -26,7 +26,7 @@ impl<K, V> Listed<K, V> {
         &self.objects
     }
 
-    /// Whether there was a complete list. Before that, a missing object means nothing.
+    /// Whether the initial list is complete. Until then, a missing object may still exist.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
@@ -36,8 +36,8 @@ impl<K: Ord + Clone, V: PartialEq> Listed<K, V> {
     /// Applies an event. `entry` returns an object's key and its relevant fields: `None` if the object does not belong
     /// here.
     ///
-    /// Returns the keys of what has changed, with the old values. Deletions come first, as their addresses and ports may
-    /// belong to new objects already.
+    /// Applies a watch event. Returns the changed keys with their old values. Deletions come first, as their addresses
+    /// and ports may belong to new objects already.
     pub fn apply<O>(
         &mut self,
         event: Event<O>,
@@ -85,7 +85,7 @@ impl<K: Ord + Clone, V: PartialEq> Listed<K, V> {
 mod tests {
     use super::*;
 
-    /// Applies events about objects that are a key and a value. Values below 0 do not matter.
+    /// Applies events whose objects are key-value pairs. Negative values are filtered out.
     fn apply(listed: &mut Listed<char, i32>, events: Vec<Event<(char, i32)>>) -> Vec<(char, Option<i32>)> {
         let entry = |(key, value): (char, i32)| (key, Some(value).filter(|value| *value >= 0));
         events.into_iter().flat_map(|event| listed.apply(event, entry)).collect()

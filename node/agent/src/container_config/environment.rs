@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// Variables in the order in which they were first named.
+/// A container's environment variables, in order of first definition.
 #[derive(Debug, Default)]
 pub struct Environment {
     order: Vec<String>,
@@ -56,7 +56,7 @@ impl Environment {
     /// `command` or `args` with `$(VAR)` replaced.
     ///
     /// # Errors
-    /// A text for `CreateContainerConfigError`, where it is too long.
+    /// The message for `CreateContainerConfigError`, if the result is too long.
     pub fn expand_all(&self, texts: Option<&Vec<String>>) -> Result<Vec<String>, String> {
         let mut remaining = self.remaining();
         let expanded = texts.into_iter().flatten().map(|text| {

@@ -1,14 +1,14 @@
 //! `$(VAR)` in commands, arguments and values: replaced where the variable exists, left alone where it doesn't;
 //! `$$` is a dollar sign.
 
-/// Bytes of a container's environment or of its arguments: what Linux gives a program for both together. Ten variables
-/// that name each other ten times would otherwise fill the memory.
+/// The maximum size of a container's environment or arguments, in bytes: Linux's limit for both together. Without it,
+/// ten variables that reference each other ten times would exhaust memory.
 pub const MAX_BYTES: usize = 2 << 20;
 
 /// `text` with its references replaced by the values that `lookup` has for them.
 ///
 /// # Errors
-/// A text for `CreateContainerConfigError`, where the result would be longer than `limit` bytes.
+/// The message for `CreateContainerConfigError`, if the result would exceed `limit` bytes.
 pub fn expand<'a>(
     text: &str,
     limit: usize,

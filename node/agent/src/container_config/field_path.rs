@@ -11,7 +11,7 @@ pub struct Addresses {
     pub host_ips: Vec<String>,
 }
 
-/// The field's value, or a sentence on why there is none.
+/// The value of a `fieldRef`, or an error message.
 pub fn value(pod: &Pod, path: &str, addresses: &Addresses) -> Result<String, String> {
     let metadata = &pod.metadata;
     let spec = pod.spec.as_ref();
@@ -40,13 +40,13 @@ pub fn value(pod: &Pod, path: &str, addresses: &Addresses) -> Result<String, Str
     })
 }
 
-/// `metadata.labels['key']` as map and key.
+/// Splits `metadata.labels['key']` into the map's path and the key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
 }
 
-/// One `key="value"` a line, in the order of the keys.
+/// Formats a map as one `key="value"` per line, sorted by key.
 fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
     let lines = map.into_iter().flatten().map(|(key, value)| format!("{key}={}", go_quote(value)));
     lines.collect::<Vec<_>>().join("\n")

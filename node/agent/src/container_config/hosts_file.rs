@@ -15,7 +15,7 @@ use crate::{container_config, pod::PodView};
 const PATH: &str = "/etc/hosts";
 const LOCAL: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
-/// Writes the pod's `file` and mounts it, unless the container brings its own.
+/// Writes the pod's hosts `file` and mounts it, unless the container mounts its own `/etc/hosts`.
 ///
 /// # Errors
 /// A text for `CreateContainerConfigError`.
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::fakes::TempDir;
 
-    /// The lines after those for `localhost`, for a pod with this spec.
+    /// The hosts file for a pod with this spec, without the `localhost` lines.
     fn hosts(mut spec: Value) -> Option<String> {
         spec["containers"] = json!([{ "name": "c" }]);
         let pod = json!({ "metadata": { "name": "db-0", "namespace": "shop", "uid": "u" }, "spec": spec });

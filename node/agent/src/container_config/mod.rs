@@ -275,7 +275,7 @@ fn annotations(pod: &PodView, container: &Container, restart_count: u32) -> Hash
     annotations
 }
 
-/// The ID of the running container whose processes an ephemeral container wants to see.
+/// The ID of an ephemeral container's running target container (`targetContainerName`).
 fn target(pod: &PodView, container: &Container) -> Option<String> {
     let mut ephemeral = pod.spec().ephemeral_containers.iter().flatten();
     let name =

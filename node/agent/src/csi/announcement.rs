@@ -29,7 +29,8 @@ impl Announcer {
         Self { client, node }
     }
 
-    /// Announces `drivers`. Others that were announced earlier are withdrawn if this `is_complete`.
+    /// Publishes `drivers` in the Node and CSINode objects. With `is_complete`, previously published drivers that are
+    /// not listed are removed.
     pub async fn announce(&self, drivers: &[Arc<Driver>], is_complete: bool) -> Result<(), String> {
         let node: Node = self.client.get(None, &self.node).await.map_err(|error| error.to_string())?;
         if !drivers.is_empty() {
@@ -80,7 +81,7 @@ impl Announcer {
     }
 }
 
-/// The labels for the Node.
+/// The drivers' topology labels for the Node.
 ///
 /// # Errors
 /// Two drivers, or a driver and an existing label, disagree about the node's topology.
@@ -111,7 +112,8 @@ fn controllers(drivers: &[Arc<Driver>]) -> Option<String> {
     (!controllers.is_empty()).then(|| serde_json::to_string(&controllers).expect("texts are JSON"))
 }
 
-/// The lists of drivers to write, one after the other. An entry may not change, so one that has to is left out first.
+/// The successive driver lists to write to the CSINode. Entries are immutable, so a changed entry is first removed and
+/// then added again.
 fn steps(old: &[CSINodeDriver], drivers: &[Arc<Driver>], is_complete: bool) -> Vec<Vec<CSINodeDriver>> {
     let is_ours = |name: &str| drivers.iter().any(|driver| driver.name == name);
     let others = old.iter().filter(|entry| !is_complete && !is_ours(&entry.name));

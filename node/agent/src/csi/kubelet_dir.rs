@@ -44,8 +44,8 @@ impl KubeletDir {
         self.0.join("pods").join(pod_uid).join("volumes/kubernetes.io~csi").join(volume).join("mount")
     }
 
-    /// Removes a target, and its parents as far as nothing else is in them. What a driver left mounted or filled is an error:
-    /// it may be a user's data.
+    /// Removes a target path and its empty parent directories. Fails if the driver left a mount or files there, which
+    /// may be user data.
     pub fn remove_target(&self, target: &Path) -> io::Result<()> {
         remove_empty(target)?;
         let pods = self.0.join("pods");

@@ -36,7 +36,7 @@ const BACKOFF: BackoffSchedule = BackoffSchedule::new(POLL_INTERVAL, Duration::f
 pub struct Drivers {
     pub node: String,
     pub dir: KubeletDir,
-    /// By name. Held for single statements.
+    /// The drivers by name. The lock is held only briefly.
     registered: Mutex<BTreeMap<String, Arc<Driver>>>,
 }
 
@@ -66,7 +66,7 @@ impl Drivers {
 enum RegistrationState {
     Queried,
     Registered(String),
-    /// Another kind of plugin.
+    /// The socket belongs to a plugin that is not a CSI driver.
     Ignored,
     Failed(Instant),
 }

@@ -25,12 +25,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_SILENCE: Duration = Duration::from_mins(5);
 /// The time until a cluster without an image store is queried again.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(5);
-/// The time for which an import counts as new.
+/// How long after its import an image counts as recent.
 const RECENT: SignedDuration = SignedDuration::from_mins(5);
 
 pub struct ClusterImages {
     cluster: Arc<dyn Cluster>,
-    /// Notifies of changed images, but not of a new revision alone.
+    /// The cached image list. Receivers are notified when images change, but not when only the revision does.
     known: watch::Sender<ImageList>,
     /// Held during a request for pods, so that other callers wait and then find the response in `known`.
     turn: tokio::sync::Mutex<()>,
@@ -38,9 +38,9 @@ pub struct ClusterImages {
 
 #[derive(Default)]
 struct ImageList {
-    /// Everything up to this revision of the API is known; 0 for nothing.
+    /// The API revision up to which the list is current; 0 before the first list.
     revision: u64,
-    /// By their names without `:latest`.
+    /// The images by name, without any `:latest` suffix.
     images: HashMap<String, ClusterImage>,
     is_absent: bool,
     /// The time and cause of the last failed API request.
@@ -70,7 +70,7 @@ impl ClusterImages {
         Self { cluster, known: watch::Sender::default(), turn: tokio::sync::Mutex::default() }
     }
 
-    /// The image that `name` stands for, for a pod that was written at `revision`.
+    /// Resolves the image `name` for a pod that was written at `revision`.
     ///
     /// # Errors
     /// The API does not respond, and the cached names are too old.
@@ -97,7 +97,7 @@ impl ClusterImages {
         }
     }
 
-    /// The image that `name` stands for, as far as is known.
+    /// Resolves the image `name` from the cached list.
     pub fn newest(&self, name: &str) -> Option<ClusterImage> {
         self.known.borrow().get(name).cloned()
     }

@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 const MAX_KEYS: usize = 200;
 /// The maximum number of private repositories recorded. At this limit, all repositories count as private.
 const MAX_REPOSITORIES: usize = 4096;
-/// The key of a pull without credentials.
+/// The record key for anonymous pulls.
 const ANYBODY: &str = "anybody";
 
 /// A pod's pull secrets.
@@ -37,7 +37,7 @@ pub struct PullSecrets {
 
 pub struct PullRecords {
     file: PathBuf,
-    /// Held for a few lines.
+    /// The lock is held only briefly.
     state: Mutex<PullRecordsState>,
     /// Held while the file is written. `true` if the last attempt has failed.
     is_unsaved: tokio::sync::Mutex<bool>,
@@ -110,7 +110,8 @@ impl PullRecords {
         self.state().keys.keys().cloned().collect()
     }
 
-    /// Records that the registry has given the image to `auth`, which is from `secrets`. Forgets the images that are `gone`.
+    /// Records that the image was pulled with `auth`, which comes from `secrets`. Removes the records of the images in
+    /// `gone`.
     pub async fn add(
         &self,
         id: &str,

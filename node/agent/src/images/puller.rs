@@ -36,7 +36,7 @@ const FORGET_AFTER: SignedDuration = SignedDuration::from_mins(20);
 const SWEEP_ABOVE: usize = 1024;
 /// The delay before a pod whose image cannot be pulled at all is checked again.
 const RECHECK_AFTER: SignedDuration = SignedDuration::from_secs(10);
-/// The largest file that is fetched before a pod needs it, in bytes.
+/// The maximum size of a prefetched image, in bytes.
 const MAX_AHEAD: u64 = 64 << 20;
 
 pub struct ImagePuller {
@@ -48,7 +48,7 @@ pub struct ImagePuller {
     events: Events,
     /// Held briefly; callers wait on each flight's own lock.
     flights: Mutex<HashMap<FlightKey, Flight>>,
-    /// By pod uid and image. Held for a few lines.
+    /// Failed pulls by pod uid and image. The lock is held only briefly.
     failures: Mutex<HashMap<(String, String), FailedPull>>,
 }
 
@@ -58,7 +58,7 @@ type Offer = ClusterResult<Option<ClusterImage>>;
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct FlightKey {
     image: String,
-    /// The digest that the cluster's store names. An outcome for another digest does not count.
+    /// The image's digest in the cluster's image store. A pull result for another digest is not reused.
     digest: Option<String>,
     policy: Policy,
     credentials: String,
@@ -86,7 +86,7 @@ struct FailedPull {
     /// The image that the cluster's store had at the time of the failure. Once it has another one, the failure no
     /// longer counts.
     offer: Option<ClusterImage>,
-    /// `None` where nothing may be pulled.
+    /// `None` if pulling is not allowed.
     backoff: Option<Backoff>,
     at: Timestamp,
     message: String,
@@ -163,8 +163,8 @@ impl ImagePuller {
         }
     }
 
-    /// Learns what the names of images stand for at this revision, so that the containers of a pod that was written then
-    /// need not wait for that.
+    /// Syncs the cluster's image list up to `revision`, so that the containers of a pod written at that revision need
+    /// not wait for it.
     pub async fn learn_names(&self, revision: u64) {
         self.images.catch_up(revision).await;
     }
@@ -174,7 +174,7 @@ impl ImagePuller {
         self.images.newest(image).is_some_and(|image| image.archive.is_none())
     }
 
-    /// The reference under which the container's image is in the runtime.
+    /// Pulls the container's image if needed, and returns the runtime's image reference.
     pub async fn ensure(&self, pod: &PodView, container: &Container, role: Role) -> Result<String, Missing> {
         let image = container.image.clone().unwrap_or_default();
         let policy = Policy::of(container);
@@ -473,13 +473,13 @@ impl PullFailure {
     }
 }
 
-/// The image's id is its digest, or one of its names ends with it.
+/// Whether the image has this digest, as its id or at the end of one of its names.
 fn has_digest(image: &cri::Image, digest: &str) -> bool {
     let is_named = |name: &String| name.rsplit('@').next() == Some(digest);
     image.id == digest || image.repo_digests.iter().any(is_named)
 }
 
-/// As Go prints a duration cut to milliseconds: `345ms`, `1.2s`, `2m3.5s`.
+/// Formats a duration as Go does, truncated to milliseconds: `345ms`, `1.2s`, `2m3.5s`.
 fn go_millis(duration: Duration) -> String {
     let millis = duration.as_millis();
     if millis < 1000 {

@@ -18,7 +18,7 @@ use crate::{
 /// The limit on concurrent container starts: enough to keep the runtime busy, few enough that early ones finish early.
 const CONCURRENT_STARTS: usize = 64;
 
-/// Everything outside its own pod that a worker reads or calls.
+/// The node-wide state and services that pod workers use.
 pub struct WorkerContext {
     pub node: Arc<NodeContext>,
     pub network: Arc<NetworkState>,

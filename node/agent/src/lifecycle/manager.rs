@@ -29,7 +29,7 @@ use crate::{
     runtime::{Runtime, RuntimeResult},
 };
 
-/// The time between full comparisons with the runtime, in case an event was missed.
+/// The interval between full relists of the runtime, in case an event was missed.
 const RELIST_EVERY: Duration = Duration::from_mins(1);
 const RELIST_WITHOUT_EVENTS: Duration = Duration::from_secs(1);
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
@@ -50,7 +50,7 @@ pub struct PodManager {
 #[derive(Default)]
 struct Listed {
     uids: HashSet<String>,
-    /// Pods without a worker. They are accepted in the order of their age, and not of the list.
+    /// Pods that have no worker yet. They are admitted by age, not in list order.
     new: Vec<PodView>,
 }
 
@@ -102,7 +102,7 @@ impl PodManager {
         self.tasks.shutdown().await;
     }
 
-    /// Waits for the runtime and learns what it runs already.
+    /// Waits for the runtime, and finds the pods that it already runs.
     async fn find_adopted(&mut self) {
         let sandboxes = loop {
             match self.context.node.runtime.list_sandboxes(None).await {
@@ -183,7 +183,7 @@ impl PodManager {
         }
     }
 
-    /// Whether an earlier agent accepted the pod: the runtime has it, or its status says so.
+    /// Whether the pod was admitted before the agent restarted, judging by the runtime or the pod's status.
     fn is_taken(&self, pod: &PodView) -> bool {
         self.adopted.contains_key(&pod.identity.uid) || pod.started_at().is_some()
     }
@@ -260,7 +260,7 @@ impl PodManager {
         }
     }
 
-    /// Compares everything in the runtime with what the workers know.
+    /// Lists the runtime's sandboxes and containers, and compares them with the workers' observed state.
     async fn relist(&self) {
         let Ok(seen) = fingerprints(&*self.context.node.runtime).await else { return };
         for inbox in self.workers.inboxes() {
@@ -272,7 +272,8 @@ impl PodManager {
         }
     }
 
-    /// Makes workers refresh their volumes: less often, the more pods there are.
+    /// Makes all workers refresh their volumes, and returns the time of the next refresh. The interval grows with the
+    /// number of pods.
     fn refresh(&self) -> Instant {
         let inboxes = self.workers.inboxes();
         let spread = Duration::from_secs(inboxes.len() as u64 / REFRESHES_PER_SECOND);
@@ -283,7 +284,7 @@ impl PodManager {
     }
 }
 
-/// Runs `worker`, or after its failure a new one, which begins with the present state of the pod in API and runtime.
+/// Runs `worker`. If it fails, starts a new worker from the pod's current state in the API and the runtime.
 async fn work(
     context: &Arc<WorkerContext>,
     inbox: &Arc<Inbox>,
@@ -297,7 +298,7 @@ async fn work(
     worker.run().await;
 }
 
-/// States of a pod's sandboxes and containers, comparable.
+/// The states of a pod's sandboxes and containers, for detecting changes.
 type Fingerprint = std::collections::BTreeSet<(String, bool)>;
 
 async fn fingerprints(runtime: &dyn Runtime) -> RuntimeResult<HashMap<String, Fingerprint>> {

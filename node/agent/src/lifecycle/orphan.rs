@@ -10,7 +10,8 @@ use k8s_openapi::{
 
 use crate::{identity::PodIdentity, pod::PodView};
 
-/// A pod of which only the runtime's labels are left: enough to stop it within its grace period.
+/// A stub for an orphaned pod, known only from the runtime's labels. It is enough to stop the pod within its grace
+/// period.
 pub fn orphan(identity: &PodIdentity, grace_seconds: i64) -> PodView {
     let pod = Pod {
         metadata: ObjectMeta {

@@ -15,7 +15,7 @@ use crate::{
     logs::{self, LogOptions},
 };
 
-/// The kubelet's limits.
+/// The kubelet's size limits for termination messages.
 const MAX_MESSAGE: u64 = 4096;
 const MAX_LOG_BYTES: usize = 2048;
 const MAX_LOG_LINES: u64 = 80;

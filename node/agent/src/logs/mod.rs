@@ -42,10 +42,10 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// From a query string's pairs.
+    /// Parses the log options from query parameters.
     ///
     /// # Errors
-    /// A sentence that names the parameter.
+    /// A message that names the invalid parameter.
     pub fn parse<'a>(
         pairs: impl Iterator<Item = (&'a str, &'a str)>,
         now: Timestamp,
@@ -73,7 +73,7 @@ impl LogOptions {
     }
 }
 
-/// The id of the run whose log is meant, or why there is none, in the kubelet's words.
+/// The id of the current or previous container whose log is requested, or the kubelet's error message.
 pub fn choose_run(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Result<String, String> {
     let statuses = container_statuses::by_name(status);
     let none = || format!("container {container:?} in pod {pod:?} is not available");
@@ -116,7 +116,7 @@ pub fn log_of_lost_run(status: &PodStatus, container: &str, id: &str) -> Option<
     Some(log_path(container, run))
 }
 
-/// Sends the log to `output` until its end, or, when following, until `is_running` says no.
+/// Sends the log to `output` until EOF or, when following, until `is_running` returns false.
 pub async fn read(
     path: PathBuf,
     options: LogOptions,
@@ -164,7 +164,7 @@ pub async fn read(
     }
 }
 
-/// The file, waiting for it to appear while the container runs and the reader follows.
+/// Opens the log file. When following, waits for it to appear as long as the container runs.
 async fn open(
     path: &Path,
     follow: bool,
@@ -184,7 +184,7 @@ async fn open(
     }
 }
 
-/// The new file at the path, if it is another one than the one being read.
+/// Opens the new file at `path` if the log has been rotated.
 async fn rotated(path: &Path, current: &File) -> std::io::Result<Option<BufReader<File>>> {
     let Ok(there) = tokio::fs::metadata(path).await else { return Ok(None) };
     if there.ino() == current.metadata().await?.ino() {
@@ -193,7 +193,8 @@ async fn rotated(path: &Path, current: &File) -> std::io::Result<Option<BufReade
     Ok(Some(BufReader::with_capacity(BLOCK as usize, open_file(path).await?)))
 }
 
-/// Refuses links, and FIFOs, which would block the thread: a pod that has mounted the node's logs can create them.
+/// Opens a log file. Rejects symlinks, and FIFOs, which would block the thread. A pod that mounts the node's logs could
+/// create either.
 async fn open_file(path: &Path) -> std::io::Result<File> {
     let path = path.to_owned();
     let opened = tokio::task::spawn_blocking(move || guest_files::open_file(&path)).await;
@@ -229,13 +230,13 @@ async fn tail_start(file: &mut File, lines: u64) -> std::io::Result<u64> {
     Ok(0)
 }
 
-/// Turns lines of the file into output.
+/// Converts CRI log lines into the output for the client.
 struct LineWriter<'a> {
     options: &'a LogOptions,
     output: mpsc::Sender<Bytes>,
     buffer: Vec<u8>,
     left: u64,
-    /// The last entry ended a line: the next one begins with its time.
+    /// Whether the last entry completed a line, so that the next one starts with its timestamp.
     is_at_line_start: bool,
 }
 

@@ -47,7 +47,7 @@ async fn rotate(context: &NodeContext, directory: &Path, record: &ContainerRecor
     tokio::task::spawn_blocking(move || remove_oldest(&path)).await.map_err(std::io::Error::other)?
 }
 
-/// The log's path: runtimes report it whole, or relative to the pod's directory.
+/// Resolves the log path, which runtimes report as absolute or relative to the pod's log directory.
 pub fn file_of(directory: &Path, log_path: &str) -> PathBuf {
     directory.join(log_path) // An absolute path replaces the directory.
 }

@@ -12,7 +12,7 @@ const CGROUP: &str = "/sys/fs/cgroup";
 pub struct Usage {
     /// Cumulative CPU time.
     pub cpu: Duration,
-    /// Memory in use, without the page cache's part that can be dropped at once.
+    /// Memory in use, excluding page cache that can be reclaimed at once.
     pub working_set_bytes: u64,
 }
 
@@ -43,7 +43,8 @@ fn cpu_of_cgroup(stat: &str) -> Option<Duration> {
     number(stat, "usage_usec").map(Duration::from_micros)
 }
 
-/// `cpu USER NICE SYSTEM IDLE IOWAIT IRQ SOFTIRQ STEAL …`, in ticks; what guests used is part of USER.
+/// Parses the host's CPU time from the line `cpu USER NICE SYSTEM IDLE IOWAIT IRQ SOFTIRQ STEAL …`, which is in ticks.
+/// USER includes guest time.
 fn cpu_of_host(stat: &str, ticks_per_second: u64) -> Option<Duration> {
     let ticks: Vec<u64> =
         stat.lines().next()?.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();

@@ -55,11 +55,11 @@ struct Context {
     node: Arc<NodeContext>,
     storage: Arc<NodeStorage>,
     usage: NodeUsage,
-    /// Ends the streams of upgraded connections.
+    /// Cancelled to close the streams of upgraded connections.
     streams: CancellationToken,
 }
 
-/// Whether the client may see more than `/healthz`.
+/// A client's access level, which decides whether it may use more than `/healthz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Client {
     Anonymous,

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use super::host_usage::Usage;
 
-/// The source of a node's figures.
+/// The source of a node's CPU and memory usage.
 pub enum NodeUsage {
     Host,
     /// Held during a request to the runtime, so that responses are counted in order.

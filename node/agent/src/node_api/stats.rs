@@ -22,13 +22,13 @@ struct Sample {
     container: String,
     cpu_nanos: u64,
     memory_bytes: u64,
-    /// Nanoseconds since 1970; `None` where no worker knows.
+    /// The container's start time in Unix nanoseconds; `None` if no pod worker knows it.
     started_at: Option<i64>,
-    /// Milliseconds since 1970.
+    /// The sample time in Unix milliseconds.
     taken_at: i64,
 }
 
-/// All containers that run, by pod.
+/// Usage samples of all running containers, grouped by pod.
 async fn samples(context: &Context) -> Result<Vec<Sample>, String> {
     let stats = context.node.runtime.container_stats().await.map_err(|error| error.message)?;
     let now = Timestamp::now().as_millisecond();
@@ -53,7 +53,7 @@ async fn samples(context: &Context) -> Result<Vec<Sample>, String> {
     Ok(samples)
 }
 
-/// All containers that run, and what the node has used, if that is known.
+/// Usage samples of all running containers, and the node's usage if known.
 async fn read(context: &Context) -> Result<(Vec<Sample>, Option<Usage>), String> {
     match &context.usage {
         NodeUsage::Host => Ok((samples(context).await?, Usage::of_host())),
@@ -68,7 +68,7 @@ async fn read(context: &Context) -> Result<(Vec<Sample>, Option<Usage>), String>
     }
 }
 
-/// `/metrics/resource`: the kubelet's names, labels and order.
+/// Serves `/metrics/resource` with the kubelet's metric names, labels and order.
 pub(super) async fn resource(context: &Context) -> Response<Body> {
     match read(context).await {
         Ok((samples, node)) => {
@@ -79,12 +79,12 @@ pub(super) async fn resource(context: &Context) -> Response<Body> {
     }
 }
 
-/// `4.710169000`: seconds, exactly.
+/// Formats nanoseconds as seconds, without rounding: `4.710169000`.
 fn seconds(nanos: u64) -> String {
     format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
 }
 
-/// The text that Prometheus reads. Names of pods and containers have no characters that it would have to escape.
+/// Renders the samples in the Prometheus text format. Pod and container names never need escaping.
 fn exposition(samples: &[Sample], node: Option<(Usage, i64)>) -> String {
     let mut out = String::with_capacity(512 + samples.len() * 640);
     let mut family = |name: &str, kind: &str, help: &str, lines: &mut dyn FnMut(&mut String)| {
@@ -164,7 +164,7 @@ fn exposition(samples: &[Sample], node: Option<(Usage, i64)>) -> String {
     out
 }
 
-/// `/stats/summary`, as far as there are figures.
+/// Serves `/stats/summary` with the statistics that are available.
 pub(super) async fn summary(context: &Context) -> Response<Body> {
     let (samples, usage) = match read(context).await {
         Ok(read) => read,
@@ -200,7 +200,7 @@ pub(super) async fn summary(context: &Context) -> Response<Body> {
     json_body(&json!({ "node": node, "pods": pods.collect::<Vec<_>>() }))
 }
 
-/// The space on a volume, in the names of `/stats/summary`.
+/// A volume's usage statistics in the format of `/stats/summary`.
 fn volume((of, space): &(Arc<VolumeUse>, Space), now: &str) -> Value {
     let mut volume = json!({ "time": now, "name": of.name });
     if let Some(claim) = of.claim() {
@@ -219,7 +219,7 @@ fn volume((of, space): &(Arc<VolumeUse>, Space), now: &str) -> Value {
     volume
 }
 
-/// The space on the volumes of claims, for Prometheus.
+/// Writes the Prometheus metrics for the volume usage of PersistentVolumeClaims.
 fn claims(out: &mut String, spaces: &[(Arc<VolumeUse>, Space)]) {
     type Figure = fn(&Space) -> Option<i64>;
     let figures: [(&str, &str, Figure); 6] = [

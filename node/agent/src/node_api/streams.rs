@@ -134,7 +134,7 @@ fn bad_request(message: impl Into<String>) -> UpgradeError {
     UpgradeError::new(StatusCode::BAD_REQUEST, message)
 }
 
-/// The query's pairs, decoded.
+/// The decoded query parameters.
 pub fn query(request: &Request<Incoming>) -> Vec<(String, String)> {
     let query = request.uri().query().unwrap_or_default();
     let pairs = form_urlencoded::parse(query.as_bytes());

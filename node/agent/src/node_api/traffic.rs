@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{Body, json_body, text};
 use crate::node::NodeContext;
 
-/// The requests of each pod so far.
+/// Serves each pod's cumulative request count.
 pub(super) async fn requests(context: &NodeContext) -> Response<Body> {
     let pods = match context.runtime.traffic().await {
         Ok(traffic) => traffic.pods,
@@ -35,7 +35,8 @@ pub(super) async fn requests(context: &NodeContext) -> Response<Body> {
     json_body(&pods.collect())
 }
 
-/// A line for each change: a list of all Services that are wanted, as `NAMESPACE/NAME`.
+/// Streams the sleeping Services that have waiting connections. Each change sends one line with all of them, as
+/// `NAMESPACE/NAME`.
 pub(super) async fn wanted(context: &NodeContext) -> Response<Body> {
     let changes = match context.runtime.wanted().await {
         Ok(changes) => changes,
@@ -73,7 +74,7 @@ pub(super) fn exposition(out: &mut String, traffic: &TrafficResponse) {
     families(out, "route", &routes.collect::<Vec<_>>());
 }
 
-/// The figures of all objects of one kind, each with its labels.
+/// Writes the Prometheus request metrics for all objects of one kind. `objects` holds each one's labels and counts.
 fn families(out: &mut String, kind: &str, objects: &[(String, RequestCounts)]) {
     type Figure = fn(&RequestCounts) -> f64;
     let figures: [(&str, &str, &str, Figure); 4] = [

@@ -43,9 +43,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const UNREADY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const MAX_IMAGES: usize = 50;
-/// After this time without a renewal of the lease, the node tries another server. It counts as lost after 50 seconds.
+/// How long Lease renewals may fail before the agent switches API servers. The node is considered unreachable after 50
+/// seconds.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(15);
-/// A lease outlives this many missed renewals.
+/// The Lease duration, in renewal intervals.
 const LEASE_PERIODS: u64 = 4;
 
 pub struct NodeStatus {
@@ -61,7 +62,7 @@ pub struct NodeStatus {
     max_pods: u32,
     api_port: u16,
     heartbeat: Duration,
-    /// The pod range that the runtime was given.
+    /// The pod CIDR last sent to the runtime.
     configured_cidr: Option<String>,
     told: Option<ApiNodeStatus>,
     was_ready: Option<bool>,
@@ -95,7 +96,7 @@ impl NodeStatus {
         }
     }
 
-    /// Registers, then reports until `shutdown`.
+    /// Registers the Node, then reports its status until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let Some(node) = shutdown.run_until_cancelled(self.register_until_it_works()).await else { return };
         let (supervisor, client, of, heartbeat) =
@@ -192,8 +193,8 @@ impl NodeStatus {
         labels
     }
 
-    /// Passes the Node object to pod admission, and its pod range to the runtime if that is known or has
-    /// changed.
+    /// Passes the Node object to pod admission, and sends its pod CIDR to the runtime when the CIDR is first set or
+    /// changes.
     async fn on_node(&mut self, node: &Node) {
         self.context.admission.set_node(node.clone());
         if let Some(told) = &mut self.told {
@@ -211,7 +212,7 @@ impl NodeStatus {
         }
     }
 
-    /// Writes the status if it has changed or is due; says whether the node is ready.
+    /// Writes the Node's status if it has changed or a report is due. Returns whether the node is ready.
     async fn report(&mut self, is_due: bool) -> bool {
         if self.configured_cidr.is_none()
             && let Ok(node) = self.client.get(None, &self.name).await
@@ -333,8 +334,8 @@ impl NodeStatus {
     }
 }
 
-/// Takes over conditions that others have written, so that the next report corrects them: a node that was not heard of for a while
-/// is `Unknown` until it says that it is ready.
+/// Copies conditions that others changed into the last reported status, so that the next report corrects them. For
+/// example, a node that missed heartbeats stays `Unknown` until it reports itself ready.
 fn adopt_conditions(told: &mut ApiNodeStatus, node: &Node) {
     let written = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     for told in told.conditions.iter_mut().flatten() {
@@ -505,7 +506,7 @@ fn capacity(settings: &AgentSettings) -> BTreeMap<String, Quantity> {
     .collect()
 }
 
-/// The number of pods for which a range has addresses, up to `most`. Its first and last address are not used.
+/// The number of pod addresses in a CIDR, capped at `most`. The first and last address are not used.
 fn pods_in(cidr: &str, most: u32) -> u32 {
     let prefix = cidr.split_once('/').and_then(|(_, prefix)| prefix.parse::<u32>().ok());
     let addresses = prefix.and_then(|prefix| 1u32.checked_shl(32u32.checked_sub(prefix)?));

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use k8s_cri::v1 as cri;
 use naru_protocol::DESCRIPTORS_AVAILABLE;
 
-/// As the kubelet's `memory.available<100Mi`.
+/// The memory pressure threshold: the kubelet's `memory.available<100Mi`.
 const LEAST_MEMORY: u64 = 100 << 20;
 /// One in this many threads of the host's limit must stay free.
 const LEAST_THREADS: u64 = 20;
@@ -77,7 +77,7 @@ fn number(text: &str) -> Option<u64> {
     text.split_whitespace().next()?.parse().ok()
 }
 
-/// The number of threads of all processes: the second half of the fourth field.
+/// The host's total thread count, from the fourth field of `/proc/loadavg`, after the slash.
 fn threads(loadavg: &str) -> Option<u64> {
     loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
 }

@@ -28,7 +28,7 @@ use super::{
     resources::Allocatable,
 };
 
-/// The sysctls that act inside of a pod only. Others are refused.
+/// The safe sysctls, which affect only the pod itself. Others are rejected.
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -91,7 +91,7 @@ pub struct Admission {
     node: watch::Sender<Option<Arc<Node>>>,
     /// Held while a pod is checked, so that no two pods get the same capacity. Never held over an await.
     shares: Mutex<Shares>,
-    /// Delays of rejections, by the uid of the pods' controller.
+    /// The rejection back-off for each controller's pods, by the controller's uid.
     delays: Mutex<HashMap<String, (Backoff, Timestamp)>>,
 }
 
@@ -100,7 +100,7 @@ impl Admission {
         self.node.send_replace(Some(Arc::new(node)));
     }
 
-    /// Returns once pods can be checked, because the API has the node and its resources.
+    /// Waits until the Node is registered with its resources, so that pods can be admitted.
     pub async fn ready(&self) {
         let has_capacity = |node: &Option<Arc<Node>>| {
             let status = node.as_ref().and_then(|node| node.status.as_ref());
@@ -110,7 +110,7 @@ impl Admission {
         known.expect("the sender is in self");
     }
 
-    /// Gives the pod its share of the node, or says why not.
+    /// Admits the pod and reserves its resources, or returns the reason for rejecting it.
     pub fn admit(&self, pod: &PodView) -> Result<(), Rejection> {
         check_sysctls(pod)?;
         let node = self.node.borrow().clone();
@@ -132,12 +132,12 @@ impl Admission {
         *self.shares() = Shares::default();
     }
 
-    /// Frees the pod's share, as nothing of it will run any more.
+    /// Releases the resources of a pod that will not run again.
     pub fn release(&self, uid: &str) {
         self.shares().take(uid);
     }
 
-    /// Decides about new sizes of an accepted pod, and counts them if they fit: see [`resize::admit`].
+    /// Checks a resize of an admitted pod, and reserves the new resources if they fit: see [`resize::admit`].
     pub fn resize(
         &self,
         desired: PodView,
@@ -153,8 +153,8 @@ impl Admission {
         (pod, pending)
     }
 
-    /// The delay before a pod is rejected. A ReplicaSet replaces a failed pod at once, and would do so
-    /// without end. So each round of its pods waits longer than the last, up to two minutes.
+    /// The back-off before a pod is rejected. A ReplicaSet replaces a failed pod at once, which would cause a hot loop.
+    /// So each round of its pods waits longer than the last, up to two minutes.
     pub fn rejection_delay(&self, pod: &PodView, now: Timestamp) -> SignedDuration {
         let Some(owner) = owner::controller_of(&pod.pod().metadata) else { return SignedDuration::ZERO };
         let mut delays = self.delays.lock();
@@ -209,7 +209,7 @@ impl Shares {
     }
 }
 
-/// The first rule that rejects the pod, in the kubelet's order.
+/// Runs the admission checks in the kubelet's order, and returns the first rejection.
 fn judge(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
     has_os(pod)?;
     has_capacity(pod, node, shares)?;
@@ -271,7 +271,7 @@ fn has_capacity(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejec
     Ok(())
 }
 
-/// `NoSchedule` is for the scheduler alone.
+/// Checks that the pod tolerates the node's taints. `NoSchedule` is enforced only by the scheduler.
 fn tolerates(pod: &PodView, node: &Node) -> Result<(), Rejection> {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let tolerations = pod.spec().tolerations.as_deref().unwrap_or_default();

@@ -5,10 +5,10 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use naru_tasks::BackoffSchedule;
 
-/// Containers and image pulls: 10 s doubling to 5 min.
+/// The back-off for container restarts and image pulls: 10 s doubling to 5 min.
 pub const CONTAINER_DELAYS: BackoffSchedule =
     BackoffSchedule::new(Duration::from_secs(10), Duration::from_mins(5));
-/// Volumes, sandboxes and everything else that failed: 0.5 s doubling to about 2 min.
+/// The back-off for volumes, sandboxes and all other failures: 0.5 s doubling to about 2 min.
 pub const RETRY_DELAYS: BackoffSchedule =
     BackoffSchedule::new(Duration::from_millis(500), Duration::from_secs(122));
 
@@ -34,7 +34,7 @@ impl Backoff {
         left.is_positive().then_some(left)
     }
 
-    /// The next, longer delay. A failure that comes twice the cap after the last one starts afresh.
+    /// The next, longer back-off. It resets if the time since the last failure exceeds twice the maximum delay.
     pub fn next(previous: Option<Self>, schedule: BackoffSchedule, since: Timestamp, now: Timestamp) -> Self {
         let delay = match previous {
             Some(previous) if !previous.is_expired(schedule, since) => {
@@ -45,7 +45,7 @@ impl Backoff {
         Self { delay: delay.try_into().unwrap_or(SignedDuration::MAX), last_update: now }
     }
 
-    /// Whether a failure at `since` would start afresh.
+    /// Whether a failure at `since` would reset the back-off.
     pub fn is_expired(&self, schedule: BackoffSchedule, since: Timestamp) -> bool {
         since > self.last_update + schedule.max * 2
     }

@@ -9,7 +9,7 @@ pub fn by_name(status: &PodStatus) -> BTreeMap<&str, &ContainerStatus> {
     lists(status).into_iter().flatten().flatten().map(|status| (status.name.as_str(), status)).collect()
 }
 
-/// The statuses of all containers, whatever their role.
+/// The status lists of the init, main and ephemeral containers.
 pub fn lists(status: &PodStatus) -> [&Option<Vec<ContainerStatus>>; 3] {
     [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
 }
@@ -20,7 +20,7 @@ pub fn has_run(status: &ContainerStatus) -> bool {
     status.container_id.is_some() || has_last(status)
 }
 
-/// Whether there was a run before this one.
+/// Whether the status records a previous run of the container.
 pub fn has_last(status: &ContainerStatus) -> bool {
     status.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
 }

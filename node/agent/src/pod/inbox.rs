@@ -22,7 +22,7 @@ pub struct Updates {
     pub is_gone: bool,
     /// The time of a runtime event, by the runtime's clock; 0 if unknown.
     pub dirty_at: Option<i64>,
-    /// Container id, probe, success.
+    /// Probe results: container id, probe kind, and whether it succeeded.
     pub probes: Vec<(String, ProbeKind, bool)>,
     pub refresh_volumes: bool,
     /// Whether failed actions should be tried again now.
@@ -39,7 +39,7 @@ pub struct Report {
     pub observed: Arc<ObservedPod>,
 }
 
-/// A pod and the status that was reported, as JSON: a fifth of what they take as objects.
+/// A pod and its reported status as JSON, which takes a fifth of the memory of the decoded objects.
 #[derive(Clone)]
 pub struct Packed {
     identity: PodIdentity,
@@ -72,7 +72,7 @@ enum Stored {
 
 #[derive(Default)]
 pub struct Inbox {
-    /// Held for a few lines.
+    /// The lock is held only briefly.
     state: Mutex<InboxState>,
     wake: Notify,
     interrupt: Notify,
@@ -200,7 +200,7 @@ impl Inbox {
         *self.report.write() = Some(Stored::Open(Arc::new(report)));
     }
 
-    /// Keeps what was reported last in its packed form.
+    /// Replaces the last report with its packed (JSON) form.
     pub fn pack_report(&self, packed: &Packed) {
         let mut report = self.report.write();
         if let Some(Stored::Open(open)) = &*report

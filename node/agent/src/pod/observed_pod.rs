@@ -157,12 +157,12 @@ impl RunState {
     }
 }
 
-/// The name as the user wrote it, where the runtime kept it.
+/// The image name as the user wrote it, if the runtime kept it.
 fn user_image(spec: &cri::ImageSpec) -> String {
     if spec.user_specified_image.is_empty() { spec.image.clone() } else { spec.user_specified_image.clone() }
 }
 
-/// A CRI time; 0 means never.
+/// Converts a CRI timestamp. `None` for 0, which means unset.
 pub fn timestamp(nanoseconds: i64) -> Option<Timestamp> {
     (nanoseconds > 0).then(|| Timestamp::from_nanosecond(i128::from(nanoseconds)).ok()).flatten()
 }

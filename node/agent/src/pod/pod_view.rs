@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::identity::PodIdentity;
 
-/// A pod that is bound to this node: it has a spec.
+/// A pod bound to this node, guaranteed to have a spec.
 #[derive(Debug, Clone)]
 pub struct PodView {
     pub identity: PodIdentity,
@@ -26,7 +26,7 @@ pub enum RestartPolicy {
     Never,
 }
 
-/// The part of the spec that a container is in.
+/// A container's type: init, sidecar, main or ephemeral.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Runs to completion before the next one.
@@ -34,7 +34,7 @@ pub enum Role {
     /// An init container with `restartPolicy: Always`: runs beside the main containers.
     Sidecar,
     Main,
-    /// Was added to debug the running pod: runs once, and the pod's fate does not depend on it.
+    /// A debug container added to the running pod. It runs once and does not affect the pod's phase.
     Ephemeral,
 }
 
@@ -45,7 +45,7 @@ impl PodView {
         Some(Self { identity: PodIdentity::of(&pod), ephemeral, pod })
     }
 
-    /// Stands in for a pod whose content is kept elsewhere: it has nothing but its name.
+    /// A placeholder with only the pod's identity, used while the pod is packed as JSON.
     pub fn packed(identity: PodIdentity) -> Self {
         static EMPTY: LazyLock<Arc<Pod>> =
             LazyLock::new(|| Arc::new(Pod { spec: Some(PodSpec::default()), ..Pod::default() }));
@@ -203,7 +203,7 @@ pub fn definition_hash(container: &Container) -> String {
     hex::encode(&hasher.finalize()[..4])
 }
 
-/// `spec.containers{name}`, as events point at containers.
+/// The container's `fieldPath` in events, such as `spec.containers{name}`.
 pub fn event_path(name: &str, role: Role) -> String {
     let list = match role {
         Role::Main => "containers",

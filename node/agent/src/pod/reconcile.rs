@@ -17,14 +17,14 @@ use super::{
     restart_all::{self, Reset},
 };
 
-/// Facts about a pod that are neither in its spec nor in the runtime. An agent that restarts can do without them.
+/// In-memory state of a pod that is neither in its spec nor in the runtime. Losing it in an agent restart is safe.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
-    /// By container name.
+    /// The restart back-off, by container name.
     pub backoff: BTreeMap<String, Backoff>,
     /// Why a container is not running, by name; shown as its waiting reason.
     pub start_errors: BTreeMap<String, Waiting>,
-    /// The containers whose start error is that this node cannot run Linux containers.
+    /// The containers that failed to start because this node cannot run Linux containers.
     pub linux_unavailable: BTreeSet<String>,
     /// By container id.
     pub probes: HashMap<String, ProbeResults>,
@@ -43,7 +43,7 @@ pub struct Memory {
     pub failure: Option<PodFailure>,
 }
 
-/// Why a pod counts as failed: its status says so once nothing of it runs any more.
+/// Why a pod has failed. Reported in its status once all its containers have stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFailure {
     pub reason: String,
@@ -75,7 +75,7 @@ impl ProbeResults {
     }
 }
 
-/// A running termination of the pod. It cannot be cancelled.
+/// A pod termination in progress. It cannot be cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Termination {
     pub cause: Cause,
@@ -91,7 +91,7 @@ pub enum Cause {
     Gone,
     /// The pod's containers have completed.
     Finished,
-    /// `activeDeadlineSeconds` is over.
+    /// `activeDeadlineSeconds` was exceeded.
     DeadlineExceeded,
     /// The pod exceeded a limit for local storage.
     Evicted,
@@ -115,7 +115,7 @@ pub enum Action {
         id: String,
     },
     ResizeContainer(Resize),
-    /// Removes the runs one after the other. After a failure, the rest is left for the next plan.
+    /// Removes these containers from the runtime, in order. After a failure, the rest are left for the next plan.
     ResetContainers(Vec<Reset>),
 }
 
@@ -140,7 +140,7 @@ pub struct Start {
 pub struct Kill {
     pub id: String,
     pub name: String,
-    /// For the event.
+    /// The message of the Kubernetes event.
     pub message: String,
     pub grace_seconds: i64,
 }
@@ -154,7 +154,7 @@ pub struct Plan {
     pub requeue_after: Option<SignedDuration>,
     /// Start terminating, for this cause.
     pub terminate: Option<Cause>,
-    /// Terminating, and nothing is left running.
+    /// Whether the pod is terminating and all its containers have stopped.
     pub is_terminated: bool,
 }
 
@@ -204,7 +204,7 @@ fn is_past_deadline(pod: &PodView, memory: &Memory, now: Timestamp, plan: &mut P
     !left.is_positive()
 }
 
-/// There is no usable sandbox: make one if any container still has to run.
+/// Plans a new sandbox for a pod without a usable one, if any container still has to run.
 fn replace_sandbox(pod: &PodView, observed: &ObservedPod, plan: &mut Plan) {
     let newest = observed.sandboxes.first();
     let attempt = newest.map_or(0, |sandbox| sandbox.attempt + 1);
@@ -236,7 +236,7 @@ enum InitProgress {
     Failed,
 }
 
-/// A decision about a pod with a usable sandbox.
+/// The context for reconciling a pod that has a usable sandbox.
 struct Step<'a> {
     pod: &'a PodView,
     observed: &'a ObservedPod,
@@ -262,7 +262,7 @@ impl Step<'_> {
         }
     }
 
-    /// The run of a container in the present sandbox: earlier sandboxes' runs count for restarts only.
+    /// The container's run in the current sandbox. Runs in earlier sandboxes matter only for restarts.
     fn current(&self, name: &str) -> Option<&ContainerRecord> {
         self.observed.latest(name).filter(|record| record.sandbox_id == self.sandbox.id)
     }
@@ -463,8 +463,8 @@ fn reported_runs(pod: &PodView, name: &str) -> u32 {
     }
 }
 
-/// The limits of a running container if they are not those of its spec. `None` also if the runtime has accepted the
-/// latter: it may report them in other units.
+/// A running container's actual limits, if they differ from its spec. `None` also if the runtime has already accepted
+/// the spec's limits, since it may report them in other units.
 pub fn unfit_size(container: &Container, record: &ContainerRecord, memory: &Memory) -> Option<Size> {
     let wanted = Size::of(container);
     let size = record.size.filter(|size| record.is_running() && !size.gives(wanted))?;
@@ -480,7 +480,7 @@ pub fn first_unfit<'a>(pod: &'a PodView, observed: &ObservedPod, memory: &Memory
     pod.init_containers().iter().chain(pod.containers()).find(is_unfit)
 }
 
-/// Running, and past its startup probe if it has one.
+/// Whether the container is running and has passed its startup probe, if it has one.
 pub fn is_started(container: &Container, record: &ContainerRecord, memory: &Memory) -> bool {
     record.is_running()
         && (container.startup_probe.is_none()

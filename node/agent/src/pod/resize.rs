@@ -20,7 +20,7 @@ use super::{
     resources::{Allocatable, PERIOD_MICROS, SHARES_PER_CPU, cri_resources},
 };
 
-/// The conditions of a pending or running resize. They are removed when it is over.
+/// The condition types for a resize that is pending or in progress. They are removed when it completes.
 pub const CONDITIONS: [&str; 2] = [PENDING, IN_PROGRESS];
 const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
@@ -150,7 +150,7 @@ impl Size {
         }
     }
 
-    /// Whether this size matches `desired`. Limits that `desired` does not set may have any value.
+    /// Whether these limits satisfy `desired`. Limits that `desired` does not set may have any value.
     pub fn gives(self, desired: Self) -> bool {
         let gives = |has: i64, desired: i64| desired == 0 || has == desired;
         gives(self.cpu_shares, desired.cpu_shares)
@@ -158,7 +158,7 @@ impl Size {
             && gives(self.memory_limit, desired.memory_limit)
     }
 
-    /// Whether the container must be restarted to change from this size to `wanted`.
+    /// Whether resizing from these limits to `wanted` requires a container restart.
     pub fn needs_restart(self, wanted: Self, container: &Container) -> bool {
         let is_cpu_other = !self.gives(Self { memory_limit: 0, ..wanted });
         let is_memory_other = !self.gives(Self { cpu_shares: 0, cpu_quota: 0, ..wanted });
@@ -169,7 +169,7 @@ impl Size {
         })
     }
 
-    /// This size as the API shows it: `desired` with the actual amounts.
+    /// The resources for the container's status: `desired`, overwritten with the actual amounts.
     pub fn describe(self, desired: &ResourceRequirements) -> ResourceRequirements {
         let mut actual = desired.clone();
         let mut set = |is_limit: bool, name: &str, amount: Quantity| {
@@ -209,7 +209,7 @@ pub fn admit(
     }
 }
 
-/// Whether two states of a pod request the same sizes, however they are written.
+/// Whether two versions of a pod specify the same resources, ignoring the notation of quantities.
 pub fn has_same_sizes(one: &PodView, other: &PodView) -> bool {
     let amount = |list: Option<&BTreeMap<String, ApiQuantity>>, name: &str| {
         list.and_then(|list| list.get(name)).and_then(|amount| Quantity::try_from(amount).ok())

@@ -42,7 +42,7 @@ pub fn millis(quantity: &Quantity) -> Option<i128> {
     Some(top.div_euclid(bottom) + i128::from(top.rem_euclid(bottom) != 0))
 }
 
-/// `e3`, `E-2`: a power of ten, in thousandths.
+/// Parses an exponent suffix (`e3`, `E-2`) into the numerator and denominator of the factor that gives milli-units.
 fn exponent(suffix: &str) -> Option<(i128, i128)> {
     let power: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
     let factor = 10_i128.checked_pow(power.unsigned_abs())?;
@@ -55,7 +55,7 @@ pub fn units(quantity: &Quantity) -> Option<i64> {
     i64::try_from(value.div_euclid(1000) + i128::from(value.rem_euclid(1000) != 0)).ok()
 }
 
-/// The resources that the node has for pods. Fields that refer to a missing limit get these values.
+/// The node's allocatable resources. A `resourceFieldRef` to an unset limit gets these values.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocatable {
     pub cpu_millis: i64,
@@ -64,7 +64,8 @@ pub struct Allocatable {
 }
 
 impl Allocatable {
-    /// The most that a container of this pod can get: the limits of `spec.resources`, else all that the node has.
+    /// The upper bound for this pod's containers: the limits of `spec.resources`, or else the node's allocatable
+    /// resources.
     pub fn within(self, spec: &PodSpec) -> Self {
         let of_pod = |name| limit(spec.resources.as_ref(), name);
         Self {
@@ -120,7 +121,7 @@ pub fn cri_resources(resources: Option<&ResourceRequirements>) -> cri::LinuxCont
     to_cri(cpu_request, cpu_limit, limit(resources, "memory").and_then(units))
 }
 
-/// CPU in thousandths, memory in bytes.
+/// Builds CRI resources from CPU in millicores and memory in bytes.
 fn to_cri(
     cpu_request: i64,
     cpu_limit: Option<i64>,
@@ -149,8 +150,8 @@ fn oom_score(spec: &PodSpec, container: &Container, node_memory_bytes: i64) -> i
     }
 }
 
-/// The bytes that protect a Burstable container from the OOM killer: its request, and an equal part of what the pod requests
-/// beyond its containers. A sidecar is protected at least as well as the weakest main container.
+/// The memory, in bytes, from which a Burstable container's OOM score is computed: its request, plus an equal share of
+/// what the pod requests beyond its containers. A sidecar counts at least the smallest main container's request.
 fn memory_claim(spec: &PodSpec, container: &Container) -> i64 {
     let of = |resources| request(resources, "memory").and_then(units).unwrap_or(0);
     let mut own = of(container.resources.as_ref());
@@ -177,7 +178,7 @@ fn limit<'a>(resources: Option<&'a ResourceRequirements>, name: &str) -> Option<
     resources?.limits.as_ref()?.get(name).filter(|amount| millis(amount) != Some(0))
 }
 
-/// The value of a `resourceFieldRef`, or a sentence on why there is none.
+/// The value of a `resourceFieldRef`, or an error message.
 pub fn field_value(
     resource: &str,
     divisor: Option<&Quantity>,

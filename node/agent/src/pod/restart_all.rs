@@ -13,7 +13,7 @@ use super::{
     pod_view::PodView,
 };
 
-/// The condition that the pod has during the restart.
+/// The pod condition that is set while all containers are being restarted.
 pub const CONDITION: &str = "AllContainersRestarting";
 /// The reason in the statuses of removed containers.
 pub const REASON: &str = "RestartingAllContainers";
@@ -61,7 +61,7 @@ pub fn is_counted(status: &ContainerStatus) -> bool {
     status.container_id.is_none() && last.is_some_and(|end| end.reason.as_deref() == Some(REASON))
 }
 
-/// The time to wait after a very short run of `source`.
+/// The remaining delay before restarting all containers, if the triggering container `source` ran only very briefly.
 pub fn wait_after(source: &ContainerRecord, now: Timestamp) -> Option<SignedDuration> {
     let left = AT_MOST_EVERY - now.duration_since(timestamp(source.created_at)?);
     left.is_positive().then_some(left)

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::{Runtime, RuntimeError, RuntimeResult};
 use crate::settings::AgentError;
 
-/// A list of 10,000 pods does not fit gRPC's default of 4 MiB.
+/// The maximum gRPC message size, in bytes. A list of 10,000 pods exceeds the default of 4 MiB.
 const MESSAGE_LIMIT: usize = 128 << 20;
 /// The maximum chunk size of `DataPlane.ImportImage`, in bytes.
 const CHUNK_LIMIT: usize = 1 << 20;
@@ -307,8 +307,8 @@ async fn open_updates(
     Ok(stream.map_err(RuntimeError::from).boxed())
 }
 
-/// Cuts the content into messages. A failed download ends the stream early; the digest then doesn't match, so the
-/// runtime keeps nothing, and the reason is left in `failure`.
+/// Splits the image content into chunks. A failed download ends the stream early and leaves its error in `failure`. The
+/// digest then does not match, so the runtime keeps nothing.
 fn import_chunks(
     content: BoxStream<'static, Result<Bytes, String>>,
     failure: Arc<parking_lot::Mutex<Option<String>>>,

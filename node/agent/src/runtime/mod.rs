@@ -51,7 +51,7 @@ impl From<RuntimeError> for tonic::Status {
 
 pub type RuntimeResult<T> = Result<T, RuntimeError>;
 
-/// CRI v1 as far as the agent needs it. Stopping and removing what is not there succeeds.
+/// The subset of CRI v1 that the agent uses. Stopping or removing something that does not exist succeeds.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
     async fn version(&self) -> RuntimeResult<cri::VersionResponse>;
@@ -76,7 +76,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn container_stats(&self) -> RuntimeResult<Vec<cri::ContainerStats>>;
     /// Bytes that a container has on disk apart from its volumes. The runtime scans all of its files for this.
     async fn written_by(&self, id: &str) -> RuntimeResult<u64>;
-    /// Limits that are 0 stay as they are. `of_pod` are those of the whole pod once all its containers are resized.
+    /// Updates a container's limits; 0 leaves a limit unchanged. `of_pod` holds the pod's limits after all its
+    /// containers are resized.
     async fn update_resources(
         &self,
         id: &str,
@@ -96,9 +97,9 @@ pub trait Runtime: Send + Sync + 'static {
         &self,
         requests: mpsc::Receiver<dataplane::StreamRequest>,
     ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::StreamResponse>>>;
-    /// A URL for one connection that forwards ports of a sandbox.
+    /// A single-use streaming URL for port forwarding to a sandbox.
     async fn port_forward(&self, sandbox_id: &str, ports: Vec<i32>) -> RuntimeResult<String>;
-    /// Everything that happens to containers from now on; ends when the connection does.
+    /// Streams container events from now on, until the connection closes.
     async fn events(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<cri::ContainerEventResponse>>>;
 
     async fn image_status(&self, image: &str) -> RuntimeResult<Option<cri::Image>>;
@@ -121,10 +122,10 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::UpdateResponse>>>;
     /// Sets up routes to the pods of nodes on other hosts.
     async fn connect_nodes(&self, request: dataplane::ConnectNodesRequest) -> RuntimeResult<()>;
-    /// The sleeping Services for which connections wait: all of them, now and after each change.
+    /// Streams the sleeping Services that have waiting connections: the full set, at once and after each change.
     async fn wanted(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::WantedResponse>>>;
-    /// The requests that pods, Services and routes have got.
+    /// The request counts of pods, Services and routes.
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse>;
-    /// Feeds the gateways until the stream breaks or `updates` ends.
+    /// Streams route updates to the gateways until the stream breaks or `updates` is closed.
     async fn update_routes(&self, updates: mpsc::Receiver<dataplane::RoutesRequest>) -> RuntimeResult<()>;
 }

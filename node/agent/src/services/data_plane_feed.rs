@@ -47,7 +47,7 @@ pub struct DataPlaneFeed {
     context: Arc<NodeContext>,
     network: Arc<NetworkState>,
     client: KubeClient,
-    /// The first message of every stream: what the data plane has to know about node and cluster.
+    /// The first message of every stream, with the node and cluster settings for the data plane.
     reset: wire::Reset,
     services: Listed<Key, Arc<Service>>,
     agents: watch::Receiver<AgentAddresses>,
@@ -55,12 +55,13 @@ pub struct DataPlaneFeed {
     slices: Listed<Key, wire::EndpointSlice>,
     /// `None` while the data plane cannot be reached.
     stream: Option<mpsc::Sender<wire::UpdateRequest>>,
-    /// The number of the last `Synced`, which the data plane repeats once it has applied all updates before it.
+    /// The id of the last `Synced` sent. The data plane acknowledges it once it has applied all earlier updates.
     sync_id: u64,
     /// The errors in the data plane's last response.
     errors: BTreeSet<String>,
     policies: Policies,
-    /// The pods that may start, by the sync after which the data plane has their rules.
+    /// Pods waiting for their NetworkPolicy rules, with the sync id that the data plane must acknowledge before they
+    /// start.
     pending_pods: VecDeque<(u64, RuledPods)>,
     drain_requests: mpsc::Receiver<DrainRequest>,
     pending_drains: PendingDrains,
@@ -225,7 +226,7 @@ impl DataPlaneFeed {
         }
     }
 
-    /// Lets the data plane apply what was sent.
+    /// Sends a sync marker, which makes the data plane apply the updates sent so far.
     async fn sync(&mut self) {
         self.sync_id += 1;
         self.send(Update::Synced(wire::Synced { id: self.sync_id })).await;
@@ -293,7 +294,7 @@ impl DataPlaneFeed {
         self.pending_pods.push_back((self.sync_id, self.policies.ruled_pods()));
     }
 
-    /// Lets those pods start whose rules the data plane has since this sync.
+    /// Unblocks the pods whose NetworkPolicy rules were applied up to the sync id `synced`.
     fn start_pods(&mut self, synced: u64, follows_policies: bool) {
         let is_acknowledged = |(sync_id, _): &(u64, _)| *sync_id <= synced;
         while self.pending_pods.front().is_some_and(is_acknowledged)
@@ -317,7 +318,7 @@ impl DataPlaneFeed {
         self.sync().await;
     }
 
-    /// Checks the drains of pods that were in these slices.
+    /// Rechecks the pending drain requests of pods that were endpoints in the `old` slices.
     fn check_drains_of(&mut self, old: impl Iterator<Item = wire::EndpointSlice>) {
         if self.pending_drains.is_empty() {
             return;

@@ -17,7 +17,7 @@ const MAX_QUEUED_REQUESTS: usize = 256;
 /// Namespace and name.
 pub type PodKey = (String, String);
 
-/// The workers' side. The mutex is held for single lines.
+/// The handle through which pod workers wait for a pod to be drained. The lock is held only briefly.
 #[derive(Default)]
 pub struct Draining(Mutex<Option<mpsc::Sender<DrainRequest>>>);
 
@@ -30,7 +30,7 @@ pub struct DrainRequest {
 type Waiter = oneshot::Sender<()>;
 
 impl Draining {
-    /// The requests for a data plane feed. There is one feed at a time: a new one replaces the last.
+    /// Returns the receiver of drain requests for the data plane feed. Each call replaces the previous receiver.
     pub fn requests(&self) -> mpsc::Receiver<DrainRequest> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         *self.0.lock() = Some(sender);
@@ -52,11 +52,12 @@ impl Draining {
 /// The feed's side: all pending requests.
 #[derive(Default)]
 pub struct PendingDrains {
-    /// Pods that are still endpoints.
+    /// Drain waiters for pods that are still endpoints.
     endpoints: HashMap<PodKey, Vec<Waiter>>,
-    /// Waiters for pods that are no endpoints any more, with the sync that tells the data plane so.
+    /// Drain waiters for pods that were removed from the endpoints, with the sync id that the data plane must
+    /// acknowledge to release them.
     removed: VecDeque<(u64, Vec<Waiter>)>,
-    /// The last sync that the data plane has applied.
+    /// The last sync id that the data plane has acknowledged.
     applied: u64,
 }
 
@@ -78,14 +79,14 @@ impl PendingDrains {
         self.endpoints.keys().cloned().collect()
     }
 
-    /// The pod is no endpoint any more. The data plane learns so with this sync.
+    /// Records that the pod is no longer an endpoint. The removal reaches the data plane with `sync_id`.
     pub fn on_removed(&mut self, pod: &PodKey, sync_id: u64) {
         if let Some(waiters) = self.endpoints.remove(pod).filter(|_| sync_id > self.applied) {
             self.removed.push_back((sync_id, waiters));
         }
     }
 
-    /// The data plane has applied this sync.
+    /// Records that the data plane has applied all updates up to `sync_id`.
     pub fn on_applied(&mut self, sync_id: u64) {
         self.applied = self.applied.max(sync_id);
         while self.removed.front().is_some_and(|(id, _)| *id <= self.applied) {

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 /// All Services of the cluster; the data plane feed keeps it up to date.
 pub struct Services {
-    /// Held for a few lines.
+    /// Services by namespace and name. The lock is held only briefly.
     by_key: RwLock<BTreeMap<(String, String), Arc<Service>>>,
     /// Whether the first list is complete.
     synced: watch::Sender<bool>,
-    /// Marked as changed whenever a Service is.
+    /// Notifies receivers whenever a Service changes.
     changes: watch::Sender<()>,
 }
 
@@ -48,7 +48,7 @@ impl Services {
         self.changes.subscribe()
     }
 
-    /// The first list is complete: from now on a missing Service is one that doesn't exist.
+    /// Marks the initial list as complete. From now on, a Service that is not cached does not exist.
     pub fn set_synced(&self) {
         self.synced.send_replace(true);
     }
@@ -57,7 +57,8 @@ impl Services {
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await; // The sender lives as long as `self`.
     }
 
-    /// The variables that Kubernetes gives every container: the API's address, and the namespace's Services.
+    /// The Service environment variables of a container: for the API server and, with `with_links`, for the namespace's
+    /// Services.
     pub fn environment(&self, namespace: &str, with_links: bool) -> BTreeMap<String, String> {
         let by_key = self.by_key.read();
         let mut chosen = BTreeMap::new();

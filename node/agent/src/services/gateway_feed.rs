@@ -56,10 +56,10 @@ type Listed<T> = cluster::Listed<ObjectKey, Arc<T>>;
 /// Applies an event of a watch.
 type ApplyEvent = Box<dyn FnOnce(&mut RouteObjects) -> Change + Send>;
 
-/// The parts of the table of routes that an event may have changed.
+/// The parts of the routing table that a watch event may have changed.
 enum Change {
     Nothing,
-    /// Only the part of this HTTPRoute.
+    /// Only this HTTPRoute's entry.
     HttpRoute(ObjectKey),
     Anything,
 }
@@ -68,22 +68,22 @@ pub struct GatewayFeed {
     context: Arc<NodeContext>,
     network: Arc<NetworkState>,
     client: KubeClient,
-    /// For the watches of Secrets and ConfigMaps. Users decide how many there are, so they have a connection of their own: the
-    /// node's other requests, such as those for its Lease, must not wait for them.
+    /// The client for watching individual Secrets and ConfigMaps. Users control the number of these watches, so they
+    /// have their own connection and cannot block other requests, such as Lease renewals.
     single_object_client: KubeClient,
     objects: RouteObjects,
     certificates: SingleObjects<Secret, wire::Certificate>,
-    /// The certificate authorities of backends and clients, in PEM.
+    /// The CA certificates for verifying backends and clients, in PEM.
     ca_certs: SingleObjects<ConfigMap, String>,
-    /// The table of routes, as it was last sent.
+    /// The routing table as last sent to the runtime.
     parts: BTreeMap<String, Part>,
     runtime: RuntimeStream,
 }
 
-/// The updates to the runtime.
+/// The stream of route updates to the runtime.
 #[derive(Default)]
 struct RuntimeStream {
-    /// `None` while the runtime cannot be reached. Updates are dropped then, as a new stream starts with everything.
+    /// `None` while the runtime is unreachable. Updates are dropped then, as a new stream starts with the full state.
     sender: Option<mpsc::Sender<wire::RoutesRequest>>,
     /// Whether a sync has been sent after the last update, so that the gateways apply all of them.
     is_synced: bool,
@@ -209,7 +209,7 @@ impl GatewayFeed {
         ])
     }
 
-    /// The kinds that matter once there is a Gateway or an Ingress.
+    /// Watches the kinds that are needed only once a Gateway or an Ingress exists.
     fn watch_other_kinds(&self) -> Vec<BoxStream<'static, ApplyEvent>> {
         vec![
             self.watch_builtin(|objects| &mut objects.ingress_classes),
@@ -336,7 +336,7 @@ impl GatewayFeed {
         naru_routing::route(objects, &cluster).table
     }
 
-    /// Sends everything, for a new stream.
+    /// Sends the full state at the start of a new stream.
     async fn send_all(&mut self) {
         let certificates = self.certificates.values().cloned().map(Update::Certificate);
         let parts = self.parts.iter().map(|(name, part)| upsert(name, part));
@@ -356,8 +356,8 @@ impl GatewayFeed {
     }
 }
 
-/// Turns the events of a watch into changes of `list`. `entry` returns an object's key, and what matters of the object; `change`
-/// says what may be different after an event about a single object.
+/// Turns watch events into updates of `list`. `entry` extracts an object's key and relevant fields; `change` says which
+/// part of the routing table an event for one object affects.
 fn apply_events<K: PartialEq + Send + 'static>(
     events: BoxStream<'static, WatchEvent<K>>,
     list: fn(&mut RouteObjects) -> &mut Listed<K>,
@@ -390,7 +390,7 @@ impl RouteObjects {
         !self.gateways.objects().is_empty() || !self.ingresses.objects().is_empty()
     }
 
-    /// Whether all objects that matter are known.
+    /// Whether all required watches have completed their initial list.
     fn are_complete(&self) -> bool {
         let others = [
             self.gateway_classes.is_complete(),

@@ -87,7 +87,8 @@ impl NodeFeed {
         }
     }
 
-    /// Does nothing before all nodes are known: the runtime forgets those that are not named.
+    /// Sends all nodes' addresses and pod CIDRs to the runtime. Does nothing until the node list is complete, because
+    /// the runtime drops nodes that are not included.
     async fn connect(&mut self) {
         let own = self.nodes.objects().get(&self.context.node_name);
         let Some(own) = own.filter(|_| self.nodes.is_complete()) else { return };
@@ -111,7 +112,7 @@ fn agent_address(node: Node) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.parse().ok()?, port.try_into().ok()?))
 }
 
-/// The node's name and its range. `None` while it has no range, or no IPv4 address.
+/// The node's name, and its address and pod CIDR. `None` while it lacks a pod CIDR or an IPv4 address.
 fn node_range(node: Node) -> (String, Option<NodeRange>) {
     let name = node.metadata.name.unwrap_or_default();
     let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();

@@ -35,30 +35,30 @@ use crate::{
     status::{EventKind, Events},
 };
 
-/// Changes within this time are compiled together.
+/// The debounce delay: changes within it are compiled together.
 const DELAY: Duration = Duration::from_millis(20);
 /// In large clusters, the delay is the duration of the last compilation times this factor.
 const REST: u32 = 4;
-/// The size of a message to the data plane, in bytes: gRPC allows 4 MiB by default.
+/// The maximum size of a message to the data plane, in bytes. gRPC allows 4 MiB by default.
 const MAX_PIECE: usize = 1 << 20;
 
 /// Applies an event of a watch, and returns whether rules may have changed.
 type ApplyEvent = Box<dyn FnOnce(&mut Objects) -> bool + Send>;
 
-/// The pods whose rules the data plane knows.
+/// The pods whose NetworkPolicy rules the data plane has applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum RuledPods {
     #[default]
     None,
-    /// There are no policies.
+    /// All pods, because there are no policies.
     All,
-    /// By uid, with the addresses by which the rules for other pods know them.
+    /// These pods, by uid, each with the addresses under which it appears in other pods' rules.
     Some(Arc<HashMap<Box<str>, Box<[IpAddr]>>>),
     /// There are policies, but the data plane is of a version that ignores them.
     Ignored,
 }
 
-/// Holds pods back until the data plane knows their rules.
+/// Delays a pod's start until the data plane has applied its NetworkPolicy rules.
 #[derive(Default)]
 pub struct PolicyGate(watch::Sender<RuledPods>);
 
@@ -67,7 +67,8 @@ impl PolicyGate {
         self.wait_for(uid, |_| true).await;
     }
 
-    /// Waits until the rules for other pods of this node know the pod `uid` by its address, so that it may connect to them.
+    /// Waits until the rules of this node's other pods include the address of the pod `uid`, so that it may connect to
+    /// them.
     pub async fn wait_for_address(&self, uid: &str, address: IpAddr) {
         self.wait_for(uid, |known| known.contains(&address)).await;
     }
@@ -81,7 +82,7 @@ impl PolicyGate {
         let _ = self.0.subscribe().wait_for(is_ruled).await; // The sender lives as long as `self`.
     }
 
-    /// Why a pod has to wait, in the user's terms.
+    /// A user-facing message that says why a pod has to wait.
     pub fn obstacle(&self) -> &'static str {
         match &*self.0.borrow() {
             RuledPods::Ignored => {
@@ -101,7 +102,7 @@ impl PolicyGate {
     }
 }
 
-/// The policies of the cluster, and the rules that were made of them.
+/// The cluster's NetworkPolicies and the rules compiled from them.
 pub struct Policies {
     client: KubeClient,
     events: Events,
@@ -111,16 +112,16 @@ pub struct Policies {
     policy_events: BoxStream<'static, ApplyEvent>,
     /// Events of pods and namespaces. Empty while there are no policies.
     other_events: SelectAll<BoxStream<'static, ApplyEvent>>,
-    /// When to compile what has changed.
+    /// When the next compilation is due.
     compile_at: Option<Instant>,
     compiling: Option<JoinHandle<Compilation>>,
     /// The time that the last compilation took.
     compile_time: Duration,
     /// The rules, as they were last compiled. `None` before the first time.
     parts: Option<Arc<Parts>>,
-    /// The pods that these rules are for.
+    /// The pods that the last compilation covered.
     ruled: RuledPods,
-    /// Policies with too many rules.
+    /// The policies that are ignored because they exceed the rule limit.
     ignored: Vec<Key>,
 }
 
@@ -132,12 +133,12 @@ struct Compilation {
     parts: Parts,
     ignored: Vec<Key>,
     ruled: RuledPods,
-    /// The changes since the last table.
+    /// The changes relative to the previous rule table.
     updates: Vec<Update>,
     time: Duration,
 }
 
-/// The pods that get rules.
+/// Selects the pods for which rules are compiled.
 #[derive(Debug, Clone)]
 pub struct Scope {
     pub node_name: String,
@@ -259,7 +260,7 @@ impl Policies {
         updates
     }
 
-    /// Watches pods and namespaces while there are policies. Returns whether that has just begun.
+    /// Watches pods and namespaces while there are policies. Returns whether this call started the watches.
     fn follow_others(&mut self) -> bool {
         let has_policies = !self.objects.policies.objects().is_empty();
         if has_policies && self.other_events.is_empty() {
@@ -366,7 +367,7 @@ fn config() -> watcher::Config {
     watcher::Config::default().page_size(2000)
 }
 
-/// The fields of a pod that matter.
+/// The fields of a pod that NetworkPolicies need.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct WatchedPod {

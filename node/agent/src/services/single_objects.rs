@@ -22,7 +22,7 @@ pub struct SingleObjects<K, V> {
     watches: StreamMap<ObjectKey, BoxStream<'static, WatchEvent<K>>>,
     /// For each object that is watched: its value, if it has one.
     values: BTreeMap<ObjectKey, Listed<(), V>>,
-    /// The number of wanted objects beyond the limit.
+    /// The number of objects that are not watched because of the watch limit.
     ignored: usize,
 }
 
@@ -85,7 +85,7 @@ impl<K, V: PartialEq> SingleObjects<K, V> {
         self.values.values().flat_map(|value| value.objects().values())
     }
 
-    /// Whether every object has been looked up.
+    /// Whether every watch has completed its initial list.
     pub fn is_complete(&self) -> bool {
         self.values.values().all(Listed::is_complete)
     }
@@ -93,7 +93,8 @@ impl<K, V: PartialEq> SingleObjects<K, V> {
 
 /// Applies an event. Returns whether an object has changed, or the first list is complete.
 ///
-/// A first list that fails with one of the codes `absent` is an empty one. After all other errors, the last list still counts.
+/// If the initial list fails with a status code in `absent`, it is treated as empty. After any other error, the
+/// previous list stays in effect.
 pub fn apply_event<O, K: Ord + Clone, V: PartialEq>(
     listed: &mut Listed<K, V>,
     event: WatchEvent<O>,
@@ -114,7 +115,7 @@ pub fn apply_event<O, K: Ord + Clone, V: PartialEq>(
     !listed.apply(event, entry).is_empty() || !was_complete && listed.is_complete()
 }
 
-/// The objects to watch: `limit` at most. If more are wanted, each namespace gets equally many.
+/// Selects at most `limit` objects to watch. If there are more, the limit is split equally between namespaces.
 fn within_limit(wanted: BTreeSet<ObjectKey>, limit: usize) -> BTreeSet<ObjectKey> {
     if wanted.len() <= limit {
         return wanted;

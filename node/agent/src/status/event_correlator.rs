@@ -20,7 +20,7 @@ const CAPACITY: usize = 4096;
 /// The object, reason and message of an event. Events with the same key are repetitions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct EventKey {
-    /// Uid of the object, and the field of it.
+    /// The uid and field path of the involved object.
     pub object: String,
     pub field: String,
     pub kind: &'static str,
@@ -30,7 +30,7 @@ pub struct EventKey {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// New: write it with this message.
+    /// Create a new Event with this message.
     Create {
         message: String,
     },
@@ -99,7 +99,8 @@ impl Correlator {
         has_token
     }
 
-    /// The key to count under: without the message once too many variations have come.
+    /// The event's aggregation key. It omits the message once too many similar events with different messages have
+    /// occurred.
     fn fold_similar(&mut self, key: &EventKey, now: Timestamp) -> EventKey {
         if self.similar.len() >= CAPACITY {
             self.similar.clear();

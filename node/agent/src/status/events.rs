@@ -26,9 +26,9 @@ use crate::{
 
 const COMPONENT: &str = "kubelet";
 const QUEUE: usize = 1000;
-/// The least age of a normal event when it is written.
+/// The minimum delay before a `Normal` event is written.
 const DELAY: Duration = Duration::from_millis(30);
-/// As the kubelet: 50 per second, 100 at once.
+/// The kubelet's event rate limit: 50 per second, with a burst of 100.
 const PER_SECOND: f64 = 50.0;
 const BURST: f64 = 100.0;
 
@@ -56,7 +56,7 @@ struct Draft {
     recorded: Instant,
 }
 
-/// Takes events; clones share one writer.
+/// The event recorder. Clones share one writer task.
 #[derive(Clone)]
 pub struct Events {
     normal: mpsc::Sender<Draft>,

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::pod::resize;
 
-/// A patch of `status`, guarded by the pod's uid so that a namesake's status is never touched.
+/// A patch of `status`, with the pod's uid as a precondition so that it never applies to another pod with the same
+/// name.
 ///
 /// Conditions merge by type, so those of other writers stay; our own absent fields must be set to null. Lists that
 /// merge by address (`podIPs`, `hostIPs`) are replaced where `old` differs.
@@ -64,7 +65,7 @@ pub fn says_the_same(old: &PodStatus, new: &PodStatus) -> bool {
         && gone(Some(old), new).next().is_none()
 }
 
-/// The conditions of ours that `old` has and `new` has not: all others are always there.
+/// The resize condition types that `old` has and `new` lacks. The agent never removes its other conditions.
 fn gone(old: Option<&PodStatus>, new: &PodStatus) -> impl Iterator<Item = &'static str> {
     let has = |status: &PodStatus, kind: &str| {
         status.conditions.iter().flatten().any(|condition| condition.type_ == kind)

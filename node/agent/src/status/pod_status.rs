@@ -41,7 +41,7 @@ fn terminate_lost(init_containers: &mut [ContainerStatus], containers: &mut [Con
     }
 }
 
-/// Facts that are the same for all pods of a node.
+/// The node-wide inputs to pod statuses.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFacts {
     pub host_ips: Vec<String>,
@@ -49,8 +49,7 @@ pub struct NodeFacts {
     pub runtime_name: String,
 }
 
-/// The status to report now, given the `old` one. `is_terminated` says that nothing of the pod runs any more, nor will
-/// again.
+/// The status to report now, given the `old` one. `is_terminated` means that all containers have stopped for good.
 pub fn generate(
     pod: &PodView,
     observed: &ObservedPod,
@@ -110,7 +109,7 @@ impl Draft<'_> {
         self.is_terminated && has_failed && is_unknown
     }
 
-    /// The status of a pod of which nothing ran. It has no container statuses.
+    /// The status of a pod that never started. It has no container statuses.
     fn of_untouched(&self) -> PodStatus {
         let (reason, message) = self.reason("Failed");
         PodStatus {
@@ -163,7 +162,7 @@ impl Draft<'_> {
         }
     }
 
-    /// A container the runtime knows nothing of: not created yet, or created, reported and lost.
+    /// The status of a container that is not in the runtime: either not created yet, or lost after it was reported.
     fn unseen(&self, container: &Container, has_init: bool) -> ContainerStatus {
         let reason = if has_init { "PodInitializing" } else { "ContainerCreating" };
         let mut status = ContainerStatus {
@@ -181,7 +180,7 @@ impl Draft<'_> {
         status
     }
 
-    /// A run that was reported and is no longer in the runtime.
+    /// Fills in `status` from the `old` status, for a container that was reported but is no longer in the runtime.
     fn carry_over(&self, container: &Container, old: ContainerStatus, status: &mut ContainerStatus) {
         let old_state = old.state.clone().unwrap_or_default();
         if self.was_restarting_all() && old_state.waiting.is_none() {
@@ -217,7 +216,7 @@ impl Draft<'_> {
         conditions.any(|condition| condition.type_ == restart_all::CONDITION && condition.status == "True")
     }
 
-    /// The resources that the container really has. During a resize, those are the runtime's.
+    /// The container's actual resources. During a resize, they come from the runtime.
     fn actual_resources(&self, container: &Container, record: &ContainerRecord) -> ResourceRequirements {
         let requested =
             ResourceRequirements { claims: None, ..container.resources.clone().unwrap_or_default() };
@@ -268,7 +267,7 @@ impl Draft<'_> {
         };
     }
 
-    /// An init container that has completed. Unlike a main container, it does not run again.
+    /// Whether this is a completed init container. Unlike a main container, it does not run again.
     fn is_completed_init(&self, container: &Container, state: &ContainerState) -> bool {
         let is_init = matches!(self.pod.container(&container.name), Some((_, Role::Init)));
         is_init && state.terminated.as_ref().is_some_and(|end| end.exit_code == 0)
@@ -321,7 +320,7 @@ impl Draft<'_> {
         if self.memory.failure.is_some() && is_over { "Failed" } else { phase }
     }
 
-    /// The phase that follows from the containers.
+    /// The pod phase derived from the container statuses.
     fn phase_of(&self, init_containers: &[ContainerStatus], containers: &[ContainerStatus]) -> &'static str {
         let init = InitCount::of(self.pod, init_containers);
         let main = MainCount::of(containers);
@@ -578,7 +577,7 @@ struct InitCount {
     running: usize,
     pending: usize,
     failed: usize,
-    /// Failed containers that do not run again.
+    /// The number of failed containers that will not be restarted.
     lost: usize,
 }
 
@@ -668,8 +667,8 @@ pub fn is_final(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Whether the pod is still starting: its containers are being created, or run and were not probed yet. The next status
-/// will say more.
+/// Whether the pod is still starting: its containers are being created or await their first probe. Another status will
+/// follow.
 pub fn is_on_its_way(status: &PodStatus) -> bool {
     if is_final(status) {
         return false;

@@ -31,10 +31,10 @@ const SOON: Duration = Duration::from_millis(1500);
 const MOMENT: Duration = Duration::from_millis(300);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Takes statuses from the workers.
+/// Queues pod statuses from the workers and writes them to the API server.
 pub struct StatusWriter {
     cluster: Arc<dyn Cluster>,
-    /// Held for a few lines, never over an await.
+    /// The lock is held only briefly, never across an await.
     queue: Mutex<Queue>,
     wake: Notify,
 }
@@ -45,7 +45,7 @@ pub enum Urgency {
     Now,
     /// The pod may have terminated before any client can react to the status.
     InAMoment,
-    /// Progress that the next status will most likely include.
+    /// An intermediate status that the next one will probably supersede.
     Soon,
 }
 
@@ -63,16 +63,16 @@ impl Urgency {
 #[derive(Default)]
 struct Queue {
     waiting: HashMap<String, Entry>,
-    /// Uids that are due, in order.
+    /// The uids of pods whose status write is due, in order.
     due: VecDeque<String>,
     held: BTreeSet<(Instant, String)>,
-    /// Uids being written: two writes of one pod could overtake each other.
+    /// The uids of pods with a write in flight. Two concurrent writes for one pod could be reordered.
     in_flight: HashSet<String>,
 }
 
 struct Entry {
     pod: PodIdentity,
-    /// The status that the API has, which the patch changes.
+    /// The status on the API server, against which the patch is computed.
     old: Option<PodStatus>,
     status: PodStatus,
     is_due: bool,
@@ -96,7 +96,7 @@ impl StatusWriter {
         Self { cluster, queue: Mutex::default(), wake: Notify::new() }
     }
 
-    /// Replaces what is still to be written for the pod.
+    /// Queues a status, replacing any pending status of the pod.
     pub fn publish(&self, pod: &PodIdentity, old: Option<&PodStatus>, status: PodStatus, urgency: Urgency) {
         self.enqueue(pod, old, status, urgency, None);
     }

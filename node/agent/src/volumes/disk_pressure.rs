@@ -27,7 +27,7 @@ const TRANSITION: Duration = Duration::from_mins(5);
 pub struct NodeDisk {
     dir: PathBuf,
     threshold: DiskThreshold,
-    /// Held for a few lines.
+    /// The most recent disk shortage and its time. The lock is held only briefly.
     last_shortage: Mutex<Option<(Instant, Shortage)>>,
 }
 

@@ -58,7 +58,7 @@ const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 /// The path of each volume, by name.
 pub type VolumePaths = BTreeMap<String, PathBuf>;
 
-/// Why a volume could not be made.
+/// Why a volume could not be set up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountFailure {
     pub volume: String,
@@ -66,7 +66,7 @@ pub struct MountFailure {
 }
 
 impl MountFailure {
-    /// The kubelet's words for the `FailedMount` event.
+    /// The message of the `FailedMount` event, worded as by the kubelet.
     pub fn message(&self) -> String {
         let Self { volume, reason } = self;
         match reason {
@@ -88,12 +88,12 @@ pub struct VolumeSources<'a> {
     pub directories: &'a Directories,
     pub addresses: &'a Addresses,
     pub allocatable: Allocatable,
-    /// The greatest age of a cached ConfigMap or Secret.
+    /// The maximum age of a cached ConfigMap or Secret.
     pub max_age: Duration,
 }
 
 impl VolumeSources<'_> {
-    /// Makes all volumes that containers mount, or brings them up to date.
+    /// Sets up or refreshes all volumes that containers mount.
     pub async fn set_up(&self) -> Result<VolumePaths, Vec<MountFailure>> {
         let mut paths = VolumePaths::new();
         let mut failures = Vec::new();
@@ -170,7 +170,7 @@ impl VolumeSources<'_> {
         group.map_or(Ok(()), give).map_err(|error| format!("cannot give it to the pod's fsGroup: {error}"))
     }
 
-    /// Writes a volume with text, which the pod's `fsGroup` may read.
+    /// Writes the files of a volume filled from the API, readable by the pod's `fsGroup`.
     fn write(&self, directory: PathBuf, mut payload: Payload) -> Result<PathBuf, String> {
         let Some(group) = fs_group(self.pod) else { return write(directory, payload) };
         for file in payload.values_mut() {
@@ -182,7 +182,8 @@ impl VolumeSources<'_> {
         Ok(directory)
     }
 
-    /// `place` is the volume's name and the number of the projection; `directory` is where the volume is or will be.
+    /// The files of one projected source. `place` is the volume's name and the source's index; `directory` is the
+    /// volume's path, which may not exist yet.
     async fn projection(
         &self,
         projection: &VolumeProjection,
@@ -207,7 +208,7 @@ impl VolumeSources<'_> {
         }
     }
 
-    /// The token that the volume holds, as long as it is young enough, else a new one.
+    /// The service account token already in the volume, or a new one if it is due for renewal.
     async fn account_token(
         &self,
         source: &ServiceAccountTokenProjection,
@@ -231,7 +232,8 @@ impl VolumeSources<'_> {
         Ok(payload)
     }
 
-    /// The pod's key and certificate, or what the volume holds of them until there are new ones.
+    /// The files with the pod's key and certificate. Until a certificate is issued, the volume's existing files are
+    /// reused.
     async fn pod_certificate(
         &self,
         source: &PodCertificateProjection,
@@ -337,7 +339,7 @@ fn fs_group(pod: &PodView) -> Option<u32> {
     group.try_into().ok().filter(|_| rustix::process::geteuid().is_root())
 }
 
-/// Whether [`PersistentVolumes`] knows volumes of this type.
+/// Whether [`PersistentVolumes`] handles volumes of this type.
 fn is_persistent(volume: &Volume) -> bool {
     volume.persistent_volume_claim.is_some()
         || volume.ephemeral.is_some()
@@ -350,7 +352,7 @@ fn write(path: PathBuf, payload: Payload) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-/// All keys, or the listed ones under their paths.
+/// Maps ConfigMap or Secret data to files: all keys, or only those in `items`, at the paths given there.
 fn select(
     data: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
@@ -418,7 +420,7 @@ fn give_all_to_group(dir: &Path, group: u32) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Creates a directory that every user may write to, because containers may run as any user.
+/// Creates a world-writable directory, because containers may run as any user.
 fn make_open_directory(path: &Path) -> std::io::Result<()> {
     if path.is_dir() {
         return Ok(());

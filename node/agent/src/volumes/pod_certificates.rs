@@ -27,11 +27,11 @@ use crate::{
 
 /// Milliseconds between polls of the request that a starting pod waits for: most signers respond at once.
 const POLL_DELAYS_MS: [u64; 4] = [50, 100, 200, 400];
-/// The number of seconds over which renewals are spread for pods that started together.
+/// The renewal jitter in seconds, so that pods that started together do not renew together.
 const SPREAD_SECONDS: i64 = 300;
 const OVERDUE_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
-/// The contents of a source's files, as PEM.
+/// The private key and certificate chain of a `podCertificate` source, as PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
     pub key: String,
@@ -39,7 +39,7 @@ pub struct Credential {
     pub chain: String,
 }
 
-/// A pod's uid, the name of the volume, and the number of the source in it.
+/// A pod's uid, the volume's name, and the index of the projected source.
 type SourceKey = (String, String, usize);
 
 pub struct PodCertificates {
@@ -51,7 +51,7 @@ pub struct PodCertificates {
 struct Record {
     issued: Option<Issued>,
     request: Option<Request>,
-    /// Why there will be no certificate any more.
+    /// The reason why issuance has failed permanently, if it has.
     rejection: Option<String>,
 }
 
@@ -255,7 +255,7 @@ impl Issued {
     }
 }
 
-/// A new key as PEM, and an empty certificate request that it has signed.
+/// Generates a private key as PEM, and an empty CSR signed with it.
 fn new_key(key_type: &str) -> Result<(String, Vec<u8>), String> {
     let algorithm = match key_type {
         "ECDSAP256" => &rcgen::PKCS_ECDSA_P256_SHA256,
@@ -292,7 +292,7 @@ fn drop_public_half(key: &mut Vec<u8>) {
     }
 }
 
-/// The chain without whatever else stands between its certificates.
+/// Strips everything except the certificates from a PEM chain.
 fn only_certificates(chain: &str) -> String {
     let certificates = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok);
     certificates.map(|certificate| pem("CERTIFICATE", &certificate)).collect()

@@ -36,11 +36,11 @@ pub(super) const RESOURCE: &str = "ephemeral-storage";
 /// Pods of this priority and above are never evicted, as others depend on them.
 pub(super) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// The disk space that a pod may use.
+/// A pod's ephemeral storage limits.
 #[derive(Debug, PartialEq)]
 struct Limits {
     empty_dirs: Vec<EmptyDir>,
-    /// By the container's name.
+    /// The limit of each container, by name.
     containers: Resources,
     /// The limit of all containers together, with their emptyDirs and the files that the node writes for the pod.
     pod: Option<Quantity>,
@@ -103,7 +103,7 @@ impl Usage {
         }
     }
 
-    /// Adds what containers and the node have written.
+    /// Adds the containers' written files and logs, and the files that the node wrote for the pod.
     async fn add_rest(
         &mut self,
         pod: &PodIdentity,
@@ -187,10 +187,10 @@ fn positive(quantity: &ApiQuantity) -> Option<Quantity> {
     Quantity::try_from(quantity).ok().filter(|limit| *limit > Quantity::ZERO)
 }
 
-/// The pods of this node that have limits.
+/// The pods on this node that have ephemeral storage limits.
 #[derive(Default)]
 pub struct StorageLimits {
-    /// Held for a few lines.
+    /// The lock is held only briefly.
     watched: Mutex<Vec<Watched>>,
 }
 
@@ -198,12 +198,12 @@ pub struct StorageLimits {
 struct Watched {
     pod: PodIdentity,
     limits: Arc<Limits>,
-    /// Upgrades until the pod is gone.
+    /// The pod worker's inbox. The weak reference is valid until the pod is gone.
     inbox: Weak<Inbox>,
 }
 
 impl StorageLimits {
-    /// Measures the pod regularly from now on, if it has limits. They never change.
+    /// Starts monitoring the pod's disk usage if it has storage limits, which are immutable.
     pub fn watch(&self, pod: &PodView, inbox: &Arc<Inbox>) {
         if let Some(limits) = Limits::of(pod.spec()) {
             let watched =
@@ -219,7 +219,7 @@ impl StorageLimits {
     }
 }
 
-/// Measures the pods with limits again and again until `shutdown`.
+/// Periodically measures the disk usage of pods with storage limits, until `shutdown`.
 pub async fn run(context: &NodeContext, limits: &StorageLimits, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         shutdown.run_until_cancelled(check(context, limits, &shutdown)).await;

@@ -19,14 +19,15 @@ fn claims(token: &str) -> Option<Claims> {
     serde_json::from_slice(&claims).ok()
 }
 
-/// The time after which the token is not accepted any more, as the token itself says.
+/// The token's expiry time, from its `exp` claim.
 pub fn expiration(token: &str) -> Option<Timestamp> {
     Timestamp::from_second(claims(token)?.exp).ok()
 }
 
 /// Whether less than four fifths of the requested lifetime have passed since the token was issued.
 ///
-/// The token itself says when that was, so that nothing needs to be remembered, not even by the next agent.
+/// Whether the token is not yet due for renewal. Its age comes from its `iat` claim, so no state needs to survive an
+/// agent restart.
 pub fn is_young(token: &str, seconds: i64, now: Timestamp) -> bool {
     claims(token).is_some_and(|claims| {
         let age = now.as_second() - claims.iat;

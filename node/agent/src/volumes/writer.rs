@@ -27,7 +27,7 @@ pub struct File {
 /// Files by path relative to the volume.
 pub type Payload = BTreeMap<String, File>;
 
-/// A path must stay inside the volume and keep clear of the names used here.
+/// Whether the path stays inside the volume and does not start with the reserved prefix `..`.
 pub fn is_safe(path: &str) -> bool {
     !path.is_empty()
         && !path.starts_with("..")

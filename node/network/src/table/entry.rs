@@ -23,9 +23,9 @@ pub(crate) struct Entry {
     pub service: Option<Service>,
     pub(super) slices: HashMap<SliceKey, EndpointSlice>,
     pub(super) frontend_keys: Vec<FrontendKey>,
-    /// The frontends of a headless Service, which has no address by which to find them, by port.
+    /// The frontends of a headless Service, by port. It has no cluster IP to look them up by.
     pub(super) headless: HashMap<u16, Arc<Frontend>>,
-    /// The requests to the Service.
+    /// The Service's request counters.
     pub(super) traffic: Arc<Traffic>,
 }
 
@@ -34,7 +34,7 @@ impl Entry {
         self.slices.values().flat_map(|slice| &slice.endpoints)
     }
 
-    /// Each port with each endpoint that has it.
+    /// All pairs of a port and an endpoint that serves it.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (&EndpointPort, &Endpoint)> {
         let slices = self.slices.values();
         slices.flat_map(|slice| {
@@ -133,7 +133,7 @@ impl Entry {
 /// The endpoints of a service by port. They are read once for all of its ports, since there may be thousands.
 struct Backends<'a> {
     settings: &'a Settings,
-    /// By name and protocol.
+    /// EndpointSlice ports by name and protocol.
     by_port: HashMap<(&'a str, Protocol), Vec<SlicePort>>,
 }
 
@@ -193,14 +193,15 @@ impl<'a> Backends<'a> {
     }
 }
 
-/// All addresses of the Service's cluster. `None` for a headless one.
+/// The address range of the Service's cluster. `None` for a headless Service.
 fn cluster_range(service: &Service) -> Option<Ipv4Net> {
     parsed::<IpAddr>(&service.cluster_ips).filter_map(loopback::ipv4).find_map(Block::of).map(Block::range)
 }
 
-/// The addresses of the Service's load balancer and its `externalIPs`, each with the clients that may connect.
+/// The Service's load balancer addresses and `externalIPs`, each with its allowed source ranges.
 ///
-/// Users choose `externalIPs`. Those of the cluster itself are left out: they belong to other Services and to pods.
+/// Users choose `externalIPs`, so addresses in the cluster's range are ignored: they belong to other Services and to
+/// pods.
 fn outside_addresses(service: &Service, settings: &Settings) -> BTreeMap<IpAddr, Arc<[IpNet]>> {
     let cluster = cluster_range(service).filter(|_| !settings.is_on_loopback());
     let is_outside = |address: &IpAddr| {
@@ -225,7 +226,7 @@ fn clients_inside(service: &Service, settings: &Settings) -> Arc<[IpNet]> {
     ranges.chain(own.map(IpNet::from)).collect()
 }
 
-/// The clients that may connect to `address` of a load balancer.
+/// The allowed source ranges for the load balancer at `address`.
 fn sources(service: &Service, address: IpAddr, settings: &Settings) -> Arc<[IpNet]> {
     let mut sources: Vec<IpNet> = parsed(&service.load_balancer_source_ranges).collect();
     // A host program that connects to a local address also has it as its source address.

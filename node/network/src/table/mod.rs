@@ -30,7 +30,7 @@ pub(super) use settings::Settings;
 pub enum Protocol {
     Tcp,
     Udp,
-    /// Between Linux containers alone, and only where the kernel forwards connections.
+    /// Supported only between Linux containers, and only with nftables forwarding.
     Sctp,
 }
 
@@ -81,9 +81,9 @@ pub(super) struct Table {
     frontends: AHashMap<FrontendKey, Arc<Frontend>>,
     /// Services that lack a frontend because another one has its address and port. Users choose external addresses freely.
     displaced: BTreeSet<(String, String)>,
-    /// Changes that the kernel does not have yet.
+    /// Changes not yet applied to nftables.
     for_nftables: PendingChanges,
-    /// Changes that the listeners do not have yet.
+    /// Changes not yet applied to the listeners.
     for_listeners: PendingChanges,
 }
 
@@ -91,10 +91,10 @@ pub(super) struct Table {
 /// many.
 const PIECE: usize = 1000;
 
-/// The changes since the last call.
+/// Frontend changes that are not applied yet.
 #[derive(Debug, Default)]
 struct PendingChanges {
-    /// By service; host ports have none.
+    /// The changed frontends by Service. The key for host ports is `None`.
     changed: HashMap<Option<ServiceKey>, HashSet<FrontendKey>>,
     /// Whether everything must be applied again.
     is_whole: bool,
@@ -136,12 +136,12 @@ enum FrontendKey {
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// A socket that should exist.
+/// How to bind a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SocketRules {
     /// Whether other nodes of this host listen on the same address.
     pub is_shared: bool,
-    /// It is no error if the address is taken.
+    /// Whether to tolerate that the address is already in use.
     pub is_best_effort: bool,
 }
 
@@ -156,7 +156,7 @@ pub(super) struct Listens {
 /// A host port that is forwarded to one pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct HostPort {
-    /// None is every address of the node.
+    /// `None` means all of the node's addresses.
     pub ip: Option<IpAddr>,
     pub port: u16,
     pub protocol: Protocol,
@@ -173,7 +173,7 @@ pub(super) struct PodsAtAddress {
 }
 
 impl Table {
-    /// Takes a whole new state: what is not in `changes` is dropped.
+    /// Replaces the whole table. Anything not in `changes` is dropped.
     pub(super) fn replace(&mut self, settings: Settings, changes: Vec<Change>) {
         let (mut services, mut slices) = (HashSet::new(), HashSet::new());
         for change in &changes {
@@ -313,8 +313,8 @@ impl Table {
         pending.iter().any(|changes| changes.is_whole || !changes.changed.is_empty())
     }
 
-    /// The socket that `listen` needs. A frontend without endpoints has none, so that connections are refused, unless it only sleeps. With `has_nftables`,
-    /// the kernel forwards what it can.
+    /// The socket that `listen` needs. A frontend without endpoints gets none, so that connections are refused, unless
+    /// its Service is scaled to zero. With `has_nftables`, nftables forwards instead where possible.
     pub(super) fn wanted(&self, listen: Listen, has_nftables: bool) -> Option<SocketRules> {
         let accepts = |frontend_key: &FrontendKey| {
             self.frontends.get(frontend_key).is_some_and(|frontend| frontend.accepts())
@@ -353,7 +353,7 @@ impl Table {
         addresses.map(|address| Listen { address: SocketAddr::new(address, port), protocol }).collect()
     }
 
-    /// The changes for the kernel since the last call.
+    /// Takes the pending changes for nftables.
     pub(super) fn take_changes(&mut self) -> Update {
         let (is_whole, changed) = self.for_nftables.take(&self.frontends);
         Update {
@@ -367,8 +367,8 @@ impl Table {
         self.for_listeners.changed.entry(service).or_default().insert(frontend_key);
     }
 
-    /// Whether the kernel can forward connections to `listen`, so that they need no listener. An endpoint with the same
-    /// address is a gateway, which needs one.
+    /// Whether nftables can forward connections to `listen` without a listener. An endpoint at that same address is a
+    /// gateway, which does need a listener.
     pub(super) fn is_for_nftables(&self, listen: Listen) -> bool {
         !listen.address.ip().is_loopback()
             && self.frontend(listen).is_none_or(|frontend| {
@@ -376,7 +376,7 @@ impl Table {
             })
     }
 
-    /// The ports of a frontend that the kernel forwards, with their endpoints. A port that it cannot forward has none.
+    /// A frontend's ports with their endpoints, for nftables. Ports that nftables cannot forward get no endpoints.
     fn nftables_ports(&self, frontend_key: FrontendKey) -> Vec<(Listen, Targets)> {
         let is_for_listener = matches!(
             frontend_key,
@@ -445,7 +445,7 @@ impl Table {
         }
     }
 
-    /// Makes the frontends of these services anew. Returns whether one of the old ones is gone.
+    /// Rebuilds the frontends of these Services. Returns whether any frontend was removed.
     fn derive(&mut self, keys: BTreeSet<(String, String)>) -> bool {
         // Remove all old frontends before adding new ones, so that an address may move from one service to another.
         let (mut kept, mut changed) = (HashMap::new(), Vec::<(ServiceKey, FrontendKey)>::new());

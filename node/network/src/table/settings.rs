@@ -14,7 +14,7 @@ pub(crate) struct Settings {
     pub cluster_domain: String,
     pub node_name: String,
     pub node_addresses: Vec<IpAddr>,
-    /// The node addresses at which a port may be taken by others.
+    /// Node addresses on which binding is best-effort, because the port may be in use.
     pub optional_addresses: Vec<IpAddr>,
     /// The CAs that sign the API server's certificate, in DER.
     pub api_ca_certs: Arc<Vec<Vec<u8>>>,

@@ -22,7 +22,7 @@ pub struct Leftovers {
 /// A container that was started by an earlier process. It may have exited since.
 pub struct Adopted {
     pub running: Arc<dyn RunningContainer>,
-    /// Nanoseconds since 1970.
+    /// Unix time in nanoseconds.
     pub started_at: i64,
     pub stdin: bool,
 }

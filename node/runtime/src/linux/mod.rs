@@ -54,7 +54,7 @@ pub use records::{SandboxRecord, StateRecords};
 /// The entries in every pod's hosts file.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
-/// The address of the node, which says who makes its network.
+/// The node's address. The variant says whether Naru manages the node's network.
 #[derive(Debug, Clone, Copy)]
 pub enum NodeAddress {
     /// An address of the cluster, in network mode `host`. The node has its DNS server there.
@@ -71,7 +71,7 @@ pub struct Linux {
     /// The path of the pod's cgroup, by sandbox ID. The sandboxes of one pod share it.
     pod_cgroups: Mutex<HashMap<String, PathBuf>>,
     node_address: Ipv4Addr,
-    /// `None` under another kubelet.
+    /// `None` when serving an external kubelet.
     host: Option<HostNetwork>,
     /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
@@ -86,7 +86,7 @@ pub struct LinuxSandbox {
     pub namespaces: Namespaces,
     /// The network namespace; the node's with `hostNetwork`. Not set until the sandbox is connected.
     pub network: Option<NetworkNamespace>,
-    /// The connection of the pod, if plugins have made it.
+    /// The pod's CNI attachment, if it has one.
     pub attachment: Option<Attachment>,
     /// The path of the cgroup that limits all of the sandbox's Linux containers together.
     pub cgroup: Option<PathBuf>,
@@ -106,10 +106,10 @@ pub enum SandboxNetwork {
 }
 
 impl Linux {
-    /// Finds out whether Linux containers can run here, and what there is in `dir` of an earlier process.
+    /// Checks that Linux containers can run here, and finds what an earlier process left in `dir`.
     ///
     /// # Errors
-    /// A text for the user that names the missing program or right.
+    /// A user-facing message that names the missing program or privilege.
     pub async fn open(
         dir: &Path,
         node: NodeAddress,
@@ -208,7 +208,8 @@ impl Linux {
             .map_err(|error| PodError::Start(format!("cannot write to {}: {error}", sandbox.dir.display())))
     }
 
-    /// Carries out a change of one container's limits, and gives its pod the new `limits` around it.
+    /// Resizes one container and applies `limits` to its pod. The pod's limits are raised before the change, and
+    /// lowered after it.
     pub async fn resize_pod<T>(
         &self,
         sandbox: &LinuxSandbox,
@@ -242,7 +243,7 @@ impl Linux {
         !used.values().any(|other| other == path)
     }
 
-    /// Another kubelet makes, limits and removes the cgroups of its pods itself.
+    /// Whether the runtime manages pod cgroups. An external kubelet creates, limits and removes them itself.
     fn owns_pod_cgroups(&self) -> bool {
         self.host.is_some()
     }
@@ -301,7 +302,7 @@ impl Linux {
         }
     }
 
-    /// Removes what there is of a sandbox.
+    /// Removes whatever remains of a sandbox.
     async fn remove_sandbox(&self, id: &str, namespaces: Option<Namespaces>, cgroup: Option<PathBuf>) {
         self.disconnect(id, namespaces.as_ref()).await;
         if let Some(host) = &self.host
@@ -349,7 +350,7 @@ impl Linux {
         self.created().get(container_id).cloned()
     }
 
-    /// The process namespace of the container that `kubectl debug --target` names.
+    /// The PID namespace of the container that `kubectl debug --target` names.
     async fn target(&self, config: &ContainerConfig) -> Option<Namespace> {
         let security = config.linux.as_ref()?.security_context.as_ref()?;
         let options = security.namespace_options.as_ref()?;

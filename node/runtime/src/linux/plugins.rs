@@ -20,7 +20,7 @@ use super::NodeAddress;
 const ATTACHMENT: &str = "network.json";
 /// The capability of plugins that forward host ports to pods.
 const PORT_MAPPINGS: &str = "portMappings";
-/// Annotations with limits in bits per second, and what plugins call the direction.
+/// The bandwidth annotations (in bits per second), each with CNI's name for its direction.
 const BANDWIDTHS: [(&str, &str); 2] =
     [("kubernetes.io/ingress-bandwidth", "ingress"), ("kubernetes.io/egress-bandwidth", "egress")];
 
@@ -35,7 +35,7 @@ impl PodPlugins {
         Self { plugins, are_in_charge: AtomicBool::new(matches!(node, NodeAddress::OfHost(_))) }
     }
 
-    /// Whether new pods are connected by plugins.
+    /// Whether CNI plugins set up the network of new pods.
     pub fn are_in_charge(&self) -> bool {
         // A configuration that cannot be used counts, too: somebody wants it.
         if !self.are_in_charge.load(Relaxed) && !matches!(self.plugins.network(), Ok(None)) {
@@ -48,7 +48,7 @@ impl PodPlugins {
         self.are_in_charge.store(true, Relaxed);
     }
 
-    /// Whether new pods can be connected now.
+    /// Checks that the CNI plugins are ready for new pods.
     pub async fn status(&self) -> Result<(), CniError> {
         match self.plugins.network()? {
             Some(network) => self.plugins.status(&network).await,
@@ -83,14 +83,14 @@ impl PodPlugins {
         }
     }
 
-    /// The connection of a pod that an earlier process has left. `None` if it is not by plugins.
+    /// Restores a pod's CNI attachment from an earlier process. `None` if the pod has none.
     pub fn adopt(&self, dir: &Path) -> Option<Attachment> {
         let attachment = Attachment::read(&dir.join(ATTACHMENT))?;
         self.take_charge();
         Some(attachment)
     }
 
-    /// Finds out whether a pod's connection is as it was made.
+    /// Checks that a pod's CNI attachment is still intact.
     pub async fn check(&self, attachment: &Attachment, namespace: &Path) -> Result<(), CniError> {
         self.plugins.check(attachment, namespace).await
     }
@@ -118,7 +118,7 @@ fn arguments(id: &str, config: &PodSandboxConfig) -> String {
     )
 }
 
-/// The pod's arguments for plugins with capabilities, such as port mappings.
+/// The pod's CNI capability arguments, such as port mappings.
 fn capabilities(config: &PodSandboxConfig) -> Map<String, Value> {
     let mut capabilities = Map::new();
     let ports = config.port_mappings.iter().filter(|mapping| mapping.host_port > 0);

@@ -46,15 +46,17 @@ impl<'a> PodCgroup<'a> {
         self.weigh_class()
     }
 
-    /// The step before a container gets new limits: in cgroup v1, its CPU quota cannot be above the pod's.
+    /// Raises the pod's limits before a container is resized: in cgroup v1, a container's CPU quota cannot exceed its
+    /// pod's.
     pub fn make_room(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
         self.cgroup().raise_limits(&spec::resources(limits))
     }
 
-    /// The step after a container got new limits: lowers those of the pod as far as it can.
+    /// Lowers the pod's limits as far as possible after a container was resized.
     ///
     /// # Errors
-    /// Also if another container still has a higher CPU quota. Its own resize then lowers the pod's.
+    /// Also fails if another container still has a higher CPU quota. Resizing that container then lowers the pod's
+    /// quota.
     pub fn settle(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
         let Resources { cpu_shares, cpu_quota, cpu_period, memory_limit, .. } = spec::resources(limits);
         let cgroup = self.cgroup();
@@ -67,7 +69,7 @@ impl<'a> PodCgroup<'a> {
         self.weigh_class().and(others).and(quota)
     }
 
-    /// Kills all processes of the pod, too.
+    /// Kills all of the pod's processes, and removes the cgroup.
     pub fn remove(&self) -> Result<(), Error> {
         self.cgroup().remove()?;
         // After a reboot, the cgroup of the class is gone, too, and has no weight to correct.
@@ -75,7 +77,8 @@ impl<'a> PodCgroup<'a> {
         Ok(())
     }
 
-    /// Burstable pods together weigh as much as they request; BestEffort pods get the CPU time that nobody else wants.
+    /// Sets the CPU weight of the pod's QoS class. Burstable gets the sum of its pods' requests; BestEffort gets only
+    /// spare CPU time.
     fn weigh_class(&self) -> Result<(), Error> {
         match self.path.parent().and_then(Path::to_str) {
             Some(BURSTABLE) => self.cgroups.cgroup(BURSTABLE.as_ref()).weigh_as_children(),

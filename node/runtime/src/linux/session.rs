@@ -16,10 +16,10 @@ use crate::{
     error::PodError,
 };
 
-/// Bytes that are read at once.
+/// The read buffer size in bytes.
 const CHUNK: usize = 32 << 10;
 
-/// Starts a program beside the container's own.
+/// Starts an exec session in the container.
 pub async fn exec(container: &Container, request: ExecRequest) -> Result<Session, PodError> {
     let mut spec = ExecSpec::new(request.command);
     spec.stdin = request.stdin;
@@ -46,7 +46,7 @@ async fn exit_code(process: &mut ExecProcess) -> i32 {
     process.wait().await.map_or(255, |status| status.code)
 }
 
-/// Connects to the container's own program.
+/// Attaches to the container's main process.
 pub async fn attach(container: &Container) -> Result<Session, PodError> {
     let failed = |error: naru_linux_containers::Error| PodError::Invalid(error.to_reason());
     let mut attached = container.attach(true, true, true).await.map_err(failed)?;
@@ -64,7 +64,8 @@ pub async fn attach(container: &Container) -> Result<Session, PodError> {
     Ok(Session { input, output: output.boxed(), resize })
 }
 
-/// Sets one size after the other, so that the last one stays: `kubectl attach` begins with a wrong one to have the prompt drawn.
+/// Applies terminal resizes in order, so that the last one wins: `kubectl attach` first sends a wrong size to make the
+/// prompt redraw.
 fn resizer(container: Container) -> Resize {
     let (sender, mut sizes) = watch::channel(TerminalSize::default());
     // The task stops when the sender is dropped.
@@ -101,7 +102,7 @@ impl Streams {
     }
 }
 
-/// Waits for ever on a stream that has ended. `None` at its end.
+/// Reads the next chunk, or `None` at EOF. Never completes if `stream` is already `None`.
 async fn read(stream: &mut Option<Reader>) -> Option<Bytes> {
     let Some(stream) = stream else { return std::future::pending().await };
     let mut buffer = BytesMut::with_capacity(CHUNK);

@@ -25,14 +25,14 @@ use crate::{
 const SANDBOX_FILES: [(&str, &str); 3] =
     [("hosts", "/etc/hosts"), ("hostname", "/etc/hostname"), ("resolv.conf", "/etc/resolv.conf")];
 
-/// The most open files that a container's process may have. Some systems allow a billion, and programs that close each
-/// possible one, or keep a table of them, then take minutes or gigabytes.
+/// The cap on a container's `RLIMIT_NOFILE`. Some systems allow a billion, which costs minutes or gigabytes in programs
+/// that close every possible descriptor or keep a table of them.
 const MAX_OPEN_FILES: u64 = 1 << 20;
 
-/// The container's description, and its mounts, which must live until it is created.
+/// Builds the container's spec. Also returns its mounts, which must be kept until the container is created.
 ///
 /// # Errors
-/// A text for the user.
+/// A user-facing message.
 pub fn container(
     request: &CreateRequest<'_>,
     linux: &LinuxImage,
@@ -104,7 +104,7 @@ pub fn container(
     Ok((spec, mounts))
 }
 
-/// The files that a container has of its sandbox, which are below `dir`.
+/// The sandbox files under `dir` that the container mounts.
 pub fn sandbox_files(spec: &ContainerSpec, dir: &Path) -> Vec<PathBuf> {
     let sources = spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Path(path) => Some(path),

@@ -30,8 +30,8 @@ pub fn sleeps() -> Vec<u8> {
     )
 }
 
-/// A preview-1 command that sleeps for an hour; with arguments, it copies its input to its output and exits with how
-/// many arguments it has, its name among them.
+/// A preview-1 command that sleeps for an hour. Given arguments, it instead copies stdin to stdout and exits with
+/// `argc`, which includes its name.
 pub fn sleeps_or_copies() -> Vec<u8> {
     wasm(include_str!("../../../../tests/guests/copies.wat"))
 }

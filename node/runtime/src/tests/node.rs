@@ -63,7 +63,7 @@ impl Node {
         }
     }
 
-    /// Another agent's view of the same runtime.
+    /// Connects another client to the runtime, as a second agent would.
     pub async fn connect_again(&self) -> RuntimeServiceClient<Channel> {
         RuntimeServiceClient::new(connect(settings(&self.dir).socket).await)
     }
@@ -143,7 +143,7 @@ impl Node {
         self.pods.clone().start_container(request).await.map(|_| ())
     }
 
-    /// A container that was created and started in a pod of its own: the sandbox and the container.
+    /// Creates and starts a container in its own pod. Returns the sandbox and container IDs.
     pub async fn run(&self, name: &str, image: &str) -> (String, String) {
         let sandbox = self.run_sandbox(name).await;
         let container = self.create(&sandbox, "main", image).await.unwrap();
@@ -226,15 +226,15 @@ pub async fn get(address: &str) -> Result<u16, std::io::Error> {
     Ok(response.status().as_u16())
 }
 
-/// A range of pod addresses (a /27) that no other test has, also in another process. It is outside of every
-/// cluster's block, so that tests with whole clusters may run at the same time.
+/// A pod CIDR (a /27) that is unique across tests and processes. It is outside every cluster's address block, so tests
+/// with whole clusters can run concurrently.
 pub fn range() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = (std::process::id() * 37 + NEXT.fetch_add(1, Ordering::Relaxed)) % 4096;
     format!("127.{}.{}.{}/27", 1 + number / 2048, number / 8 % 256, number % 8 * 32)
 }
 
-/// An address of the range that no pod gets before 29 others: for a service.
+/// An address in the range to use for a Service. It is not allocated to any of the first 29 pods.
 pub fn service_address(range: &str) -> String {
     let address: std::net::Ipv4Addr = range.split('/').next().unwrap().parse().unwrap();
     std::net::Ipv4Addr::from(u32::from(address) + 30).to_string()

@@ -5,11 +5,11 @@ use std::collections::HashSet;
 /// The maximum size of all variables, in bytes. Programs that come from WASI 0.1 have one page of 64 KiB for them and
 /// other things, and trap at every start with more.
 const MAX_SIZE: usize = 32 << 10;
-/// Each variable needs two pointers with their lengths besides its text.
+/// The overhead per variable in bytes: two pointers and two lengths.
 const OVERHEAD: usize = 16;
 
-/// The variables without those of the namespace's Services, if there are too many: first the ones in the style of Docker's links
-/// (`BACK_PORT_80_TCP_ADDR`), then `BACK_SERVICE_HOST` and its like. Names in DNS have no such limit.
+/// Drops Service variables if the environment is too large: first the Docker link variables (`BACK_PORT_80_TCP_ADDR`),
+/// then those like `BACK_SERVICE_HOST`. Discovery by DNS has no such limit.
 pub fn limited(mut env: Vec<(String, String)>) -> Vec<(String, String)> {
     for infix in ["_PORT", "_SERVICE_"] {
         if size(&env) <= MAX_SIZE {

@@ -31,7 +31,7 @@ pub struct ContainerFiles {
 /// The description of the root directory.
 pub struct Root<'a> {
     pub read_only: bool,
-    /// Made if it is missing, as by runtimes of Linux containers.
+    /// Created if missing, as Linux container runtimes do.
     pub working_dir: Option<&'a str>,
     /// Files to copy into the root directory.
     pub files: &'a [Mounted],
@@ -45,7 +45,7 @@ impl ContainerFiles {
     /// The mounts of a WASI program. They include the root directory, unless something else is mounted there.
     ///
     /// # Errors
-    /// A text for the user.
+    /// A user-facing message.
     pub fn arrange(&mut self, mounted: Vec<Mounted>, root: Option<&Root<'_>>) -> Result<Vec<Mount>, String> {
         let (files, dirs): (Vec<_>, Vec<_>) = mounted.into_iter().partition(|mounted| mounted.is_file);
         let mut mounts: Vec<_> = dirs.into_iter().map(mount_of_dir).collect();

@@ -87,7 +87,7 @@ pub fn count_for(service: &Arc<Traffic>) -> RequestObserver {
     Arc::new(move |event| count(&service, event))
 }
 
-/// Counts what happens to a request.
+/// Records a request event in the counters.
 pub fn count(traffic: &Traffic, event: RequestEvent) {
     match event {
         RequestEvent::Began => traffic.begin(),

@@ -45,10 +45,10 @@ use super::{
     sandbox::Sandbox,
 };
 
-/// The container's ports, as kubelet writes them.
+/// The annotation in which kubelet lists the container's ports.
 const PORTS: &str = "io.kubernetes.container.ports";
-/// The number of requests that an instance of a wasi:http container serves before it is replaced. On the pod, for all of its
-/// containers or, with `.NAME` behind it, for one. Without it, each request has an instance of its own.
+/// The pod annotation for how many requests a wasi:http instance serves before it is replaced. It applies to all
+/// containers, or to one with the suffix `.NAME`. By default, each request gets a new instance.
 const REUSE: &str = "wasm.naru.dev/max-requests-per-instance";
 /// The port of a wasi:http container that declares none.
 const DEFAULT_PORT: u16 = 8080;
@@ -309,7 +309,7 @@ impl RunningContainer for RunningWasm {
 }
 
 impl RunningWasm {
-    /// Requests for this container's addresses go elsewhere from now on.
+    /// Unregisters the container's addresses from in-process routing.
     fn leave(&self) {
         for address in &self.addresses {
             self.local_containers.remove(*address);

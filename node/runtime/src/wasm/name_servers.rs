@@ -48,7 +48,7 @@ impl NameServers {
         })
     }
 
-    /// The addresses of `name`, by the pod's search domains; those of IPv4 first.
+    /// Resolves `name` with the pod's search domains. IPv4 addresses come first.
     pub async fn resolve(&self, pod: &PodNet, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
         if let Some(addresses) = pod.dns.own_addresses(name) {
             return Ok(addresses);
@@ -71,7 +71,7 @@ impl NameServers {
     /// The addresses from the first server that responds.
     ///
     /// # Errors
-    /// No server could be reached. One that fails or refuses the query counts as knowing no address.
+    /// No server could be reached. A server that fails or refuses the query counts as an empty result.
     async fn query_all(&self, pod: &PodNet, query: Query) -> Result<Vec<IpAddr>, String> {
         let (mut failure, mut is_reached) = (String::new(), false);
         for server in self.servers.iter().cycle().take(ATTEMPTS * self.servers.len()) {
@@ -130,7 +130,7 @@ async fn route_to(pod: &PodNet, protocol: Protocol, server: SocketAddr) -> io::R
     Ok((endpoint, Source::of(pod, endpoint)))
 }
 
-/// Makes a socket for `endpoint` at its source. `bind` gets the local address.
+/// Creates a socket for reaching `endpoint` from `source`. `bind` gets the local address.
 fn open<T>(
     source: &Source,
     endpoint: SocketAddr,

@@ -50,8 +50,8 @@ const MAX_CLIENTS: usize = 256;
 /// The number of other endpoints that are tried after a connection is refused.
 const MAX_RETRIES: usize = 4;
 
-/// The pools of connections that all pods of the node share. A connection belongs to an endpoint's address, or for
-/// TLS to a name and an endpoint's address; which one a pod may use is decided before, request by request.
+/// The connection pools that all pods of the node share. They are keyed by endpoint address, plus the server name for
+/// TLS. Which endpoint a pod may use is decided beforehand, for each request.
 pub struct Outgoing {
     local_containers: Arc<LocalContainers>,
     plain: Client<HttpConnector, HttpBody>,
@@ -348,7 +348,8 @@ impl Service<Uri> for To {
     }
 }
 
-/// Each request has a connection of its own: the same name means another service in another namespace.
+/// Sends a request on a new, unpooled TLS connection, because the same name refers to different Services in different
+/// namespaces.
 async fn send_tls(
     settings: ClientConfig,
     authority: &Authority,

@@ -29,7 +29,7 @@ pub struct PodNet {
     pub network: Network,
     pub address: IpAddr,
     pub ipv6: Option<Ipv6Addr>,
-    /// Whether network plugins have connected the pod. They must see all that it sends.
+    /// Whether CNI plugins set up the pod's network. If so, all its outgoing traffic must pass through that network.
     pub has_plugins: bool,
     pub dns: Arc<DnsView>,
     /// `None` if the pod uses the node's DNS.
@@ -49,8 +49,9 @@ impl PodNet {
         Self { dns: Arc::new(DnsView { hosts: hosts(text), ..(*self.dns).clone() }), ..self.clone() }
     }
 
-    /// The endpoint for an HTTP request to `address`, and the counter of the Service that has this address. `failed` are endpoints
-    /// that have just refused the request. If the Service sleeps, waits until it is awake.
+    /// Chooses the endpoint for an HTTP request to `address`, and returns it with the request counter of the Service at
+    /// that address. `failed` lists endpoints that just refused the request. If the Service is scaled to zero, waits
+    /// until it wakes.
     pub async fn route(
         &self,
         address: SocketAddr,

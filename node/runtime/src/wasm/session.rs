@@ -27,7 +27,7 @@ pub fn exec(container: &Container, request: ExecRequest) -> Result<Session, PodE
     Ok(Session { input, output: output.boxed(), resize: None })
 }
 
-/// A program that was started beside the container's own.
+/// A program started by exec.
 struct Program {
     container: Container,
     stdout: PipeReader,

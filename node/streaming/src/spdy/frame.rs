@@ -26,7 +26,7 @@ pub enum Frame {
 /// The contents of a control frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Control<'a> {
-    /// A stream begins; `block` are its headers.
+    /// Opens a stream. `block` is its header block.
     SynStream {
         stream: u32,
         block: &'a [u8],

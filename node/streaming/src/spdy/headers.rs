@@ -11,7 +11,7 @@ const MAX_BLOCK: usize = 64 << 10;
 /// An empty header block.
 pub const NONE: [u8; 4] = [0; 4];
 
-/// The words of the dictionary. In it, each comes after its length.
+/// The words of the compression dictionary, where each is length-prefixed.
 const WORDS: [&str; 65] = [
     "options",
     "head",
@@ -80,7 +80,7 @@ const WORDS: [&str; 65] = [
     "origin",
 ];
 
-/// The end of the dictionary, without lengths.
+/// The rest of the dictionary, which has no length prefixes.
 const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 Non-Au\
      thoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidd\
      en404 Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr Ma\
@@ -88,7 +88,7 @@ const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410
      e/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,publicpri\
      vatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
-/// The text with which both sides prime their compression, as the specification says.
+/// The preset zlib dictionary from the SPDY specification, which both sides use.
 fn dictionary() -> Vec<u8> {
     let mut dictionary = Vec::with_capacity(1423);
     for word in WORDS {
@@ -99,7 +99,7 @@ fn dictionary() -> Vec<u8> {
     dictionary
 }
 
-/// Reads the client's blocks, in their order.
+/// Decompresses the client's header blocks, in order.
 pub struct Decompressor(Decompress);
 
 impl Decompressor {
@@ -131,7 +131,7 @@ impl Decompressor {
     }
 }
 
-/// Writes our blocks, in their order.
+/// Compresses outgoing header blocks, in order.
 pub struct Compressor(Compress);
 
 impl Compressor {

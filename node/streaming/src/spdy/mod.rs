@@ -27,7 +27,7 @@ use self::{
 };
 use super::channel::{self, Outgoing, Queue, Stream};
 
-/// Streams that may be open at once.
+/// The maximum number of concurrent streams.
 const MAX_STREAMS: usize = 1024;
 /// The largest control frame that is accepted, in bytes.
 const MAX_CONTROL: usize = 64 << 10;
@@ -52,7 +52,7 @@ pub async fn serve(
     }
 }
 
-/// The streams that are open, as the reader needs them.
+/// The reader's state for each open stream, by stream ID.
 #[derive(Default)]
 struct Open(HashMap<u32, OpenStream>);
 

@@ -48,7 +48,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often children are reaped. Orphans of a container in the host's PID namespace become our children without
 /// notice.
 const REAP_INTERVAL: Duration = Duration::from_secs(30);
-/// Bytes that are read at a time from the container or for it.
+/// The read size for the container's input and output, in bytes.
 const CHUNK: usize = 16 << 10;
 /// Chunks that are read after the container exits: a MiB, the most that a pipe holds.
 const LAST_CHUNKS: usize = 64;
@@ -154,7 +154,7 @@ struct Call {
     process: OwnedFd,
     deadline: Instant,
     log: PathBuf,
-    /// The name of the new process' files, or `None` if the container itself is being started.
+    /// The base name of an exec process's files. `None` if the container itself is being started.
     exec: Option<String>,
 }
 
@@ -573,7 +573,7 @@ impl Monitor {
         }
     }
 
-    /// Collects the exit codes of all children: calls, processes in the container, and the container itself.
+    /// Reaps all exited children: OCI runtime calls, processes in the container, and the container itself.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if pid == self.pid {
@@ -687,7 +687,7 @@ impl Sink {
         Self { file, pending: Vec::new(), waits_since: Instant::now() }
     }
 
-    /// Returns whether anybody still reads.
+    /// Sends output. Returns whether the reader is still connected.
     fn send(&mut self, bytes: &[u8]) -> bool {
         if self.pending.is_empty() {
             self.waits_since = Instant::now();

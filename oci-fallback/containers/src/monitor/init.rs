@@ -28,7 +28,7 @@ pub(super) fn run() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns only if it fails.
+/// Isolates this process from the host. Returns only on failure.
 fn isolate() -> Result<io::Error, Error> {
     let names = |dir: &str| -> io::Result<Vec<_>> {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()

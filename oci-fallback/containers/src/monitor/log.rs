@@ -10,7 +10,7 @@ use std::{
 use jiff::Timestamp;
 use naru_files::guest_files;
 
-/// Longer lines are split.
+/// The maximum log line length in bytes. Longer lines are split.
 const MAX_LINE: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Log {
         self.append(&entries);
     }
 
-    /// Writes what came after the last line end.
+    /// Flushes the final, unterminated line.
     pub fn finish(&mut self, stream: Stream, now: SystemTime) {
         let rest = std::mem::take(&mut self.unfinished[stream as usize]);
         if !rest.is_empty() {

@@ -36,7 +36,7 @@ async fn creator() {
     std::future::pending::<()>().await;
 }
 
-/// A time to sleep that no other test has, so that the process can be found.
+/// A sleep duration unique to this test, which identifies its process.
 fn seconds_of(dir: &Path) -> u64 {
     fs::metadata(dir).unwrap().ino()
 }

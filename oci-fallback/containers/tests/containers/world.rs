@@ -55,7 +55,7 @@ impl World {
         container
     }
 
-    /// The log without times.
+    /// The container's log, without timestamps.
     pub fn log(&self, id: &str) -> String {
         let text = fs::read_to_string(self.dir.join(format!("{id}.log"))).unwrap();
         text.lines().map(|line| line.split_once(' ').unwrap().1.to_owned() + "\n").collect()

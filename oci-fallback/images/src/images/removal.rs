@@ -13,7 +13,7 @@ use crate::{
     record::{Record, StoreDirs},
 };
 
-/// Saves an entry whose names changed. If it has none left and no lease, removes the image.
+/// Saves an image record whose names changed. Removes the image instead if it has no names and no lease.
 pub(super) fn save_or_remove(dirs: &StoreDirs, index: &mut Index, digest: &str) -> Result<(), PullError> {
     let Some(record) = index.records.get(digest) else { return Ok(()) };
     if !record.names.is_empty() || index.leased.contains_key(digest) {

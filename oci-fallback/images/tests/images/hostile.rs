@@ -105,7 +105,7 @@ fn what_unpacks_to_too_much_ends_at_a_limit() {
     check(sparse, "more than 67108864 bytes");
 }
 
-/// Each step costs time, so these are limits for the time that a layer takes.
+/// Each path resolution step costs time, so these limits bound the time to unpack a layer.
 #[test]
 fn deep_directories_and_long_links_end_at_a_limit() {
     let deep =

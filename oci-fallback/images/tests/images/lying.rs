@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_mins(1);
 /// The requested content.
 struct FakeRequest {
     path: String,
-    /// The first byte that is wanted.
+    /// The start offset of the requested range.
     from: usize,
     authorization: Option<String>,
 }
@@ -64,7 +64,7 @@ impl Registry {
         Self { address, received }
     }
 
-    /// Serves an image with one Wasm layer as `layer` decides.
+    /// Serves an image with one Wasm layer. `layer` handles the requests for that layer.
     fn with_layer(
         content: &[u8],
         layer: impl Fn(&FakeRequest, &[u8]) -> FakeResponse + Send + Sync + 'static,

@@ -97,7 +97,7 @@ async fn check_choice_of_endpoints(kubectl: &Kubectl, one: &Host, other: &Host) 
     }
 }
 
-/// A socket in the network of the node's naming server. Busybox has no program for UDP.
+/// A UDP socket in the network namespace of the node's `naming-NODE` server. Busybox has no UDP tool.
 fn socket_in_pod(node: &Host, port: u16) -> UdpSocket {
     let last_argument = format!("\0naming-{}\0", node.name);
     let socket = node.inside(|| {
@@ -113,7 +113,8 @@ fn socket_in_pod(node: &Host, port: u16) -> UdpSocket {
     socket
 }
 
-/// A datagram of several packets goes through a Service and back, and the server sees the client's own address.
+/// Checks that a fragmented datagram makes the round trip through a Service, and that the server sees the client's own
+/// address.
 async fn check_udp(kubectl: &Kubectl, from: &Host, to: &Host) {
     let service = format!("service/udp-{}", to.name);
     let address = kubectl.run(&["get", &service, "-o", "jsonpath={.spec.clusterIP}"]).ok();

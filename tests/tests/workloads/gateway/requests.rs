@@ -114,7 +114,7 @@ fn mirror_to(service: &str, percent: u32) -> String {
     )
 }
 
-/// A body whose length is not announced.
+/// A streamed body without `Content-Length`.
 fn chunked(parts: &[&'static str]) -> reqwest::Body {
     let parts: Vec<_> = parts.iter().copied().map(Ok::<_, Infallible>).collect();
     reqwest::Body::wrap_stream(futures::stream::iter(parts))

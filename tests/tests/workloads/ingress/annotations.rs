@@ -55,7 +55,7 @@ fn for_host(host: &str, mut ingress: Value) -> Value {
 }
 
 impl Fixture<'_> {
-    /// Returns the warnings.
+    /// Applies the Ingresses, and returns the warnings.
     fn apply(&self, ingresses: &[Value]) -> String {
         let list = json!({ "apiVersion": "v1", "kind": "List", "items": ingresses });
         let response = self.kubectl.run_with(&["apply", "-f", "-"], &list.to_string());

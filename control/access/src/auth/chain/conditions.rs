@@ -47,7 +47,7 @@ fn object(name: &str, fields: Vec<(&str, Type)>) -> Type {
 }
 
 impl Conditions {
-    /// Compiles the conditions; `path` is their place in the file.
+    /// Compiles the conditions; `path` is their field path in the configuration file.
     pub fn compile(sources: &[&str], path: &Path, errors: &mut FieldErrors) -> Self {
         if sources.len() > MAX_CONDITIONS {
             errors.too_many(path, sources.len(), MAX_CONDITIONS);
@@ -70,7 +70,7 @@ impl Conditions {
         Self(conditions)
     }
 
-    /// Whether all conditions are true. One false condition decides, even if others failed.
+    /// Whether all conditions are true. If one is false, errors in the others are ignored.
     ///
     /// # Errors
     /// The failures, in Kubernetes' words, if no condition is false.

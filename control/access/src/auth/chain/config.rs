@@ -95,7 +95,7 @@ impl AuthorizationConfiguration {
         local.map(|authorizer| authorizer.kind.clone()).collect()
     }
 
-    /// Makes the authorizers. All types that are `needed` must be among them.
+    /// Builds the authorizers. The file must list every authorizer type in `needed`.
     ///
     /// # Errors
     /// All problems with the file, in Kubernetes' words.

@@ -81,7 +81,7 @@ impl Undecided {
         None
     }
 
-    /// The decision if no authorizer decided.
+    /// The final decision when no authorizer had an opinion.
     pub fn end(self) -> AuthorizationDecision {
         let error = match self.errors.as_slice() {
             [] | [_] => self.errors.concat(),
@@ -98,7 +98,7 @@ impl Undecided {
 pub struct Chain {
     members: ArcSwap<Vec<Member>>,
     path: PathBuf,
-    /// The file's text at the start.
+    /// The file's contents at start-up.
     text: String,
     /// The authorizer types that later versions of the file must still name.
     needed: Vec<String>,
@@ -110,7 +110,7 @@ struct Member {
 }
 
 enum Decider {
-    /// The rules for node agents.
+    /// The Node authorizer, for node agents.
     Node,
     /// RBAC, by the cluster's roles.
     Roles,

@@ -25,7 +25,7 @@ pub struct Defaults {
     pub role_bindings: Vec<RoleBinding>,
 }
 
-/// The kind of role to which the following rules belong.
+/// The kind of role that subsequent rules in the table belong to.
 #[derive(Clone, Copy)]
 enum RoleScope {
     Cluster,

@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The compiled roles and bindings.
 #[derive(Debug, Default)]
 pub struct Rbac {
-    /// Locked to clone or replace the `Arc`, no longer.
+    /// The lock is held only to clone or replace the `Arc`.
     policy: RwLock<Arc<Policy>>,
 }
 
@@ -73,7 +73,7 @@ impl Rbac {
         self.read().find(user, attributes).map(|grant| format!("RBAC: allowed by {}", grant.describe()))
     }
 
-    /// The bindings of `user` to roles that do not exist; "" for none.
+    /// An error message listing the bindings of `user` whose roles do not exist; "" if there are none.
     pub fn problems(&self, user: &User, namespace: &str) -> String {
         let policy = self.read();
         let problems: Vec<String> =
@@ -92,10 +92,10 @@ impl Rbac {
         grants.flat_map(|grant| grant.rules()).map(|rule| rule.source.clone()).collect()
     }
 
-    /// Checks that `user` has all rights in `namespace` that it wants to grant.
+    /// Prevents privilege escalation: checks that `user` already holds every permission that it grants in `namespace`.
     ///
     /// # Errors
-    /// The rights that it lacks, in Kubernetes' words.
+    /// Lists the missing permissions, worded as in Kubernetes.
     pub fn confirm_no_escalation(
         &self,
         user: &User,
@@ -182,7 +182,7 @@ impl Rbac {
 }
 
 impl StaleParts {
-    /// Adds `first` and all other events that are already there, since changes often come in groups.
+    /// Processes `first` and all other pending watch events, since changes often come in bursts.
     fn take_in(&mut self, first: &Event, watches: &mut [Watch]) -> Result<(), Lagged> {
         self.add(first);
         for watch in watches {

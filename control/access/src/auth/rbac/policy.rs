@@ -24,7 +24,7 @@ pub struct Grant {
 
 #[derive(Debug)]
 struct Binding {
-    /// "" for a ClusterRoleBinding.
+    /// The binding's namespace; "" for a ClusterRoleBinding.
     namespace: String,
     name: String,
     role: RoleRef,
@@ -110,7 +110,7 @@ fn compile(rules: Option<&Vec<PolicyRule>>) -> Arc<[Rule]> {
 }
 
 impl Policy {
-    /// Replaces all cluster roles. Bindings have to be set again afterwards, as they refer to them.
+    /// Replaces all cluster roles. Bindings refer to the roles, so they must be set again afterwards.
     pub fn set_cluster_roles<'a>(&mut self, roles: impl Iterator<Item = &'a ClusterRole>) {
         let compiled = roles.map(|role| (role.name().to_owned(), compile(role.rules.as_ref())));
         self.cluster_roles = compiled.collect();

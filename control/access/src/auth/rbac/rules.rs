@@ -79,8 +79,8 @@ pub fn everything() -> [PolicyRule; 2] {
     ]
 }
 
-/// The rights of `wanted` that no rule of `held` includes, split into rules with one verb, group, resource
-/// and name each.
+/// The permissions in `wanted` that no rule in `held` covers, split into rules with one verb, group, resource and name
+/// each.
 pub fn missing<'a>(held: impl Iterator<Item = &'a PolicyRule>, wanted: &[PolicyRule]) -> Vec<PolicyRule> {
     let held: Vec<&PolicyRule> = held.collect();
     let is_missing = |piece: &PolicyRule| !held.iter().any(|rule| covers(rule, piece));

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 const MAX_KEPT: usize = 8192;
 
 pub struct ResponseCache<Q, A> {
-    /// Responses with the time until which they are valid. Locked for one operation.
+    /// Cached responses with their expiry times. The lock is held for one map operation.
     kept: Mutex<HashMap<Q, (Instant, A)>>,
 }
 

@@ -132,7 +132,7 @@ pub struct AuthenticatedToken {
 /// A request to issue a token.
 pub struct TokenSpec<'a> {
     pub account: &'a ServiceAccount,
-    /// Empty for the audience of this API.
+    /// The token's audiences; empty means this API server's audience.
     pub audiences: Vec<String>,
     pub seconds: i64,
     pub binding: Binding,
@@ -200,7 +200,7 @@ impl TokenIssuer {
         json!({ "keys": [self.key.jwk()] })
     }
 
-    /// Issues a token. Also returns when its user should request a new one, in seconds since 1970.
+    /// Issues a token. Also returns the Unix time, in seconds, at which the client should refresh it.
     pub fn issue(&self, spec: TokenSpec<'_>, now: Timestamp) -> (String, i64) {
         let now = now.as_second();
         let is_kubelets = spec.seconds == KUBELET_SECONDS && spec.binding.pod.is_some();

@@ -64,7 +64,7 @@ pub fn expiration(secret: &Secret) -> Option<Timestamp> {
     Some(ends.parse().unwrap_or(Timestamp::MIN))
 }
 
-/// A value of the Secret, if it is text.
+/// A value from the Secret's data, if it is valid UTF-8.
 pub(super) fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
     std::str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()
 }

@@ -56,7 +56,7 @@ static USER: LazyLock<Type> = LazyLock::new(|| {
     Type::Object(Arc::new(ObjectType { name: "kubernetes.UserInfo".into(), fields }))
 });
 
-/// A claim that no token has.
+/// Defaults to the claim with an empty name, which no token has.
 impl Default for Source {
     fn default() -> Self {
         Self::Claim { name: String::new(), prefix: String::new() }

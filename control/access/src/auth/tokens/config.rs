@@ -23,7 +23,7 @@ pub struct AuthenticationConfiguration {
 #[serde(default)]
 pub struct Anonymous {
     pub enabled: bool,
-    /// The paths where this applies; empty for all.
+    /// The paths on which anonymous requests are allowed; empty for all.
     pub conditions: Vec<AnonymousCondition>,
 }
 

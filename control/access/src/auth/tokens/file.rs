@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::auth::User;
 
-/// Users by the digest of their token, so that the time of a look-up tells nothing about valid tokens.
+/// Users by token digest, which keeps look-ups safe from timing attacks.
 #[derive(Debug, Default)]
 pub struct TokenFile(HashMap<[u8; 32], User>);
 

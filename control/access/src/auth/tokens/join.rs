@@ -21,7 +21,8 @@ use crate::auth::User;
 
 const INCOMPLETE: &str =
     "the token is not complete: it has three parts, ID.SECRET.PIN, as `naru token create` prints them";
-/// Keys in the Secret of a token for one member: the limit itself, the member's name, and the digest of its attempt.
+/// The Secret key that limits a token to one member. The next two keys hold that member's name and the digest of its
+/// join attempt.
 const FOR_ONE: &str = "naru-for-one-member";
 const USED_BY: &str = "naru-used-by";
 const USED_IN: &str = "naru-used-in";
@@ -37,7 +38,7 @@ pub enum JoinPurpose {
 impl JoinPurpose {
     pub const ALL: [Self; 2] = [Self::Node, Self::Member];
 
-    /// The group of everybody who has a token for this purpose.
+    /// The group of users who authenticate with a join token for this purpose.
     pub const fn group(self) -> &'static str {
         match self {
             Self::Node => "system:bootstrappers:naru:nodes",
@@ -64,7 +65,7 @@ impl FromStr for JoinPurpose {
     }
 }
 
-/// Explains why a user with a token for joining is refused; "" for all others.
+/// Explains why a user with a join token is denied; "" for all other users.
 pub fn why_refused(user: &User) -> String {
     let purpose = JoinPurpose::ALL.into_iter().find(|purpose| user.is_member(purpose.group()));
     purpose.map_or_else(String::new, |purpose| {
@@ -72,7 +73,7 @@ pub fn why_refused(user: &User) -> String {
     })
 }
 
-/// A token as users copy it: `ID.SECRET.PIN`.
+/// A join token in the form shown to users: `ID.SECRET.PIN`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     pub id: String,
@@ -96,7 +97,7 @@ impl JoinToken {
         self.pin == pin_of(ca)
     }
 
-    /// The Secret by which the cluster accepts the token.
+    /// The bootstrap token Secret that makes the cluster accept this token.
     pub fn to_secret(&self, purpose: JoinPurpose, ends: Timestamp, description: &str) -> Secret {
         let data = [
             ("token-id", self.id.clone()),
@@ -118,7 +119,7 @@ impl JoinToken {
         }
     }
 
-    /// The Secret by which the cluster accepts the token for one new member.
+    /// The bootstrap token Secret that lets exactly one new member join with this token.
     pub fn to_secret_for_one_member(&self, ends: Timestamp) -> Secret {
         let mut secret = self.to_secret(JoinPurpose::Member, ends, "for one member");
         secret.string_data.get_or_insert_default().insert(FOR_ONE.into(), "true".into());
@@ -162,7 +163,8 @@ impl JoinAttempt {
         Self(random_word(2 * SECRET_LENGTH))
     }
 
-    /// The token's Secret with the record that the member `name` uses it up in this attempt. `None` if there is nothing to record.
+    /// Returns the token's Secret, marked as used by member `name` in this join attempt. `None` if the Secret needs no
+    /// update.
     ///
     /// # Errors
     /// A sentence for the user if another host has used the token up.
@@ -228,7 +230,7 @@ impl StoredToken {
         })
     }
 
-    /// The token as users copy it, for the cluster with this CA certificate (in DER).
+    /// The full join token for the cluster with this CA certificate (in DER).
     pub fn to_join_token(&self, ca: &[u8]) -> JoinToken {
         JoinToken { id: self.id.clone(), secret: self.secret.clone(), pin: pin_of(ca) }
     }

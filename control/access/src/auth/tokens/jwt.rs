@@ -86,8 +86,7 @@ pub enum PublicKey {
 }
 
 impl PublicKey {
-    /// Reads a member of a JSON web key set; `None` if its type is not supported, or it is not for
-    /// signatures.
+    /// Parses a JSON Web Key (JWK); `None` if its type is unsupported or it is not a signing key.
     pub fn from_jwk(jwk: &Value) -> Option<Self> {
         if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
             return None;
@@ -148,7 +147,7 @@ impl SigningKey {
     }
 
     /// # Errors
-    /// Why the text is not such a key.
+    /// If the text is not a P-256 private key in PEM.
     pub fn from_pem(pem: &str) -> Result<Self, String> {
         let key = KeyPair::from_pem(pem).map_err(|error| error.to_string())?;
         let random = SystemRandom::new();
@@ -172,7 +171,7 @@ impl SigningKey {
         PublicKey::Ec { point: self.pair.public_key().as_ref().into(), algorithm: "ES256" }
     }
 
-    /// The public key as a member of a JSON web key set.
+    /// The public key as a JSON Web Key (JWK).
     pub fn jwk(&self) -> Value {
         let point = &self.pair.public_key().as_ref()[1..];
         let (x, y) = point.split_at(point.len() / 2);

@@ -25,13 +25,13 @@ use crate::{auth::User, trust::client_tls};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_PACE: Duration = Duration::from_secs(5);
 const MAX_DOCUMENT: usize = 1 << 20;
-/// Tolerated difference between the provider's clock and ours.
+/// Allowed clock skew between the provider and this server.
 const LEEWAY_SECONDS: i64 = 10;
 
 /// An OpenID Connect provider, as in the `--oidc-*` flags of kube-apiserver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OidcSettings {
-    /// `https://accounts.example.com`
+    /// The issuer URL, such as `https://accounts.example.com`.
     pub issuer: String,
     /// The audience that tokens must have.
     pub client_id: String,
@@ -124,7 +124,7 @@ pub struct Oidc {
 
 impl Oidc {
     /// # Errors
-    /// The problem with the certificate authorities.
+    /// If the CA certificates are invalid.
     pub fn new(issuer: &Issuer, mapping: Mapping, algorithms: Vec<String>) -> Result<Self, String> {
         let tls = client_tls(issuer.certificate_authority.as_bytes())
             .map_err(|why| format!("cannot use the CA of {}: {why}", issuer.url))?;
@@ -181,7 +181,7 @@ impl Oidc {
         self.mapping.user(&claims)
     }
 
-    /// Fetches the provider's keys, even if some are known.
+    /// Fetches the provider's keys, even if some are cached.
     ///
     /// # Errors
     /// Why the keys cannot be fetched.

@@ -34,7 +34,7 @@ pub struct Providers {
 
 struct File {
     path: PathBuf,
-    /// The file's text at the start.
+    /// The file's contents at start-up.
     text: String,
     /// The settings for anonymous requests, which cannot change while the server runs.
     anonymous: Option<Anonymous>,
@@ -106,7 +106,7 @@ impl Providers {
         }
     }
 
-    /// Reloads the file whenever it changes. Returns at once if there is none, else never.
+    /// Reloads the file whenever it changes. Returns immediately if there is no file; otherwise never returns.
     pub async fn follow(&self) {
         let Some(file) = &self.file else { return };
         let mut text = config::next_text(&file.path, &file.text).await;

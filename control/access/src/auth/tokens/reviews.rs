@@ -22,7 +22,7 @@ use crate::{
 /// Timeout for a response, as in Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The webhook for tokens that nothing else accepts.
+/// Settings of the TokenReview webhook, which checks tokens that no other authenticator accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenReviewSettings {
     /// A file with the webhook's address and credentials.

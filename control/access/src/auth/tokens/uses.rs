@@ -13,10 +13,10 @@ use tokio::sync::Notify;
 /// The label with the date of the last use.
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 
-/// The uses that are not in the labels yet.
+/// Uses of legacy tokens that have not yet been written to their Secrets' last-used labels.
 #[derive(Default)]
 pub struct TokenUses {
-    /// By namespace and name of the Secret. Locked for single operations of the map.
+    /// Pending uses by the Secret's namespace and name. The lock is held for one map operation.
     waiting: Mutex<HashMap<(String, String), TokenUse>>,
     came: Notify,
 }

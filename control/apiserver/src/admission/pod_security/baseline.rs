@@ -47,7 +47,8 @@ const SYSCTLS: [(&str, u32); 12] = [
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-/// The violations of the baseline. `alone` adds the checks for which the restricted level has stricter forms.
+/// The violations of the baseline level. `alone` also runs the checks that the restricted level replaces with stricter
+/// ones.
 pub(super) fn violations(version: Version, meta: &ObjectMeta, spec: &PodSpec, alone: bool) -> Vec<Violation> {
     [
         app_armor(meta, spec),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Lifecycle, PodSpec, Probe, SecurityContext};
 
-/// A failed check: the field in short, and the containers or values that violate it.
+/// A failed check: a short reason, and the offending containers or values.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Violation {
     pub reason: String,

@@ -32,7 +32,7 @@ use self::{
 };
 use super::chain::{Plugin, Write};
 
-/// Number of existing pods that are checked when a namespace's level rises.
+/// Maximum number of existing pods checked when a namespace's Pod Security level becomes stricter.
 const MAX_CHECKED: usize = 3000;
 
 pub(super) struct PodSecurity;
@@ -156,7 +156,8 @@ fn details(violations: &[Violation]) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
-/// Refuses unreadable labels. If the enforced level rises, warns of existing pods that violate it.
+/// Rejects invalid Pod Security labels. If the enforced level becomes stricter, warns about existing pods that violate
+/// it.
 fn check_namespace(write: &Write<'_>, namespace: &Namespace) -> Result<(), ApiError> {
     let empty = BTreeMap::new();
     let (mut errors, mut old_errors) = (FieldErrors::default(), FieldErrors::default());

@@ -55,8 +55,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Reads the labels, and adds unreadable ones to `errors`. An unreadable `enforce` counts as the
-    /// strictest level, an unreadable `warn` or `audit` as none. Without `warn`, warnings follow `enforce`.
+    /// Parses the labels, and adds invalid ones to `errors`. An invalid `enforce` counts as the strictest level, an
+    /// invalid `warn` or `audit` as none. `warn` defaults to `enforce`.
     pub fn of(labels: &BTreeMap<String, String>, errors: &mut FieldErrors) -> Self {
         // A fast path: this runs for every pod, and few namespaces have such labels.
         if !labels.keys().any(|label| label.starts_with(LABEL)) {

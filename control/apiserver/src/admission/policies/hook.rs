@@ -34,7 +34,7 @@ pub(in crate::admission) struct Binding {
     /// The binding's own criteria; `None` if it matches all that the policy matches.
     criteria: Option<Result<Criteria, String>>,
     params: Option<ParamRef>,
-    /// `Deny`, `Warn`, `Audit`; empty for a mutating policy.
+    /// The validation actions: `Deny`, `Warn`, `Audit`. Empty for a mutating policy.
     pub actions: Vec<String>,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Invocation<'a, R> {
 #[derive(Debug)]
 pub(super) struct Misconfigured<'a> {
     pub policy: &'a str,
-    /// `None` if the fault is in the policy itself.
+    /// The name of the faulty binding; `None` if the fault is in the policy itself.
     pub binding: Option<&'a str>,
     pub problem: String,
 }
@@ -115,8 +115,8 @@ fn criteria(resources: &MatchResources) -> Result<Criteria, String> {
     Criteria::of_resources(resources).map_err(|error| error.to_string())
 }
 
-/// The evaluations that a request needs, and the policies that should be evaluated but cannot. `content` is
-/// the state after the request.
+/// The policy evaluations that a request needs, and the matching policies that are misconfigured. `content` is the new
+/// object.
 pub(super) fn invocations<'a, R>(
     hooks: &'a [Hook<R>],
     PolicyContext { request, view, .. }: &PolicyContext<'a>,

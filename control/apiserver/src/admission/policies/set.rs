@@ -20,7 +20,7 @@ const VALIDATING_BINDINGS: &str = "validatingadmissionpolicybindings.admissionre
 const MUTATING: &str = "mutatingadmissionpolicies.admissionregistration.k8s.io";
 const MUTATING_BINDINGS: &str = "mutatingadmissionpolicybindings.admissionregistration.k8s.io";
 
-/// The compiled policies of both kinds.
+/// The compiled validating and mutating policies.
 #[derive(Default)]
 pub struct Policies {
     validating: Cached<validating::Rules>,

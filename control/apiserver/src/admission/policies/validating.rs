@@ -147,7 +147,7 @@ impl Rule {
     }
 }
 
-/// Evaluates the validating policies for a request; `content` is the state after it.
+/// Evaluates the validating policies for a request; `content` is the new object.
 ///
 /// # Errors
 /// The rejection by the first violated policy whose binding has the action `Deny`.

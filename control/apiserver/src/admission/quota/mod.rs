@@ -32,18 +32,18 @@ fn is_rationed(view: &Snapshot, call: &ApiCall<'_>) -> bool {
         && view.range(&Scope::namespace(QUOTAS, call.namespace), None).next().is_some()
 }
 
-/// The updates of quotas that are written together with an object.
+/// The ResourceQuota updates that are written in the same transaction as an object.
 #[derive(Default)]
 pub struct Charges<'a> {
     pub ops: Vec<Op>,
-    /// The quotas as these updates leave them, for the next writer.
+    /// The quotas' state after these updates, for the next writer to build on.
     pub leaves: Vec<(Key, PendingQuota)>,
-    /// The writer's turn, held until the updates are proposed.
+    /// The namespace's write lock, held until the updates are proposed.
     pub turn: Option<QuotaTurn<'a>>,
 }
 
 impl<'a> Charges<'a> {
-    /// Keeps the turn, unless no quota changes and nobody has to wait.
+    /// Keeps the namespace's write lock only if a quota changes; otherwise other writers need not wait.
     pub fn in_turn(self, turn: Option<QuotaTurn<'a>>) -> Self {
         Self { turn: turn.filter(|_| !self.leaves.is_empty()), ..self }
     }

@@ -36,7 +36,7 @@ pub struct QuotaQueues {
 #[derive(Default)]
 struct Queue {
     turn: TurnLock<()>,
-    /// Locked for a few lines.
+    /// The in-flight transactions that build on each other. The lock is held only briefly.
     chain: Mutex<Chain>,
     /// Notified whenever a transaction has finished.
     ended: Notify,
@@ -45,7 +45,7 @@ struct Queue {
 /// In-flight transactions that build on each other.
 #[derive(Default)]
 struct Chain {
-    /// Number of this chain; it rises when a chain ends, successfully or not.
+    /// Sequence number of this chain of transactions; incremented when a chain completes or fails.
     number: u64,
     in_flight: usize,
     /// The quotas as they will be when all transactions are written.
@@ -137,8 +137,8 @@ impl QuotaTurn<'_> {
         }
     }
 
-    /// Ends the turn: the transaction, which writes `object` and leaves `quotas`, has its place in the order
-    /// of writes.
+    /// Releases the namespace's write lock once the transaction is proposed. The transaction writes `object` and
+    /// results in `quotas`.
     pub fn proposed(self, object: Key, quotas: Vec<(Key, PendingQuota)>) -> PendingWrite {
         let mut chain = self.queue.chain();
         chain.in_flight += 1;

@@ -43,7 +43,7 @@ pub(super) struct Spec<'a> {
     is_mutating: bool,
 }
 
-/// Makes a [`Spec`] of either API type. They have the same fields but one, and no trait in common.
+/// Builds a [`Spec`] from a mutating or validating webhook. The two types differ in one field and share no trait.
 macro_rules! spec {
     ($hook:expr, $reinvocation_policy:expr, $is_mutating:expr) => {{
         let hook = $hook;
@@ -127,8 +127,8 @@ impl Hook {
         }
     }
 
-    /// The resource and version in which the webhook sees the request; `None` if it does not apply. `content`
-    /// is the state after the request.
+    /// The resource and version in which the webhook sees the request; `None` if it does not apply. `content` is the
+    /// new object.
     pub fn applies<'a>(
         &self,
         request: &AdmissionRequest<'a>,
@@ -210,7 +210,7 @@ impl Hook {
     }
 }
 
-/// The first version in the webhook's list that Naru also supports.
+/// The first of the webhook's AdmissionReview versions that Naru supports.
 fn review_version(versions: &[String]) -> &'static str {
     let known = |version: &String| ["v1", "v1beta1"].into_iter().find(|known| known == version);
     versions.iter().find_map(known).unwrap_or("v1")

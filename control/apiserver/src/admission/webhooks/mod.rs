@@ -29,7 +29,7 @@ use review::AdmissionResponse;
 
 use crate::registry::{Preparation, apply_patch};
 
-/// The object or message that webhooks and policies may change.
+/// The object or subresource payload that webhooks and policies may mutate.
 pub(super) enum Mutable<'m> {
     /// A deletion: it can be rejected, but not mutated.
     Nothing,
@@ -37,7 +37,7 @@ pub(super) enum Mutable<'m> {
         object: &'m mut Box<dyn AnyObject>,
         preparation: &'m Preparation<'m>,
     },
-    /// A message that is sent to an object, with a check that it can still be decoded.
+    /// A subresource payload, such as an eviction, with a check that it still decodes after mutation.
     Message {
         message: &'m mut Value,
         check: fn(&Value) -> Result<(), String>,
@@ -80,9 +80,9 @@ impl Mutable<'_> {
 #[derive(Default)]
 pub(super) struct Reinvocations<K = usize> {
     is_second: bool,
-    /// Webhooks or policies that ran and want to see later changes.
+    /// Webhooks or policies that have run and must be reinvoked if the object changes later.
     done: Vec<K>,
-    /// The members of `done` after which something has changed.
+    /// The members of `done` that must be reinvoked, because the object changed after they ran.
     due: BTreeSet<K>,
     /// The object's state at the end of the first round.
     left: Option<bytes::Bytes>,
@@ -99,7 +99,7 @@ impl<K: Ord> Reinvocations<K> {
         self.done.push(hook);
     }
 
-    /// Records the state at the end of a round.
+    /// Records the object as it is at the end of a mutation round.
     pub fn record_result(&mut self, content: Content<'_>) {
         self.left = json(content);
     }
@@ -193,8 +193,8 @@ fn apply(
     Ok(true)
 }
 
-/// The error for a patch that cannot be applied or leaves an invalid object. As in Kubernetes the client does
-/// not learn which webhook it was, so the log does.
+/// The error for a patch that cannot be applied or yields an invalid object. As in Kubernetes, it does not name the
+/// webhook, so the name is logged.
 fn unusable_patch(hook: &str, error: ApiError) -> ApiError {
     let why = match error {
         ApiError::Internal(why) | ApiError::PatchFailed(why) => why,

@@ -44,17 +44,17 @@ pub(in crate::admission) enum Shape<'a> {
     Whole,
     /// The object's `Scale`.
     Scale,
-    /// A message of this type that is sent to the object: an eviction, a binding, options of a connection.
+    /// A subresource payload of this type: an eviction, a binding or connect options.
     Message(Type<'a>),
 }
 
-/// The state after the request.
+/// The new object or subresource payload of a request.
 #[derive(Clone, Copy)]
 pub(in crate::admission) enum Content<'o> {
     /// The object is deleted.
     Nothing,
     Object(&'o dyn AnyObject),
-    /// A message that is sent to the object, with its `apiVersion` and `kind`.
+    /// A subresource payload, with its `apiVersion` and `kind`.
     Message(&'o Value),
 }
 
@@ -85,7 +85,7 @@ impl<'a> Type<'a> {
     }
 }
 
-/// The parts of a request that [`AdmissionRequest::new`] cannot find out by itself.
+/// The request data that the caller must supply to [`AdmissionRequest::new`].
 pub(in crate::admission) struct RequestParts<'a> {
     pub operation: Operation,
     pub subresource: &'a str,
@@ -126,8 +126,8 @@ impl<'a> AdmissionRequest<'a> {
         }
     }
 
-    /// The resource and version in which a webhook or policy with `criteria` sees the request; `None` if they
-    /// do not match. `content` is the state after the request.
+    /// The resource and version in which a webhook or policy with `criteria` sees the request; `None` if they do not
+    /// match. `content` is the new object.
     pub fn matches(&self, criteria: &Criteria, content: Content<'_>) -> Result<Option<&'a Served>, ApiError> {
         let own = self.call.served;
         let message_labels = match content {
@@ -193,7 +193,7 @@ impl<'a> AdmissionRequest<'a> {
         Namespace::None
     }
 
-    /// The state after the request as JSON, in the resource and version of `served`.
+    /// The new object as JSON, in the resource and version of `served`.
     pub fn shown(&self, served: &Served, content: Content<'_>) -> Result<Value, ApiError> {
         let value = match (content, self.shape) {
             (Content::Nothing, _) => Ok(Value::Null),
@@ -204,8 +204,7 @@ impl<'a> AdmissionRequest<'a> {
         value.map_err(|error| ApiError::Internal(format!("cannot show the object to a webhook: {error}")))
     }
 
-    /// The object that `value` describes in the form of [`Self::shown`]. `before` is the object without the
-    /// change.
+    /// Decodes `value` back into an object: the inverse of [`Self::shown`]. `before` is the object before mutation.
     pub fn read(
         &self,
         served: &Served,

@@ -40,7 +40,7 @@ impl From<String> for InvalidResponse {
     }
 }
 
-/// The review for a request, in the resource and version of `served`.
+/// The AdmissionReview for a request, in the resource and version of `served`.
 pub(super) fn admission_review(
     request: &AdmissionRequest<'_>,
     served: &Served,
@@ -83,8 +83,7 @@ pub(super) fn admission_review(
     Ok(json!({ "apiVersion": format!("{GROUP}/{version}"), "kind": "AdmissionReview", "request": fields }))
 }
 
-/// The values for expressions, in the resource and version of `served`. `content` is the state after the
-/// request.
+/// The inputs for CEL expressions, in the resource and version of `served`. `content` is the new object.
 pub(in crate::admission) fn facts(
     request: &AdmissionRequest<'_>,
     served: &Served,
@@ -101,8 +100,8 @@ pub(in crate::admission) fn facts(
     })
 }
 
-/// The state after the request as JSON. Mutating webhooks see a new object without `uid`, `creationTimestamp`
-/// and generated name, as these are set later in Kubernetes.
+/// The new object as JSON. On create, mutating webhooks see it without `uid`, `creationTimestamp` and generated name,
+/// as Kubernetes sets these later.
 pub(super) fn shown(
     request: &AdmissionRequest<'_>,
     served: &Served,

@@ -14,7 +14,7 @@ use super::hook::{Hook, Spec};
 const MUTATING: &str = "mutatingwebhookconfigurations.admissionregistration.k8s.io";
 const VALIDATING: &str = "validatingwebhookconfigurations.admissionregistration.k8s.io";
 
-/// The compiled webhooks of both kinds.
+/// The compiled mutating and validating webhooks.
 #[derive(Default)]
 pub struct Webhooks {
     mutating: Cached,

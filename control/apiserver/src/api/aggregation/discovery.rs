@@ -15,8 +15,7 @@ impl Aggregator {
         self.remotes.load().is_empty()
     }
 
-    /// Adds the groups of other servers to `groups`, those of this server; only the group `only`, if that is
-    /// given.
+    /// Adds the groups of aggregated API servers to this server's `groups`. If `only` is given, adds just that group.
     pub fn add_groups(&self, groups: &mut Vec<Value>, only: Option<&str>) {
         groups.retain(|group| !self.replaces(&group["name"]));
         for remote in self.remotes().iter().filter(|remote| only.is_none_or(|only| remote.group() == only)) {
@@ -33,7 +32,7 @@ impl Aggregator {
         self.sort(groups, |group| &group["name"]);
     }
 
-    /// Adds the groups of other servers to the aggregated form of `/apis`.
+    /// Adds the groups of aggregated API servers to the aggregated discovery document of `/apis`.
     pub fn add_aggregated(&self, items: &mut Vec<Value>) {
         items.retain(|group| !self.replaces(&group["metadata"]["name"]));
         for remote in self.remotes().iter() {
@@ -46,7 +45,7 @@ impl Aggregator {
         self.sort(items, |group| &group["metadata"]["name"]);
     }
 
-    /// Whether another server has this group of metrics, which is served here otherwise.
+    /// Whether an aggregated API server replaces this built-in metrics API group.
     fn replaces(&self, group: &Value) -> bool {
         traffic_metrics::GROUPS.iter().any(|(name, _)| group == name && self.has_group(name))
     }
@@ -62,7 +61,7 @@ impl Aggregator {
         });
     }
 
-    /// Adds the documents of other servers to the index of `/openapi/v3`. They may change at any time, so the
+    /// Adds the documents of aggregated API servers to the index of `/openapi/v3`. They may change at any time, so the
     /// index is not cached.
     pub fn add_openapi(&self, paths: &mut Value) {
         for remote in self.remotes().iter().filter(|remote| remote.resources.is_ok()) {

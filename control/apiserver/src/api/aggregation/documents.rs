@@ -26,35 +26,34 @@ use crate::api::{
 };
 
 const PATH: &str = "/openapi/v2";
-/// The user that sends these requests, as in Kubernetes.
+/// The user as which OpenAPI documents are fetched, as in Kubernetes.
 const USER: &str = "system:aggregator";
-/// Timeout for a document. It describes everything that the server has, and may take long to make.
+/// Timeout for fetching an OpenAPI document. It covers the server's whole API and may be slow to generate.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: usize = 64 << 20;
 
-/// The part of another server's document about one group and version.
+/// The fragment of an aggregated API server's OpenAPI v2 document that describes one group version.
 #[derive(Clone)]
 pub struct Part {
     /// The server's ETag; "" if it sends none.
     etag: String,
     /// Digest of the whole document.
     digest: [u8; 32],
-    /// Sort key by priority. If several parts use the same name for different definitions, the first one
-    /// keeps it.
+    /// Sort key by priority. If several fragments use the same name for different definitions, the first keeps it.
     order: (i32, String, i32, String),
     value: Arc<Value>,
     /// The `info` of the document.
     info: Value,
-    /// The part as a v3 document, made when it is first requested.
+    /// The fragment converted to OpenAPI v3, on first request.
     upgraded: OnceLock<Document>,
 }
 
-/// The parts of all servers at one moment, by the names of their APIServices.
+/// A snapshot of the OpenAPI fragments of all aggregated API servers, by APIService name.
 #[derive(Clone, Default)]
 pub struct Parts(BTreeMap<String, Arc<Part>>);
 
 impl Parts {
-    /// A hash that changes with the parts; `None` if there are none.
+    /// A hash of all fragments; `None` if there are none.
     pub fn tag(&self) -> Option<String> {
         if self.0.is_empty() {
             return None;
@@ -69,7 +68,7 @@ impl Parts {
         Some(hex::encode(hash.finalize()))
     }
 
-    /// Adds the parts to the document of `/openapi/v2`.
+    /// Merges the fragments into the `/openapi/v2` document.
     pub fn add_to(&self, document: &mut Value) {
         let mut parts: Vec<&Arc<Part>> = self.0.values().collect();
         parts.sort_by(|one, other| one.order.cmp(&other.order));
@@ -80,7 +79,7 @@ impl Parts {
 }
 
 impl Aggregator {
-    /// The current parts of other servers.
+    /// The current OpenAPI fragments of aggregated API servers.
     pub fn parts(&self) -> Arc<Parts> {
         self.parts.load_full()
     }
@@ -96,7 +95,7 @@ impl Aggregator {
         Some(part.upgraded.get_or_init(make).clone())
     }
 
-    /// Keeps the parts up to date until `shutdown`.
+    /// Keeps the OpenAPI fragments up to date until `shutdown`.
     pub(super) async fn follow_documents(&self, store: &Store, shutdown: &CancellationToken) {
         loop {
             let remotes = self.remotes();
@@ -120,7 +119,7 @@ impl Aggregator {
         }
     }
 
-    /// Requests a server's document, and keeps its part if that has changed.
+    /// Fetches a server's OpenAPI document, and stores its fragment if it has changed.
     async fn refresh_part(&self, remote: &Remote, store: &Store, shutdown: &CancellationToken) {
         let known = self.parts.load().0.get(&remote.name).cloned();
         let etag = known.as_ref().map_or("", |known| known.etag.as_str());
@@ -181,7 +180,7 @@ impl Aggregator {
         });
     }
 
-    /// Drops the parts of servers that no longer exist.
+    /// Drops the OpenAPI fragments of servers that no longer exist.
     fn forget_parts(&self, remotes: &[Arc<Remote>]) {
         let is_there = |name: &String| remotes.iter().any(|remote| remote.name == *name);
         if self.parts.load().0.keys().all(is_there) {

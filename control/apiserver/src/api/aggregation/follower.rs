@@ -41,7 +41,7 @@ impl Follower {
         Self { aggregator, client, shutdown }
     }
 
-    /// Follows servers and their documents until shutdown.
+    /// Tracks aggregated API servers and their OpenAPI documents until shutdown.
     pub async fn run(self) {
         let documents = self.aggregator.follow_documents(self.client.store(), &self.shutdown);
         tokio::join!(self.follow(), documents);
@@ -65,9 +65,9 @@ impl Follower {
         }
     }
 
-    /// Waits until APIServices or definitions change after `seen` (true), or until the next check is due
-    /// (false). Resources of this server appear a little later than their definitions, so the round after a
-    /// change (`is_news`) may still have seen the old state. Therefore the next check comes soon.
+    /// Waits until APIServices or CRDs change after `seen` (true), or until the next check is due (false). Custom
+    /// resources are served slightly after their CRD is written, so the round after a change (`is_news`) may have seen
+    /// stale state, and the next check is scheduled early.
     async fn changed(&self, seen: Revision, is_news: bool) -> bool {
         let remotes = self.aggregator.remotes();
         let is_soon = is_news || remotes.iter().any(|remote| remote.resources.is_err());
@@ -88,8 +88,8 @@ impl Follower {
         }
     }
 
-    /// Waits for a change of a Service that leads to one of the servers, or of its EndpointSlices. `service`
-    /// returns the Service's name for an entry.
+    /// Waits for a change to an aggregated API server's Service or its EndpointSlices. `service` returns the Service's
+    /// name for an entry.
     async fn move_of(
         &self,
         remotes: &[Arc<Remote>],
@@ -163,7 +163,7 @@ impl Follower {
         self.fetch_document(remote, &format!("/{}", remote.path())).await
     }
 
-    /// The hash of the server's OpenAPI v3 document: its own, or that of its resources if it has none.
+    /// The hash of the server's OpenAPI v3 document as its index states it, or else a hash of its resource list.
     async fn openapi_hash(&self, remote: &Remote, resources: &Value) -> Option<String> {
         let index = self.fetch_document(remote, "/openapi/v3").await.ok()?;
         let entry = index["paths"].get(remote.path())?;

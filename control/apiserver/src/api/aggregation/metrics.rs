@@ -18,13 +18,13 @@ use crate::{
     api::traffic_metrics, pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
 };
 
-/// The user that sends these requests, as in Kubernetes.
+/// The user as which metrics are requested, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:horizontal-pod-autoscaler";
 /// Timeout for a response; shorter than the time between two decisions.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_BYTES: usize = 64 << 20;
 
-/// The metrics of this cluster, and those of the servers of an [`Aggregator`].
+/// The built-in metrics APIs, and those of the servers behind an [`Aggregator`].
 pub struct Metrics {
     pub usages: Arc<ResourceMetrics>,
     pub traffic: NodeTraffic,
@@ -34,7 +34,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// The metrics that this server has itself.
+    /// Serves a query from the built-in metrics.
     async fn own(&self, query: &MetricQuery) -> Result<Option<Value>, String> {
         let Some(version) = query.versions.first() else { return Ok(None) };
         let (path, parameters) = query.path.split_once('?').unwrap_or((&query.path, ""));

@@ -46,18 +46,18 @@ const UID: HeaderName = HeaderName::from_static("x-remote-uid");
 const GROUP: HeaderName = HeaderName::from_static("x-remote-group");
 const EXTRA: &str = "x-remote-extra-";
 
-/// The other API servers of the cluster.
+/// The cluster's aggregated API servers.
 pub struct Aggregator {
     remotes: ArcSwap<Vec<Arc<Remote>>>,
     /// The other servers' parts of the OpenAPI v2 document.
     parts: ArcSwap<documents::Parts>,
     /// Notified when the list of servers changes.
     changed: Notify,
-    /// The client certificate that makes other servers trust the user in our headers.
+    /// The front-proxy client certificate, which makes aggregated API servers trust the user named in our headers.
     identity: Arc<RenewedIdentity>,
 }
 
-/// A group and version that another API server serves.
+/// A group version served by an aggregated API server.
 pub struct Remote {
     pub name: String,
     pub spec: APIServiceSpec,
@@ -93,7 +93,7 @@ impl Aggregator {
         remotes.iter().find(|remote| remote.group() == group && remote.version() == version).cloned()
     }
 
-    /// Whether another server has a version of the group.
+    /// Whether an aggregated API server serves any version of the group.
     pub fn has_group(&self, group: &str) -> bool {
         self.remotes.load().iter().any(|remote| remote.group() == group)
     }
@@ -186,10 +186,10 @@ fn ready(slice: &EndpointSlice, port_name: &str) -> Vec<(String, u16)> {
     endpoints.filter_map(|of| Some((of.addresses.first()?.clone(), port))).collect()
 }
 
-/// Adds the headers that name the user, and removes those that the client sent.
+/// Sets the headers that identify the user, after removing any such headers sent by the client.
 ///
 /// # Errors
-/// The value that does not fit into a header. Leaving it out could name another user.
+/// If a value is not valid in a header. Omitting it could change the user's identity.
 pub(super) fn identify(headers: &mut HeaderMap, user: &User) -> Result<(), String> {
     let claimed: Vec<HeaderName> =
         headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
@@ -223,7 +223,7 @@ pub(super) fn identify(headers: &mut HeaderMap, user: &User) -> Result<(), Strin
     Ok(())
 }
 
-/// Characters of a key that a header's name cannot contain are percent-encoded.
+/// The characters of an extra key that are percent-encoded, because header names cannot contain them.
 const KEY: &percent_encoding::AsciiSet =
     &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 

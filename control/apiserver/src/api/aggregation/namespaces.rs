@@ -17,7 +17,7 @@ use naru_apimachinery::other_servers::{OtherServers, RemainingContent};
 use naru_model::Delete;
 use naru_store::Store;
 
-/// The user that sends these requests, as in Kubernetes.
+/// The user as which a namespace's contents are deleted, as in Kubernetes.
 const USER: &str = "system:serviceaccount:kube-system:namespace-controller";
 /// Timeout for one response.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -21,7 +21,7 @@ const COMMAND: Parameter = ("command", "string", "The program and its arguments,
 const PORTS: Parameter = ("ports", "integer", "The ports to forward (WebSocket only).");
 const PATH: Parameter = ("path", "string", "The path of the request that is passed on.");
 
-/// Whether a subresource is a connection.
+/// Whether this is a connect subresource, such as exec or proxy.
 pub(super) fn is_connection(subresource: &str) -> bool {
     !parameters(subresource).is_empty()
 }
@@ -36,7 +36,7 @@ fn parameters(subresource: &str) -> &'static [Parameter] {
     }
 }
 
-/// The paths of a connection below the object's path `item`, with their operations.
+/// The paths and operations of a connect subresource below the object's path `item`.
 pub(super) fn paths(writer: &Writer<'_>, item: &str, subresource: &str) -> Vec<(String, Value)> {
     let path = format!("{item}/{subresource}");
     if subresource != "proxy" {

@@ -14,7 +14,8 @@ const SECTIONS: [&str; 3] = ["definitions", "parameters", "responses"];
 
 type Name = (&'static str, String);
 
-/// The part of a server's document about `/apis/GROUP/VERSION/`; `None` if it is not a v2 document.
+/// Extracts the fragment for `/apis/GROUP/VERSION/` from a server's OpenAPI document; `None` if it is not a v2
+/// document.
 pub fn part(document: &Value, group: &str, version: &str) -> Option<Value> {
     let prefix = format!("/apis/{group}/{version}/");
     let paths = document.as_object()?.get("paths")?.as_object()?;
@@ -64,7 +65,7 @@ pub fn add(document: &mut Value, part: &Value) {
     }
 }
 
-/// The part without the paths that `document` already has, and without definitions that only those use.
+/// The fragment without the paths that `document` already has, and without definitions used only by those paths.
 fn without_known_paths(document: &Value, part: &Value) -> Value {
     let mut paths = part["paths"].as_object().cloned().unwrap_or_default();
     paths.retain(|path, _| document["paths"].get(path).is_none());

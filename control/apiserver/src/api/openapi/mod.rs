@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use naru_apimachinery::Served;
 use serde_json::{Map, Value, json};
 
-/// The version of OpenAPI. They differ in the place of schemas and the form of parameters.
+/// The OpenAPI version. The versions differ in where schemas are kept and how parameters are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     V2,
@@ -60,7 +60,7 @@ pub fn v3_document(served: &[Arc<Served>]) -> Value {
     v3(paths(served, Dialect::V3), schemas::of(served, Dialect::V3))
 }
 
-/// The v3 document of a path above group versions, such as `apis/apps`; `None` if there is no such path.
+/// The v3 document of a discovery path such as `apis/apps`; `None` if there is no such path.
 pub fn v3_root_document(served: &[Arc<Served>], path: &str) -> Option<Value> {
     let paths = BTreeMap::from_iter(roots::paths(served, Dialect::V3, Some(path)));
     (!paths.is_empty()).then(|| v3(paths, schemas::of_roots(Dialect::V3)))
@@ -92,7 +92,7 @@ pub fn v2_document(served: &[Arc<Served>]) -> Value {
     })
 }
 
-/// The ways in which clients authenticate.
+/// The OpenAPI security schemes.
 fn credentials() -> Value {
     json!({
         "BearerToken": {
@@ -267,7 +267,7 @@ mod tests {
         );
     }
 
-    /// Functions of generated clients have their arguments in this order.
+    /// The order of parameters determines the order of function arguments in generated clients.
     #[test]
     fn parameters_are_sorted_by_name_and_common_ones_belong_to_the_path() {
         let document = v2_document(naru_kinds::builtin().all());

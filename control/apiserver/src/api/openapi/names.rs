@@ -5,7 +5,7 @@ use naru_model::ResourceInfo;
 
 use super::operations::capital;
 
-/// The operation's name: `patchAppsV1NamespacedDeploymentStatus`, from verb, group, version and object.
+/// The operation id, built from verb, group, version and object: `patchAppsV1NamespacedDeploymentStatus`.
 pub(super) fn operation_id(info: &ResourceInfo, verb: &str, rest: &str) -> String {
     format!("{verb}{}{}{rest}", group(info.group, true), capital(info.version))
 }
@@ -15,7 +15,7 @@ pub(super) fn tag(info: &ResourceInfo) -> String {
     format!("{}_{}", group(info.group, false), info.version)
 }
 
-/// The group in such names: `core`, `apps`, `rbacAuthorization`, `stableExampleCom`.
+/// The group as written in operation ids and tags: `core`, `apps`, `rbacAuthorization`, `stableExampleCom`.
 pub(super) fn group(group: &str, is_capitalized: bool) -> String {
     let group = match group {
         "" => "core",

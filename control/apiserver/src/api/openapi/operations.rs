@@ -72,7 +72,7 @@ fn success(action: &str, is_custom: bool) -> &'static [(&'static str, &'static s
     }
 }
 
-/// The same schema for each of the media types.
+/// An OpenAPI content map that gives each media type the same schema.
 pub(super) fn content(types: &[&str], schema: &Value) -> Map<String, Value> {
     types.iter().map(|name| ((*name).to_owned(), json!({ "schema": schema }))).collect()
 }
@@ -188,7 +188,7 @@ impl Writer<'_> {
         self.resource.info.verbs.contains(&verb)
     }
 
-    /// An operation without its name.
+    /// An operation without its operation id.
     fn operation(&self, action: &str, subresource: &str, body: &str, response: &str) -> Value {
         let (info, is_custom) = (self.resource.info, self.resource.kind.is_custom());
         let parameters = parameters::of(action, subresource, is_custom);

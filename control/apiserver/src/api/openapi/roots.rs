@@ -74,7 +74,7 @@ impl Root {
     }
 }
 
-/// The paths above group versions. In OpenAPI v3, each has a document of its own.
+/// The discovery paths above the group versions, such as /apis. In OpenAPI v3, each has its own document.
 fn of(served: &[Arc<Served>]) -> Vec<Root> {
     let groups: BTreeSet<_> = served.iter().map(|resource| resource.info.group).collect();
     let mut roots = vec![
@@ -142,13 +142,13 @@ pub(super) fn group_version(resource: &Served, dialect: Dialect) -> (String, Val
     Root::discovery(&path, operation_id, names::tag(info), "APIResourceList").path_and_item(dialect)
 }
 
-/// Adds the types that the paths of group versions return.
+/// Adds the response types of the group versions' discovery paths.
 pub(super) fn add_group_version_types(generator: &mut SchemaGenerator) {
     generator.subschema_for::<APIResourceList>();
     generator.subschema_for::<WatchEvent<RawExtension>>();
 }
 
-/// Adds the types that the other paths return.
+/// Adds the response types of the discovery paths above the group versions.
 pub(super) fn add_types(generator: &mut SchemaGenerator) {
     generator.subschema_for::<APIVersions>();
     generator.subschema_for::<APIGroup>();

@@ -49,7 +49,7 @@ pub(super) fn of(served: &[Arc<Served>], dialect: Dialect) -> Map<String, Value>
     schemas
 }
 
-/// The schemas of types that paths above group versions return.
+/// The response schemas of the discovery paths above the group versions.
 pub(super) fn of_roots(dialect: Dialect) -> Map<String, Value> {
     let mut generator = generator(dialect);
     let mut schemas = Map::new();
@@ -125,7 +125,7 @@ pub(super) fn list_type(resource: &Served) -> String {
     format!("{}List", resource.type_name)
 }
 
-/// Adds to each field how strategic merge patch and server-side apply merge it.
+/// Adds each field's merge strategy for strategic merge patch and server-side apply.
 fn add_merge_facts(type_name: &str, schema: &mut Value) {
     for Extension { field, name, value } in apply::extensions(type_name) {
         let place = match field {
@@ -179,8 +179,8 @@ fn correct_required(type_name: &str, schema: &mut Value) {
     }
 }
 
-/// Types of CustomResourceDefinitions whose values can have several types. As in Kubernetes' documents, their
-/// schemas have only a description, because kubectl would check values against anything more.
+/// CustomResourceDefinition types whose values can have several JSON types. As in Kubernetes, their schemas have only a
+/// description, because kubectl would enforce any further constraint.
 const ANY_VALUE: &[&str] =
     &["JSON", "JSONSchemaPropsOrArray", "JSONSchemaPropsOrBool", "JSONSchemaPropsOrStringArray"];
 

@@ -111,7 +111,7 @@ fn response(response: &Value, produces: &Value) -> Value {
     Value::Object(converted)
 }
 
-/// The same schema for each of the media types.
+/// An OpenAPI content map that gives each media type the same schema.
 fn content(of: &Value, types: &Value) -> Value {
     let schema = schema(of);
     let mut types: Vec<&str> = items(types).filter_map(Value::as_str).collect();

@@ -12,7 +12,7 @@ const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// Sends the requests that `make` returns for as long as a test may take. None may cause a server error.
+/// Sends requests from `make` until the test's time budget is used up. None may cause a server error.
 async fn bombard(
     cluster: &Cluster,
     mut make: impl FnMut(&mut Fuzz) -> (&'static str, String, &'static str, Bytes),

@@ -9,7 +9,7 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
 const SCALERS: &str = "/apis/autoscaling/v2/namespaces/shop/horizontalpodautoscalers";
 
-/// A deployment with values that Go drops.
+/// A Deployment with redundant values that Go clients omit.
 fn wordy() -> Value {
     let mut deployment = deployment("web", json!(0));
     deployment["spec"]["minReadySeconds"] = json!(0);

@@ -9,7 +9,7 @@ use crate::{
     crd::schema::{ListKind, Schema},
 };
 
-/// A value in both forms: JSON, and converted for expressions.
+/// A value both as JSON and as a CEL value.
 #[derive(Clone, Copy)]
 pub struct TypedJson<'a> {
     pub json: &'a Json,
@@ -29,7 +29,7 @@ impl TypedJson<'_> {
         item.unless_null()
     }
 
-    /// As in Kubernetes, there are no rules for null.
+    /// `None` for null: as in Kubernetes, rules are not evaluated on null values.
     fn unless_null(self) -> Option<Self> {
         (!self.json.is_null()).then_some(self)
     }
@@ -41,14 +41,14 @@ pub struct Node<'a> {
     pub new: TypedJson<'a>,
     /// The value before the update; `None` for new values, and if the old one cannot be identified.
     pub old: Option<TypedJson<'a>>,
-    /// The value that contains this one.
+    /// The parent value.
     around: Option<&'a Self>,
     /// Cached, because every item of a list may need the list's result.
     is_unchanged: OnceCell<bool>,
 }
 
 impl<'a> Node<'a> {
-    /// A whole object.
+    /// The root node of an object.
     pub fn root(schema: &'a Schema, new: TypedJson<'a>, old: Option<TypedJson<'a>>) -> Self {
         Self { schema, new, old, around: None, is_unchanged: OnceCell::new() }
     }
@@ -71,8 +71,8 @@ impl<'a> Node<'a> {
         Node { schema, new, old, around: Some(self), is_unchanged: OnceCell::new() }
     }
 
-    /// Whether the update left the value unchanged. If its old value is unknown, the closest surrounding
-    /// value with a known one decides.
+    /// Whether the update left the value unchanged. If its old value is unknown, the nearest ancestor with a known old
+    /// value is compared instead.
     pub fn is_unchanged(&self) -> bool {
         *self.is_unchanged.get_or_init(|| match (self.old, self.around) {
             (Some(old), _) => is_same(self.schema, self.new.json, old.json),

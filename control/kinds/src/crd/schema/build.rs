@@ -11,7 +11,7 @@ use regex::Regex;
 
 use super::{Additional, Bound, ListKind, Schema, Type};
 
-/// The compiled expressions of one schema. Large schemas repeat a few, and each takes a hundred KiB.
+/// The compiled regular expressions of one schema. Large schemas repeat a few patterns, and each takes about 100 KiB.
 type Patterns = HashMap<String, Regex>;
 
 impl Schema {

@@ -55,7 +55,7 @@ impl Type {
     }
 }
 
-/// The rule for fields that are not in `properties`.
+/// How fields that are not in `properties` are treated (`additionalProperties`).
 #[derive(Debug, Default)]
 pub enum Additional {
     /// Not specified: such fields are removed.
@@ -75,7 +75,7 @@ pub enum ListKind {
     Map(Vec<String>),
 }
 
-/// A limit for numbers. With `true`, the limit itself is excluded.
+/// A numeric minimum or maximum, and whether it is exclusive.
 pub type Bound = Option<(f64, bool)>;
 
 /// A compiled schema.
@@ -109,7 +109,7 @@ pub struct Schema {
     pub is_int_or_string: bool,
     pub list_kind: ListKind,
     pub rules: Vec<ValidationRule>,
-    /// Whether this schema or one inside it has rules.
+    /// Whether this schema or a nested one has CEL rules.
     pub has_rules: bool,
 }
 

@@ -12,8 +12,8 @@ const EXACT: f64 = 9_007_199_254_740_992.0;
 /// Memory limit for the errors of one object, in bytes. Each has a path that may be as long as the object.
 const MOST_TEXT: usize = 4 << 20;
 
-/// The result of validating a value. `looked_at` tells how far it got, to choose the best of several failed
-/// alternatives.
+/// The result of validating a value. `looked_at` measures how far validation got, to pick the closest match among
+/// failed alternatives.
 #[derive(Default)]
 struct Findings {
     errors: Vec<FieldError>,

@@ -59,7 +59,8 @@ impl Counter {
         Self { timing, last: None, run: 0, current }
     }
 
-    /// For a run that the API has been told is ready: an agent's restart is no reason to take it out of service.
+    /// Starts from the result already reported to the API, so that an agent restart does not make a ready container
+    /// unready.
     pub fn continuing(mut self, current: bool) -> Self {
         self.current = Some(current);
         self

@@ -27,7 +27,7 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// Whether `service` at `address` says that it serves; the empty name stands for the whole server.
+/// Runs a gRPC health check of `service` at `address`. The empty name checks the whole server.
 ///
 /// # Errors
 /// Why the check failed, for the event.

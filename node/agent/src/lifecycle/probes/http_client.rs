@@ -57,7 +57,7 @@ impl HttpTarget {
         format!("{scheme}://{}{}", join_host_port(&self.host, self.port.into()), self.path)
     }
 
-    /// Status code and the beginning of the body.
+    /// Sends the GET request. Returns the status code and the start of the body.
     pub async fn get(&self, timeout: Duration, user_agent: &str) -> Result<(u16, String), String> {
         let response = tokio::time::timeout(timeout, self.exchange(user_agent)).await;
         let result = response.unwrap_or_else(|_| {

@@ -22,10 +22,10 @@ use crate::{
 };
 
 pub const USER_AGENT: &str = "kube-probe/1.37";
-/// Bytes of a probe's output that an event contains.
+/// The maximum size of the probe output included in an event, in bytes.
 const OUTPUT_LIMIT: usize = 1024;
 
-/// One probe of one run of a container.
+/// Runs one probe for one run of a container.
 pub struct Prober {
     pub pod: PodIdentity,
     pub pod_ip: String,
@@ -34,7 +34,7 @@ pub struct Prober {
     pub container_id: String,
     pub started_at: Timestamp,
     pub kind: ProbeKind,
-    /// The last result, for a container that ran before the agent did.
+    /// The last reported result, if the container was already running when the agent started.
     pub known: Option<bool>,
     pub runtime: Arc<dyn Runtime>,
     pub events: Events,
@@ -95,7 +95,7 @@ impl Prober {
         }
     }
 
-    /// The initial delay counts from the container's start, also for an agent that came later.
+    /// The remaining initial delay. It counts from the container's start, even if the agent started later.
     fn first_delay(&self, timing: Timing) -> Duration {
         let running = Timestamp::now().duration_since(self.started_at);
         timing.initial_delay.saturating_sub(running.try_into().unwrap_or(Duration::ZERO))
@@ -202,7 +202,7 @@ pub fn http_target(
     })
 }
 
-/// A port by number, or by the name that the container gives it.
+/// Resolves a port number or a named container port.
 pub fn port_of(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
@@ -243,7 +243,8 @@ mod tests {
         HttpTarget { is_https: false, host: "127.0.0.1".into(), port, path: path.into(), headers: vec![] }
     }
 
-    /// A server of redirects: `/ok` is there, `/moved` leads to `/gone`, `/away` to another host, `/round` to itself.
+    /// Starts a test server: `/ok` succeeds, `/moved` redirects to `/gone`, `/away` to another host, and `/round` to
+    /// itself.
     async fn redirects() -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

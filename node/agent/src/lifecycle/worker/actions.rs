@@ -26,10 +26,10 @@ use crate::{
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 /// The time that a new pod waits for its NetworkPolicies before the user is told.
 const POLICY_LIMIT: Duration = Duration::from_secs(10);
-/// The shortest time between two equal back-off events.
+/// The minimum interval between identical back-off events.
 const BACKOFF_EVENT_EVERY: SignedDuration = SignedDuration::from_secs(10);
 
-/// Why an action did not succeed; the retry comes after the time given, or after a growing delay.
+/// A failed action. It is retried after `retry_in` if set, or else with exponential back-off.
 #[derive(Debug)]
 pub(super) struct Failed {
     pub retry_in: Option<SignedDuration>,
@@ -264,7 +264,7 @@ impl Worker {
     }
 }
 
-/// Actions with the same key wait when one of them has failed.
+/// The action's back-off key: when an action fails, all actions with the same key are delayed.
 fn key_of(action: &Action) -> String {
     match action {
         Action::CreateSandbox { .. } => String::new(),

@@ -9,7 +9,8 @@ use k8s_openapi::api::core::v1::Container;
 use super::Worker;
 use crate::{images::Missing, pod::Role};
 
-/// The outcome of a pull before the sandbox. The container's first start takes it, so that it neither pulls nor reports twice.
+/// The result of an image pull made before the sandbox was created. The container's first start consumes it, so that
+/// the pull is neither repeated nor reported twice.
 pub(super) struct EarlyPull {
     container: String,
     image: String,
@@ -42,7 +43,7 @@ impl Worker {
         }
     }
 
-    /// The reference under which the container's image is in the runtime.
+    /// The runtime's reference for the container's image.
     pub(super) async fn image_for(&mut self, container: &Container, role: Role) -> Result<String, Missing> {
         let early = self.early_pulls.extract_if(.., |pull| pull.container == container.name).next();
         match early.filter(|pull| container.image.as_ref() == Some(&pull.image)) {

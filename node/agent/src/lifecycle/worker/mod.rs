@@ -40,7 +40,7 @@ use crate::{
 
 /// The delay before a deferred resize is retried: it may fit once another pod has left.
 const RESIZE_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(5);
-/// The grace period of a pod whose own is unknown: Kubernetes' default.
+/// Kubernetes' default grace period, used when the pod's own is unknown.
 const GONE_GRACE_SECONDS: i64 = 30;
 const REQUEUE_DELAY: SignedDuration = SignedDuration::from_secs(1);
 /// The grace period of an evicted pod, whatever its spec says.
@@ -51,7 +51,7 @@ const REST_AFTER: SignedDuration = SignedDuration::from_secs(2);
 pub struct Worker {
     context: Arc<WorkerContext>,
     inbox: Arc<Inbox>,
-    /// The pod with the sizes that this node has agreed to. If it requests others, those are in `desired`.
+    /// The pod with the resources that this node has allocated to it. A pending resize is in `desired`.
     pod: PodView,
     desired: Option<PodView>,
     memory: Memory,
@@ -68,10 +68,10 @@ pub struct Worker {
     volumes: Option<VolumePaths>,
     /// The time at which the volumes were last created or refreshed.
     volumes_fresh_at: Option<Instant>,
-    /// Pulls from before the sandbox was made, each until its container starts.
+    /// The results of image pulls made before the sandbox was created. Each is kept until its container starts.
     early_pulls: Vec<images::EarlyPull>,
     probers: HashMap<(String, ProbeKind), AbortOnDropHandle<()>>,
-    /// Failed actions by their keys, with the time of the next try.
+    /// The back-off and next retry time of each failed action, by action key.
     holds: HashMap<String, (Backoff, Timestamp)>,
     /// Containers whose preStop hook has run.
     pre_stopped: HashSet<String>,
@@ -173,7 +173,7 @@ impl Worker {
         Self::new(context, inbox, view, sandboxes.into_iter().map(|sandbox| sandbox.id).collect())
     }
 
-    /// Runs until nothing of the pod is left, neither in the API nor here.
+    /// Runs until the pod is gone from both the API and this node.
     ///
     /// Most of a node's thousands of pods are idle. To save memory, their data is packed, and the state of each step is
     /// boxed and freed with it.
@@ -268,7 +268,7 @@ impl Worker {
         Step::Again
     }
 
-    /// Waits for an update, at most for `delay`. If none comes for a while, the facts about the pod are packed.
+    /// Waits up to `delay` for an update. If the pod stays idle for a while, it is packed as JSON to save memory.
     async fn wait(&mut self, delay: Option<SignedDuration>) {
         let inbox = self.inbox.clone();
         let (before, after) = match delay {
@@ -346,7 +346,7 @@ impl Worker {
         is_changed
     }
 
-    /// Deletion begins a termination, or shortens one that runs.
+    /// If the pod is being deleted, starts terminating it, or shortens the grace period of a termination in progress.
     fn notice_deletion(&mut self) {
         let now = Timestamp::now();
         let cause = match (self.is_gone, self.pod.is_being_deleted()) {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Worker {
-    /// Takes over the results of probes for containers that ran before this agent did.
+    /// Restores probe results from the pod's status, for containers that were running before the agent started.
     pub(super) fn adopt(&mut self) {
         let Some(status) = self.pod.status() else { return };
         for (name, reported) in container_statuses::by_name(status) {

@@ -24,7 +24,7 @@ impl Worker {
         pod_status::generate(&self.pod, &self.observed, &self.memory, old, facts, is_terminated, now)
     }
 
-    /// Reports the status if it has changed or the API has another, and keeps it for the node API.
+    /// Reports the status if it has changed or differs from the API server's, and caches it for the node API.
     pub(super) fn report(&mut self, status: PodStatus) {
         let is_news = !self.reported.as_ref().is_some_and(|old| patch::says_the_same(old, &status));
         // An equal status is kept only once.
@@ -57,8 +57,8 @@ impl Worker {
         }
     }
 
-    /// Writes `status` again if the API has another. The node controller, for example, marks the pods of an unreachable
-    /// node as not ready. A terminal phase is never taken back.
+    /// Rewrites `status` if the API server's differs. The node controller, for example, marks the pods of an
+    /// unreachable node as not ready. A terminal phase is never reverted.
     fn restore_status(&self, status: &PodStatus) {
         let stored = self.pod.status();
         if !self.pod.is_over() && stored.is_some_and(|stored| !patch::says_the_same(stored, status)) {

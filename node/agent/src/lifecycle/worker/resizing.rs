@@ -36,8 +36,8 @@ impl Worker {
         self.reported_resize.pending = told;
     }
 
-    /// Reports the end of a resize once all running containers have their size. Others get it when they
-    /// start.
+    /// Reports a resize as complete once all running containers have their new resources. Other containers get them
+    /// when they start.
     pub(super) fn record_resized(&mut self) {
         if self.reported_resize.in_progress.is_some()
             && first_unfit(&self.pod, &self.observed, &self.memory).is_none()

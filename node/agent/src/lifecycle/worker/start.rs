@@ -157,7 +157,7 @@ impl Worker {
         Failed { retry_in: None }
     }
 
-    /// Refuses a container that would run as root although its pod forbids that.
+    /// Enforces `runAsNonRoot`: rejects a container that would run as root.
     async fn check_user(&self, container: &Container, image_ref: &str) -> Result<(), String> {
         let of_pod = self.pod.spec().security_context.as_ref();
         let own = container.security_context.as_ref();

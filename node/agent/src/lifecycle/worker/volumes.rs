@@ -12,7 +12,7 @@ use crate::{
 const TEAR_DOWN_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 impl Worker {
-    /// ConfigMaps and the like may have changed since they were mounted, and volumes may have grown.
+    /// Refreshes the mounted volumes: sources such as ConfigMaps may have changed, and volumes may have been expanded.
     pub(super) async fn refresh_volumes(&mut self) {
         let may_change = self.pod.spec().volumes.iter().flatten().any(volumes::may_change);
         let is_mounted = self.volumes.is_some() || self.observed.has_running();

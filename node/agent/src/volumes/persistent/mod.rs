@@ -40,7 +40,7 @@ const EXCLUSIVE: &str = "ReadWriteOncePod";
 /// The maximum number of concurrent queries to drivers for the space on a volume.
 const QUESTIONS_AT_ONCE: usize = 16;
 
-/// The types of volumes that this node knows.
+/// The volume plugins of this node.
 fn plugins(cluster: &Arc<dyn Cluster>, drivers: Arc<Drivers>) -> Vec<Box<dyn VolumePlugin>> {
     vec![
         Box::new(dir::LocalVolumes),
@@ -50,13 +50,13 @@ fn plugins(cluster: &Arc<dyn Cluster>, drivers: Arc<Drivers>) -> Vec<Box<dyn Vol
     ]
 }
 
-/// By the pod's uid and the volume's name in its spec.
+/// The volumes in use, by pod uid and volume name in the pod's spec.
 type Uses = BTreeMap<(String, String), RecordedUse>;
 
 #[derive(Clone)]
 struct RecordedUse {
     of: Arc<VolumeUse>,
-    /// The volume's files, once they were completely set up.
+    /// The volume's path, once set-up is complete.
     path: Option<PathBuf>,
 }
 
@@ -73,13 +73,13 @@ pub struct PersistentVolumes {
     node: String,
     directories: Directories,
     plugins: Vec<Box<dyn VolumePlugin>>,
-    /// Held for a few lines.
+    /// The lock is held only briefly.
     uses: Mutex<Uses>,
     /// Woken when [`PersistentVolumes::in_use`] may have changed.
     pub changed: Notify,
 }
 
-/// Why a volume is not there yet.
+/// Why a volume is not ready yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotReady {
     /// The pod has to wait for its claim.
@@ -96,7 +96,7 @@ impl PersistentVolumes {
         Self { cluster, node, directories, plugins, uses, changed: Notify::new() }
     }
 
-    /// The path of a volume's files, after making them available.
+    /// Sets up the volume and returns its path.
     pub async fn set_up(&self, pod: &PodView, volume: &Volume) -> Result<PathBuf, NotReady> {
         let key = (pod.identity.uid.clone(), volume.name.clone());
         let known = self.uses().get(&key).cloned();
@@ -132,7 +132,7 @@ impl PersistentVolumes {
     /// Tears down all volumes of a pod whose containers have exited.
     ///
     /// # Errors
-    /// The reason, in the kubelet's words. What has failed is tried again by the next call.
+    /// The reason, worded as by the kubelet. The next call retries the failed volumes.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), String> {
         let of_pod: Vec<_> = {
             let uses = self.uses();
@@ -302,7 +302,8 @@ fn unsupported(volume: &Volume, source: &Source) -> NotReady {
     NotReady::SetUp(format!("volumes of type {kind} are not supported by this node"))
 }
 
-/// The type of a volume: the only field of its spec that is an object and has no part in binding.
+/// The volume's source type: the only object-valued field of its spec besides `capacity`, `claimRef` and
+/// `nodeAffinity`.
 fn kind_of_persistent(spec: &PersistentVolumeSpec) -> String {
     let value = serde_json::to_value(spec).unwrap_or_default();
     let is_type = |name: &str, value: &serde_json::Value| {

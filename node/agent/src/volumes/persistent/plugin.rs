@@ -33,9 +33,9 @@ impl VolumeUse {
 pub enum Source {
     /// A PersistentVolume that is bound to a claim of the pod's namespace.
     Claimed { claim: String, volume: Box<PersistentVolume> },
-    /// A driver makes the volume for this pod alone.
+    /// A CSI ephemeral inline volume, created for this pod alone.
     Inline(Box<CSIVolumeSource>),
-    /// The pod names the server itself.
+    /// An NFS volume declared directly in the pod's spec.
     Nfs(Box<NFSVolumeSource>),
 }
 
@@ -56,22 +56,22 @@ impl Source {
         }
     }
 
-    /// Whether containers get the volume as a device.
+    /// Whether containers get the volume as a raw block device.
     pub fn is_device(&self) -> bool {
         self.persistent().is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
     }
 }
 
-/// A volume whose files are there.
+/// A volume that has been set up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetUp {
     /// A directory, or the device of a volume with the mode `Block`.
     pub path: PathBuf,
-    /// Whether the agent should give the files to the pod's `fsGroup`.
+    /// Whether the agent should change the files' group to the pod's `fsGroup`.
     pub takes_fs_group: bool,
 }
 
-/// The space on a volume, as far as it is known.
+/// A volume's usage statistics, as far as they are known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Space {
     pub bytes: Option<Amounts>,
@@ -100,7 +100,7 @@ pub trait VolumePlugin: Send + Sync + 'static {
 
     fn serves(&self, source: &Source) -> bool;
 
-    /// Called before each start of one of the pod's containers: usually, all of it is done already.
+    /// Must be idempotent: it is called before every container start, usually with the volume already set up.
     ///
     /// # Errors
     /// The reason, for a `FailedMount` event. The agent retries with back-off.
@@ -112,7 +112,7 @@ pub trait VolumePlugin: Send + Sync + 'static {
     /// The reason. The agent tries again, and the pod stays until then.
     async fn tear_down(&self, of: &VolumeUse, dir: &Path) -> Result<(), String>;
 
-    /// The space on a volume that is set up.
+    /// The usage statistics of a volume that is set up.
     async fn space(&self, _of: &VolumeUse) -> Option<Space> {
         None
     }

@@ -16,7 +16,7 @@ use naru_model::{
     storage::{DIRECTORY_PROVISIONER, PROVISIONED_BY, capacity, class_of, requested, volume_name},
 };
 
-/// The next step for a volume. Each may be repeated.
+/// The next provisioning step for a volume. All steps are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Create the directory and the PersistentVolume.

@@ -14,13 +14,13 @@ use std::{
 use naru_files::{guest_files, project_quota};
 
 const NEW: &str = "new";
-/// Project ids from here on are ours; other tools count from low numbers.
+/// The first quota project id that Naru uses. Other tools use low ids.
 const FIRST_PROJECT: u32 = 1 << 30;
 
 /// Limits the size of directories.
 pub trait Quotas: Send + Sync + 'static {
     /// # Errors
-    /// [`io::ErrorKind::Unsupported`] if the file system cannot do it.
+    /// [`io::ErrorKind::Unsupported`] if the file system does not support quotas.
     fn limit(&self, dir: &Path, bytes: u64) -> io::Result<()>;
 }
 

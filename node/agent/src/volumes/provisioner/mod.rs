@@ -48,7 +48,7 @@ const CONCURRENT_STEPS: usize = 16;
 const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Provides volumes until `shutdown`.
+/// Provisions volumes until `shutdown`.
 pub async fn run(
     context: Arc<NodeContext>,
     volumes: Arc<PersistentVolumes>,
@@ -139,10 +139,10 @@ type Due = BTreeMap<String, Instant>;
 
 #[derive(Default)]
 struct WorkQueue {
-    /// The claims that this node provides for, by the names of their volumes.
+    /// The claims whose volumes this node provisions, by volume name.
     claims: Listed<String, Arc<PersistentVolumeClaim>>,
     volumes: Listed<String, Arc<PersistentVolume>>,
-    /// Whether both lists are complete: before that, a missing object means nothing.
+    /// Whether the initial lists of claims and volumes are complete. Until then, a missing object may still exist.
     is_synced: bool,
     due: Due,
     busy: HashSet<String>,
@@ -191,7 +191,7 @@ enum Outcome {
     Done,
     /// There is a new PersistentVolume.
     Changed(Box<PersistentVolume>),
-    /// An event has the reason. The step is to be tried again.
+    /// The step failed and must be retried. The reason was reported in an event.
     Failed,
 }
 
@@ -242,7 +242,7 @@ impl Provisioner {
         Outcome::Failed
     }
 
-    /// `None` if another node provides the volume meanwhile.
+    /// Provisions the claim's volume. `None` if another node has done so in the meantime.
     async fn provision(
         &self,
         name: &str,

@@ -168,7 +168,7 @@ fn swap(dir: &str) -> std::io::Result<()> {
     linked.map_err(|error| std::io::Error::other(format!("{error:?}")))
 }
 
-/// Changes the times of a file in `/data`.
+/// Changes the timestamps of a file in `/data`.
 fn touch(path: &str) -> std::io::Result<()> {
     let (data, _) = get_directories().into_iter().find(|(_, path)| path == "/data").unwrap();
     let (flags, name) = (PathFlags::SYMLINK_FOLLOW, path.trim_start_matches("/data/"));
@@ -361,8 +361,8 @@ fn bind_udp(address: &str) -> UdpSocket {
     socket
 }
 
-/// Binds sockets of one family as servers and their clients do, and panics if one behaves differently than elsewhere.
-/// The arguments are IP addresses.
+/// Binds sockets of one IP family as servers and clients do, and panics on any non-standard behaviour. The arguments
+/// are IP addresses.
 fn loopback(localhost: &str, any: &str, multicast: &str) {
     let free = format!("{localhost}:0");
     let tcp = || create_tcp_socket(family(&parse(&free))).unwrap();
@@ -410,7 +410,7 @@ fn receive(stream: &IncomingDatagramStream) -> IncomingDatagram {
     stream.receive(1).unwrap().remove(0)
 }
 
-/// Opens `/data/new` until that fails, and keeps only a stream of every second file.
+/// Opens `/data/new` repeatedly until that fails. For every second file, keeps only a stream.
 fn many_files() -> String {
     use wasip2::filesystem::types::{DescriptorFlags, OpenFlags, PathFlags};
     let (data, _) = get_directories().into_iter().find(|(_, path)| path == "/data").unwrap();

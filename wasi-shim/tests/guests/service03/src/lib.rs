@@ -107,7 +107,7 @@ async fn open(name: &str) -> String {
     format!("{:?}", file.map(drop))
 }
 
-/// Changes the times of a file, and returns the result.
+/// Changes the timestamps of a file, and returns the result.
 async fn touch(name: &str) -> String {
     let now = NewTimestamp::Now;
     let touched = data().set_times_at(PathFlags::SYMLINK_FOLLOW, name.into(), now, now).await;

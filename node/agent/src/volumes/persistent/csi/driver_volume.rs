@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::super::plugin::{Source, VolumeUse};
 use crate::identity::PodIdentity;
 
-/// A volume as a driver knows it.
+/// The parameters of a volume for CSI calls.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DriverVolume {
     pub driver: String,
@@ -34,7 +34,7 @@ pub struct DriverVolume {
     access_modes: Vec<String>,
 }
 
-/// The secrets for each step.
+/// The secrets for each CSI call.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Secrets {
     pub stage: Option<SecretReference>,
@@ -94,7 +94,8 @@ impl DriverVolume {
         })
     }
 
-    /// How the pod will use the volume. `group` is its `fsGroup`, for drivers that give the files to it themselves.
+    /// The CSI capability with which the pod uses the volume. `group` is its `fsGroup`, for drivers that apply the
+    /// group themselves.
     pub fn capability(&self, driver: &Driver, group: Option<i64>) -> VolumeCapability {
         let mount = (!self.is_block).then(|| MountVolume {
             fs_type: self.fs_type.clone(),
@@ -105,7 +106,7 @@ impl DriverVolume {
         capability(mode, mount, driver.can(NodeRpc::SingleNodeMultiWriter))
     }
 
-    /// Whether the agent gives the files to the pod's `fsGroup`, after the driver's policy.
+    /// Whether the agent applies the pod's `fsGroup` to the files, according to the driver's `fsGroupPolicy`.
     pub fn takes_fs_group(&self, rules: &CSIDriverSpec) -> bool {
         let is_shared =
             || !self.access_modes.iter().any(|mode| matches!(&**mode, "ReadWriteOnce" | "ReadWriteOncePod"));
@@ -125,7 +126,7 @@ impl DriverVolume {
     }
 }
 
-/// The facts about the pod that a driver gets if `podInfoOnMount` is set.
+/// The pod information passed to a driver if `podInfoOnMount` is set.
 pub fn pod_info(pod: &PodIdentity, account: &str, is_inline: bool) -> BTreeMap<String, String> {
     let info = [
         ("pod.name", pod.name.as_str()),

@@ -36,7 +36,7 @@ use crate::{
     volumes::tokens,
 };
 
-/// The time limit for a call if the driver's own is not known.
+/// The timeout of a CSI call when the driver's configured timeout is unknown.
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// A shorter timeout, because `/metrics` and `/stats/summary` wait for the responses of all drivers.
 const SPACE_DEADLINE: Duration = Duration::from_secs(3);
@@ -48,8 +48,8 @@ const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 pub struct CsiVolumes {
     cluster: Arc<dyn Cluster>,
     drivers: Arc<Drivers>,
-    /// The volumes that this agent has published, by the pod's uid and the volume's name, with the time limit for the driver's
-    /// calls. Those of an earlier agent are published again, which is harmless. Held for single statements.
+    /// The CSI call timeout of each volume that this agent has published, by pod uid and volume name. After an agent
+    /// restart, volumes are published again, which is harmless. The lock is held only briefly.
     published: Mutex<HashMap<(String, String), Duration>>,
     /// A lock for each volume that is being worked on. The outer lock is held briefly.
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -80,7 +80,7 @@ impl CsiVolumes {
         self.published.lock()
     }
 
-    /// The volume's lock. With it, no volume is unstaged that another pod is about to use.
+    /// The per-volume lock, which prevents unstaging a volume that another pod is about to use.
     fn lock(&self, wanted: &DriverVolume) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.locks.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -126,7 +126,7 @@ impl CsiVolumes {
         secret.data.into_iter().flatten().map(text).collect()
     }
 
-    /// The context that the driver's controller service returned when it attached the volume to this node.
+    /// The publish context that the driver's controller service returned when it attached the volume to this node.
     async fn attached(&self, wanted: &DriverVolume) -> Result<BTreeMap<String, String>, String> {
         let name = wanted.attachment(&self.drivers.node);
         let started = tokio::time::Instant::now();
@@ -224,7 +224,7 @@ impl CsiVolumes {
         Ok(SetUp { path: target, takes_fs_group })
     }
 
-    /// Has the driver grow the file system, if the volume has grown and the claim does not say so yet.
+    /// Calls the driver to expand the file system, if the volume was expanded and the claim does not reflect that yet.
     async fn expand(&self, job: &Job<'_>) -> Result<(), String> {
         let Job { of, wanted, driver, dir, .. } = job;
         let Source::Claimed { claim: claim_name, volume } = &of.source else { return Ok(()) };
@@ -362,7 +362,7 @@ impl VolumePlugin for CsiVolumes {
     }
 }
 
-/// Whether the volume is mounted once for the node before pods get it.
+/// Whether the volume needs staging: one mount per node before it is published to pods.
 fn is_staged(driver: &Driver, wanted: &DriverVolume) -> bool {
     driver.can(NodeRpc::StageUnstageVolume) && !wanted.is_inline
 }
@@ -372,7 +372,7 @@ fn user(of: &VolumeUse) -> String {
     format!("{}.{}", of.pod.uid, of.name)
 }
 
-/// A volume that the driver no longer knows is not mounted either.
+/// Treats `NotFound` as success: a volume that the driver no longer knows is not mounted.
 fn or_gone<T>(result: Result<T, naru_csi::CallError>) -> Result<(), String> {
     match result {
         Err(error) if error.code == Code::NotFound => Ok(()),
@@ -380,7 +380,7 @@ fn or_gone<T>(result: Result<T, naru_csi::CallError>) -> Result<(), String> {
     }
 }
 
-/// The context of an attached volume, or what is being waited for.
+/// The publish context if the volume is attached, or else the reason why it is not.
 fn progress(attachment: VolumeAttachment) -> Result<BTreeMap<String, String>, String> {
     if attachment.metadata.deletion_timestamp.is_some() {
         return Err("volume attachment is being deleted".into());

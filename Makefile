@@ -43,7 +43,7 @@ demo: build samples tools ## a cluster, the samples in it, and their responses
 	@tools/demo.sh $(NARU) $(SAMPLES) $(NARU_TOOLS)
 
 release: setup
-	@echo 'A first build takes about 35 CPU minutes.'
+	@echo 'A first build takes about 50 CPU minutes.'
 	@tools/rustc-test.sh
 	cargo build --locked --release -p naru
 

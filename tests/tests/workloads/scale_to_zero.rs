@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use naru_tests::{
-    Cluster, Echo, Kubectl, eventually,
+    Cluster, DEADLINE, Echo, Kubectl, eventually,
     linux::{LinuxCluster, image},
     web,
 };
@@ -82,10 +82,11 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
     }
     goes_to_sleep(&kubectl, "deployment/web").await;
 
-    // A thousand clients at once.
+    // A thousand clients at once. On a busy host, the last one waits longer than the usual timeout.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let requests = (0..1000).map(async |_| http.get(&url).send().await.map(|response| response.status()));
+    let requests = (0..1000)
+        .map(async |_| http.get(&url).timeout(DEADLINE).send().await.map(|response| response.status()));
     let failed: Vec<_> = join_all(requests)
         .await
         .into_iter()

@@ -24,6 +24,7 @@ confined() {
 }
 
 status=0
+# shellcheck disable=SC2048 # Names of targets have no spaces.
 for target in ${*:-$(cargo fuzz list --fuzz-dir tests/fuzz)}; do
   echo "fuzzing $target for $seconds s"
   command=("$binaries/$target" "$out/corpus/$target" -max_total_time="$seconds" -timeout=25 -artifact_prefix="$out/$target-")

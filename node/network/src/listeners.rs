@@ -94,12 +94,14 @@ impl Listeners {
         let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
         let service = is_denied.then(|| network.table().service_at(listen)).flatten();
         let message = explain(listen, &error, service.as_deref());
-        if wanted.is_best_effort {
+        // Every cluster has the API's Service, and programs of the host use the kubeconfig instead.
+        let is_harmless = wanted.is_best_effort || service.as_deref() == Some("default/kubernetes");
+        if is_harmless {
             tracing::debug!("{message}");
         } else {
             tracing::warn!("{message}");
         }
-        let message = (!wanted.is_best_effort).then_some(message);
+        let message = (!is_harmless).then_some(message);
         self.failed.insert(listen, BindFailure { kind: error.kind(), message });
     }
 

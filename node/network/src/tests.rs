@@ -146,6 +146,7 @@ async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 
 #[tokio::test]
 async fn connections_go_round_and_open_ones_outlive_their_endpoint() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let (one, two) = (backend("one").await, backend("two").await);
     let service = SocketAddr::new(address(), 80);
@@ -172,6 +173,7 @@ async fn connections_go_round_and_open_ones_outlive_their_endpoint() {
 
 #[tokio::test]
 async fn an_endpoint_that_refuses_connections_is_skipped() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let free = TcpListener::bind((address(), 0)).await.unwrap().local_addr().unwrap();
     let service = SocketAddr::new(address(), 80);
@@ -183,6 +185,7 @@ async fn an_endpoint_that_refuses_connections_is_skipped() {
 
 #[tokio::test]
 async fn connections_are_refused_while_file_descriptors_are_short() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::feed(Network::with(Supervisor::default(), || true), address()).await;
     let service = SocketAddr::new(address(), 80);
     assert!(plane.apply([back(service.ip()), to("a", backend("one").await)]).await.is_empty());
@@ -212,6 +215,7 @@ async fn tcp_and_udp_on_one_port_lead_to_their_own_targets() {
 
 #[tokio::test]
 async fn nodes_of_one_host_share_service_addresses() {
+    naru_test_needs::privileged_ports();
     let (mut amber, mut birch) = (Plane::start().await, Plane::start().await);
     let (service, one) = (SocketAddr::new(address(), 80), backend("one").await);
     for plane in [&mut amber, &mut birch] {
@@ -234,6 +238,7 @@ async fn pods_reach_a_service_address_that_the_host_cannot_bind() {
 
 #[tokio::test]
 async fn a_node_port_in_use_is_reported_and_opened_once_free() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let holder = TcpListener::bind((plane.node, 0)).await.unwrap();
     let taken = holder.local_addr().unwrap();
@@ -285,6 +290,7 @@ async fn load_balancers_learn_whether_a_node_has_endpoints_of_a_service() {
 
 #[tokio::test]
 async fn a_port_is_free_again_as_soon_as_its_last_endpoint_goes() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let port = TcpListener::bind((plane.node, 0)).await.unwrap().local_addr().unwrap();
     let change = service("back", &address().to_string(), |service| {
@@ -324,6 +330,7 @@ async fn a_host_port_leads_to_one_pod_until_it_is_closed() {
 
 #[tokio::test]
 async fn services_keep_working_while_the_agent_is_away_and_when_it_returns() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let (service, other) = (SocketAddr::new(address(), 80), SocketAddr::new(address(), 80));
     let one = backend("one").await;
@@ -353,6 +360,7 @@ async fn services_keep_working_while_the_agent_is_away_and_when_it_returns() {
 
 #[tokio::test]
 async fn updates_of_an_older_agent_connection_are_ignored() {
+    naru_test_needs::privileged_ports();
     let mut older = Plane::start().await;
     let service = SocketAddr::new(address(), 80);
     older.apply([back(service.ip()), to("a", backend("one").await)]).await;
@@ -400,6 +408,7 @@ fn that_wakes_up(mut change: Change) -> Change {
 
 #[tokio::test]
 async fn a_connection_to_a_sleeping_service_waits_for_its_first_endpoint() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let listen = SocketAddr::new(address(), 80);
     let asleep = that_wakes_up(slice("back", "a", 1, vec![]));
@@ -434,6 +443,7 @@ async fn a_connection_to_a_sleeping_service_waits_for_its_first_endpoint() {
 
 #[tokio::test]
 async fn a_client_that_has_said_everything_waits_for_a_sleeping_service_until_it_resets() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let listen = SocketAddr::new(address(), 80);
     plane.apply([back(listen.ip()), that_wakes_up(slice("back", "a", 1, vec![]))]).await;
@@ -474,6 +484,7 @@ impl ServesConnections for Counts {
 
 #[tokio::test]
 async fn connections_to_a_local_container_are_a_function_call() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let (service, one) = (SocketAddr::new(address(), 80), backend("one").await);
     plane.apply([back(service.ip()), to("a", one)]).await;
@@ -487,6 +498,7 @@ async fn connections_to_a_local_container_are_a_function_call() {
 
 #[tokio::test]
 async fn udp_datagrams_are_forwarded_both_ways() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let echo = UdpSocket::bind((address(), 0)).await.unwrap();
     let backend = echo.local_addr().unwrap();
@@ -537,6 +549,7 @@ fn of_pod(namespace: &str, name: &str, mut change: Change) -> Change {
 
 #[tokio::test]
 async fn requests_count_for_the_service_and_for_pods_of_its_namespace() {
+    naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let (listen, one) = (SocketAddr::new(address(), 80), backend("one").await);
     let (own, foreign) = (of_pod("shop", "web-1", to("a", one)), of_pod("bank", "vault-1", to("b", one)));

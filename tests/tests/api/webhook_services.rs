@@ -21,6 +21,7 @@ fn maps() -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
+    naru_test_needs::privileged_ports();
     let server = ReviewServer::start_as("hooks.default.svc", |_, request| {
         json!({ "allowed": request["object"]["data"]["color"] != "red", "status": { "message": "no red" } })
     })

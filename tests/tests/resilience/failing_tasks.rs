@@ -4,6 +4,7 @@ use naru_tests::{Cluster, Options, eventually, web};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_panics_in_its_tasks() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start_with(Options { may_fail: true, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);

@@ -149,6 +149,7 @@ fn wait_for_line(file: &Path, start: &str, child: &mut Child) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_agent_stops_no_request_and_restarts_no_container() {
+    naru_test_needs::privileged_ports();
     let mut cluster = SplitCluster::start(&["amber"], &[]);
     let kubectl = cluster.kubectl();
     cluster.wait_for_nodes(1).await;
@@ -240,6 +241,7 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runtime_that_dies_is_started_again_by_its_node() {
+    naru_test_needs::privileged_ports();
     let mut cluster = SplitCluster::start(&["amber"], &[]);
     let kubectl = cluster.kubectl();
     cluster.wait_for_nodes(1).await;

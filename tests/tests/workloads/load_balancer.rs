@@ -11,6 +11,7 @@ fn address(kubectl: &Kubectl) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_load_balancer_has_an_address_that_responds_until_its_type_changes() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);

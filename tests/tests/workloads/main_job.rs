@@ -16,6 +16,7 @@ async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployment_of_a_wasi_service_responds_on_its_cluster_ip_and_node_port() {
+    naru_test_needs::privileged_ports();
     // The test of the cold path: other clusters reuse compiled modules.
     let cluster = Cluster::start_with(Options { is_cold: true, ..Options::default() });
     let kubectl = cluster.kubectl();
@@ -52,6 +53,7 @@ async fn a_deployment_of_a_wasi_service_responds_on_its_cluster_ip_and_node_port
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wasm_front_end_calls_its_back_end_by_service_name() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["shop-front", "shop-back"]);

@@ -60,6 +60,7 @@ async fn url(kubectl: &Kubectl, service: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
@@ -97,6 +98,7 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     cluster.import_samples(&["shop-front"]);
     let kubectl = cluster.kubectl();
@@ -120,6 +122,7 @@ async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployment_without_the_annotation_stays_at_zero() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
@@ -180,6 +183,7 @@ async fn an_autoscaler_follows_the_requests_of_a_linux_deployment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_autoscaler_follows_the_requests_of_a_service() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
@@ -224,6 +228,7 @@ async fn an_autoscaler_follows_the_requests_of_a_service() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_wake_workloads_and_show_in_metrics() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     cluster.import_samples(&["hello", "shop-front"]);
     a_gateway_wakes_a_stateful_set_and_counts_the_request(&cluster).await;

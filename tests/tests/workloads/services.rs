@@ -119,6 +119,7 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_affinity_keeps_a_client_on_one_pod() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
@@ -164,6 +165,7 @@ async fn session_affinity_keeps_a_client_on_one_pod() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_added_service_cidr_provides_addresses_and_stays_while_in_use() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
@@ -224,6 +226,7 @@ async fn request_until(done: CancellationToken, client: reqwest::Client, url: St
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_loses_no_request() {
+    naru_test_needs::privileged_ports();
     let _ = naru_trust::crypto_provider().install_default();
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     let kubectl = cluster.kubectl();

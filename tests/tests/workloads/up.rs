@@ -47,6 +47,7 @@ fn a_second_start_resumes_the_same_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_nodes_run_on_one_host_and_share_the_pods() {
+    naru_test_needs::privileged_ports();
     let cluster = Cluster::start_with(Options { nodes: 3, ..Options::default() });
     let kubectl = cluster.kubectl();
     let nodes = kubectl.run(&["get", "nodes", "--no-headers"]).ok();
@@ -75,6 +76,7 @@ async fn several_nodes_run_on_one_host_and_share_the_pods() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
+    naru_test_needs::privileged_ports();
     let mut cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello", "hello-p3"]);
@@ -244,6 +246,10 @@ async fn a_damaged_store_is_reported_in_a_sentence_and_left_alone() {
     }
     eventually("a checkpoint", async || if store.join("state.redb").exists() { Ok(()) } else { Err("none") })
         .await;
+    // The checkpoint may have begun the last log file just now. It needs writes, or there is nothing to damage.
+    for name in ["one", "two", "three"] {
+        create_large(&kubectl, name, 1).ok();
+    }
     assert_eq!(cluster.stop(), 0);
     let sound = contents(&store);
     let log = sound.keys().rfind(|path| path.extension().is_some_and(|end| end == "log")).unwrap();

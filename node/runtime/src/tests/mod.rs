@@ -115,6 +115,7 @@ async fn limits_change_while_a_container_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_responds_on_its_ports_until_it_is_stopped() {
+    naru_test_needs::privileged_ports();
     let node = Node::start().await;
     node.import("web", &guests::responding_with(204)).await;
     let sandbox = node.run_sandbox("web").await;

@@ -122,6 +122,7 @@ async fn send_request(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_goes_out_as_http_2() {
+    naru_test_needs::privileged_ports();
     let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
     let runtime = runtime(&dir, &cidr).await;
     let pods = &runtime.pods;
@@ -139,6 +140,7 @@ async fn grpc_goes_out_as_http_2() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_s_ca_is_trusted_for_its_api_and_for_nothing_else() {
+    naru_test_needs::privileged_ports();
     let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
     let runtime = runtime(&dir, &cidr).await;
     let pods = &runtime.pods;

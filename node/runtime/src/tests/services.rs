@@ -56,6 +56,7 @@ fn updates(address: &str, endpoints: &[String]) -> Vec<UpdateRequest> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is_gone() {
+    naru_test_needs::privileged_ports();
     let node = Node::start().await;
     node.import("one", &guests::responding_with(201)).await;
     node.import("two", &guests::responding_with(202)).await;
@@ -162,6 +163,7 @@ async fn send(network: &impl PodNetwork, uri: &str) -> Result<u16, NetworkError>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
+    naru_test_needs::privileged_ports();
     let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
     let runtime = runtime(&dir, &cidr).await;
     let pods = &runtime.pods;

@@ -95,6 +95,7 @@ fn layers_are_compared_with_their_diff_ids_also_if_they_stay_packed() {
 
 #[test]
 fn what_is_saved_is_read_by_others_and_by_us() {
+    naru_test_needs::root(); // skopeo gives unpacked files their owner.
     naru_test_needs::programs(&["skopeo"]);
     let dir = tempfile::tempdir().unwrap();
     let store = store(&dir.path().join("store"));

@@ -33,9 +33,10 @@ guests:
 tools: ## kubectl (two versions) and helm, for demo and tests
 	@tools/kubectl.sh $(NARU_TOOLS)
 
-clients: ## the Python and the JavaScript client, a kubelet and further OCI runtimes, for tests
+clients: ## the Python and the JavaScript client, an S3 server, a kubelet and further OCI runtimes, for tests
 	@tools/setup.sh test
 	@tools/clients.sh $(NARU_TOOLS)
+	@tools/seaweedfs.sh $(NARU_TOOLS)
 	@# Only tests that need root use these.
 	@[ "$$(id -u)" != 0 ] || { tools/kubelet.sh $(NARU_TOOLS) && tools/youki.sh $(NARU_TOOLS); }
 
@@ -95,7 +96,7 @@ torture: build ## clients of three members under crashes and partitions, for an 
 fuzz: setup ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
 	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)
 
-bench: samples tools ## benchmarks beside their peers; rewrites the tables of docs/performance.md
+bench: samples guests tools ## benchmarks beside their peers; rewrites the tables of docs/performance.md
 	@tools/setup.sh bench
 	tools/bench.sh
 

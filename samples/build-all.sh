@@ -6,13 +6,13 @@ here=$(cd "$(dirname "$0")" && pwd -P)
 out=${1:-$here/../build/samples}
 mkdir -p "$out"
 
-build() { # name, crate directory, flag of build-wasm.sh (or nothing)
+build() { # name, crate directory, flag of build-wasm.sh (or nothing), further inputs; in $workspace
   local file=$out/$1.wasm
   # Nothing to do unless the sources, their workspace or the compiler have changed.
   local inputs
   inputs=$(cd "$here" && {
     rustc -V
-    find "$2" Cargo.* ../wasi-shim/tests/guests/Cargo.* build-*.sh -type f -not -path '*/target/*' -exec sha256sum {} +
+    find "$2" "${@:4}" $workspace/Cargo.* build-wasm.sh -type f -not -path '*/target/*' -exec sha256sum {} +
   } | sort | sha256sum)
   if [ -s "$file" ] && [ "$(cat "$out/$1.inputs" 2>/dev/null)" = "$inputs" ]; then
     return
@@ -24,13 +24,26 @@ build() { # name, crate directory, flag of build-wasm.sh (or nothing)
 }
 
 if [ "${2:-}" = --guests ]; then
-  for guest in "$here"/../wasi-shim/tests/guests/*/Cargo.toml; do
-    name=$(basename "$(dirname "$guest")")
-    build "guest-$name" "../wasi-shim/tests/guests/$name" --component
+  guests=../wasi-shim/tests/guests
+  workspace=$guests
+  for name in command02 command03 relay service02 service03; do
+    build guest-$name $guests/$name --component
   done
+  build guest-wasmcloud $guests/wasmcloud --http $guests/script
+  workspace=$guests/spin
+  build guest-spin5 $workspace/spin5 '' $guests/script
+  build guest-spin5-redis $workspace/spin5-redis
+  build guest-spin7 $workspace/spin7 --http $guests/script
+  build guest-spin7-redis $workspace/spin7-redis --component
+  workspace=$guests/legacy
+  build guest-spin1 $workspace/spin1 '' $guests/script
+  build guest-spin2 $workspace/spin2 '' $guests/script
+  "$here/$guests/build-interpreters.sh" "$out"
   exit
 fi
 
+workspace=.
+build counter counter --http
 build hello hello --http
 build hello-p3 hello-p3 --http
 build shop-front shop/front --http

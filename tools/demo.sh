@@ -30,21 +30,26 @@ trap 'exit 130' INT TERM
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 
+start_cluster() {
+  : >"$work/out"
+  # Eviction is off, so that the demo also runs on a nearly full disk.
+  "$naru" up --data-dir "$work/data" --listen 127.0.0.1:0 --eviction-hard 'nodefs.available<0%' >"$work/out" 2>>"$work/log" &
+  up=$!
+  for _ in $(seq 300); do
+    grep -q '^naru is ready' "$work/out" && break
+    kill -0 "$up" 2>/dev/null || { cat "$work/out" "$work/log"; exit 1; }
+    sleep 0.1
+  done
+  grep '^naru is ready' "$work/out"
+}
+
 say "naru up"
-# Eviction is off, so that the demo also runs on a nearly full disk.
-"$naru" up --data-dir "$work/data" --listen 127.0.0.1:0 --eviction-hard 'nodefs.available<0%' >"$work/out" 2>"$work/log" &
-up=$!
-for _ in $(seq 300); do
-  grep -q '^naru is ready' "$work/out" && break
-  kill -0 "$up" 2>/dev/null || { cat "$work/out" "$work/log"; exit 1; }
-  sleep 0.1
-done
-grep '^naru is ready' "$work/out"
+start_cluster
 export KUBECONFIG=$work/data/kubeconfig
 kubectl=$tools/kubectl
 
 say "naru image import"
-for image in hello hello-p3 shop-front shop-back worker; do
+for image in counter hello hello-p3 shop-front shop-back worker; do
   "$naru" image import "$samples/$image.wasm" --name "$image:v1"
 done
 if [ -n "${NARU_DEMO:-}" ]; then
@@ -68,7 +73,7 @@ fi
 $kubectl get nodes,deployments,pods,services -A -o wide
 
 expect_response() { # what, expected text, command
-  printf '%-42s' "$1"
+  printf '%-46s' "$1"
   local text
   text=$("${@:3}")
   echo "$text"
@@ -108,7 +113,7 @@ $kubectl wait --for=create pod/journal-0 --timeout=60s >/dev/null
 $kubectl wait --for=condition=Ready pod/journal-0 --timeout=60s >/dev/null
 first_line() { timeout 20 sh -c 'until "$0" logs journal-0 | grep .; do sleep 0.1; done' "$kubectl"; }
 expect_response "a volume outlives its pod" "start number 2" first_line
-printf '%-42s' "kubectl logs worker"
+printf '%-46s' "kubectl logs worker"
 $kubectl logs worker | tail -1 | tee "$work/worker"
 grep -q 'there are 78498' "$work/worker"
 gateway() { fetch "http://$($kubectl get gateway "$1" -o 'jsonpath={.status.addresses[0].value}'):8080/"; }
@@ -116,5 +121,18 @@ $kubectl wait --for=condition=Programmed gateway/sleeper --timeout=60s >/dev/nul
 $kubectl scale deployment sleeper --replicas=0 >/dev/null
 $kubectl wait --for=delete pod -l app=sleeper --timeout=60s >/dev/null
 expect_response "a service at zero, through a Gateway" "served by sleeper-" gateway sleeper
+
+say "a counter that replicas share"
+$kubectl rollout status deployment/counter --timeout=60s >/dev/null
+count() { fetch "http://$($kubectl get pods -l app=counter -o "jsonpath={.items[$1].status.podIP}"):8080/"; }
+expect_response "one replica" "Visit number 1," count 0
+expect_response "the other replica" "Visit number 2," count 1
+kill -TERM "$up"
+wait "$up"
+start_cluster >/dev/null
+# For a moment, the pod's status may still have its old address.
+count_again() { count 0 2>/dev/null || count 0 2>/dev/null || count 0; }
+$kubectl wait --for=condition=Ready pod -l app=counter --timeout=60s >/dev/null
+expect_response "after a restart of the whole cluster" "Visit number 3," count_again
 
 say "the demo is over; stopping the cluster"

@@ -71,6 +71,7 @@ case ${1:-build} in
     ;;
   bench)
     need wrk wrk
+    need redis-server redis-server
     need nginx nginx-light
     need haproxy haproxy
     need etcd etcd-server

@@ -71,6 +71,8 @@ pub enum Command {
     Runtime(RuntimeArgs),
     /// Manage the images in the cluster's store.
     Image(ImageArgs),
+    /// Read and write the key-value store of WebAssembly applications.
+    Kv(KeyValueArgs),
     /// Save the state of a running cluster in a file, or make a cluster from such a file.
     Snapshot {
         #[command(subcommand)]
@@ -167,6 +169,12 @@ fn period(text: &str) -> Result<Duration, String> {
     Duration::try_from(parsed).map_err(|_| "must not be below zero".to_owned())
 }
 
+fn byte_size(text: &str) -> Result<u64, String> {
+    let quantity = text.parse::<naru_model::quantity::Quantity>().ok();
+    let bytes = quantity.and_then(|quantity| u64::try_from(quantity.value()).ok());
+    bytes.ok_or_else(|| "must be a number of bytes, such as 512Mi".to_owned())
+}
+
 fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("must be KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
@@ -213,6 +221,9 @@ pub struct ApiArgs {
     /// The timeout of a request. Watches and other long-running requests have none.
     #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = duration)]
     pub request_timeout: Duration,
+    /// The size limit of the key-value store, for all namespaces together. Each member keeps the store in memory.
+    #[arg(long, value_name = "SIZE", default_value = "1Gi", value_parser = byte_size)]
+    pub max_key_value_size: u64,
     /// An AuthorizationConfiguration of apiserver.config.k8s.io/v1: the authorizers, in the order in which they are
     /// called. Reloaded when the file changes [default: Node, then RBAC].
     #[arg(long, value_name = "FILE")]
@@ -562,6 +573,46 @@ pub enum MemberCommand {
 }
 
 #[derive(Debug, Args)]
+pub struct KeyValueArgs {
+    /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
+    #[arg(long, value_name = "FILE", global = true)]
+    pub kubeconfig: Option<PathBuf>,
+    /// The namespace of the store [default: that of the kubeconfig].
+    #[arg(short, long, global = true, value_parser = name)]
+    pub namespace: Option<String>,
+    /// The name of the store. A Spin application's store has the application's name.
+    #[arg(short, long, value_name = "NAME", default_value = "default", global = true)]
+    pub store: String,
+    #[command(subcommand)]
+    pub command: KeyValueCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyValueCommand {
+    /// List the keys of a store.
+    #[command(alias = "list")]
+    Ls {
+        /// List the namespace's stores and their sizes instead.
+        #[arg(long)]
+        stores: bool,
+    },
+    /// Print the value of a key.
+    Get { key: String },
+    /// Set the value of a key.
+    Put {
+        key: String,
+        /// The value [default: standard input].
+        #[arg(allow_negative_numbers = true)]
+        value: Option<OsString>,
+    },
+    /// Delete keys.
+    Rm {
+        #[arg(required = true, value_name = "KEY")]
+        keys: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
 pub struct TokenArgs {
     /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE", global = true)]
@@ -677,6 +728,9 @@ pub struct RunArgs {
     /// Run the file again whenever it changes.
     #[arg(long)]
     pub watch: bool,
+    /// SQL, or @ and a file of it, to apply to the default SQLite database before the program starts. May be repeated.
+    #[arg(long, value_name = "SQL|@FILE")]
+    pub sqlite: Vec<String>,
     /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,

@@ -5,6 +5,7 @@
 //! removed when the command exits.
 
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     fs::Metadata,
     io::{ErrorKind, Write as _},
@@ -18,12 +19,13 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use futures::AsyncBufReadExt as _;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use kube::{
-    Api, Client, ResourceExt as _,
+    Api, Client, Resource as _, ResourceExt as _,
     api::{DeleteParams, ListParams, LogParams, PostParams},
     runtime::wait::await_condition,
 };
+use naru_connections::real_address;
 use naru_model::image_name::ImageName;
 use serde_json::json;
 use tokio::{net::TcpStream, sync::oneshot};
@@ -62,8 +64,9 @@ const NAMES: usize = 100;
 
 /// Runs the program until it exits or the user stops it. Returns the program's exit code.
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
-    // Check the file first: a bad one needs no cluster.
+    // Check the files first: a bad one needs no cluster.
     let mut source = Source::of(&args)?;
+    read_migrations(&args.sqlite)?;
     let shutdown = signals::shutdown_token()?;
     match cluster::any_running(args.kubeconfig.as_deref()).await {
         Ok(cluster) => run_in(cluster.client, &args, &mut source, &shutdown).await,
@@ -116,12 +119,27 @@ async fn run_in(
 ) -> anyhow::Result<ExitCode> {
     let session = Session::begin(client, args, source).await?;
     let outcome = tokio::select! {
-        outcome = session.run(source, args.watch) => outcome,
+        outcome = session.run(source, args) => outcome,
         () = shutdown.cancelled() => Ok(ExitCode::SUCCESS),
     };
     let removed = session.remove(source).await;
     let code = outcome?;
     removed.map(|()| code)
+}
+
+/// The SQL of each `--sqlite`, under file names that sort in the order of the flags.
+fn read_migrations(values: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut migrations = BTreeMap::new();
+    for (number, value) in (1..).zip(values) {
+        let sql = match value.strip_prefix('@') {
+            Some(path) => {
+                std::fs::read_to_string(path).with_context(|| format!("cannot read {path} for --sqlite"))?
+            }
+            None => value.clone(),
+        };
+        migrations.insert(format!("{number:04}.sql"), sql);
+    }
+    Ok(migrations)
 }
 
 /// The program to run.
@@ -256,17 +274,18 @@ impl Session {
         bail!("the service names {label} to {label}-{NAMES} are all taken; remove some of these services")
     }
 
-    /// Runs the program. If `watches` is set, runs it again whenever its file changes.
-    async fn run(&self, source: &mut Source, watches: bool) -> anyhow::Result<ExitCode> {
+    /// Runs the program. With `--watch`, runs it again whenever its file changes.
+    async fn run(&self, source: &mut Source, args: &RunArgs) -> anyhow::Result<ExitCode> {
+        let migrations = self.create_migrations(&args.sqlite).await?;
         loop {
-            let outcome = match self.launch(source).await {
+            let outcome = match self.launch(source, migrations.as_deref()).await {
                 Ok(pod) => tokio::select! {
                     outcome = self.attend(&pod) => outcome,
-                    () = source.changed(), if watches => continue,
+                    () = source.changed(), if args.watch => continue,
                 },
                 Err(error) => Err(error),
             };
-            if !watches {
+            if !args.watch {
                 return outcome;
             }
             if let Err(error) = outcome {
@@ -277,21 +296,41 @@ impl Session {
         }
     }
 
-    /// Creates a pod with the current version of the program.
-    async fn launch(&self, source: &Source) -> anyhow::Result<String> {
+    /// Creates a ConfigMap for the values of `--sqlite`, if there are any, and returns its name. It is deleted with the
+    /// Service.
+    async fn create_migrations(&self, values: &[String]) -> anyhow::Result<Option<String>> {
+        if values.is_empty() {
+            return Ok(None);
+        }
+        let owner = self.services.get(&self.name).await?.owner_ref(&());
+        let config_map = serde_json::from_value(json!({
+            "metadata": { "generateName": format!("{}-migrations-", self.name), "ownerReferences": [owner] },
+            "data": read_migrations(values)?,
+        }))?;
+        let config_maps = Api::<ConfigMap>::default_namespaced(self.client.clone());
+        let created = config_maps.create(&PostParams::default(), &config_map).await;
+        Ok(Some(created.context("cannot create a ConfigMap for --sqlite")?.name_any()))
+    }
+
+    /// Creates a pod with the current version of the program, and with the ConfigMap `migrations`.
+    async fn launch(&self, source: &Source, migrations: Option<&str>) -> anyhow::Result<String> {
         if let Source::File { bytes, .. } = source {
             image::upload(&self.client, &self.image, bytes.clone()).await?;
         }
         let port = self.address.port();
+        let volumes = migrations.map(|name| json!([{ "name": "migrations", "configMap": { "name": name } }]));
+        let mounts = migrations.map(|_| json!([{ "name": "migrations", "mountPath": "/.naru/migrations" }]));
         let pod = json!({
             "metadata": { "generateName": format!("{}-", self.name), "labels": labels(&self.name) },
             "spec": {
                 "restartPolicy": "Never",
                 "terminationGracePeriodSeconds": GRACE_SECONDS,
+                "volumes": volumes,
                 "containers": [{
                     "name": "main",
                     "image": self.image,
                     "args": self.args,
+                    "volumeMounts": mounts,
                     "ports": [{ "containerPort": port }],
                     // Sends traffic to the pod only once the program listens.
                     "readinessProbe": { "tcpSocket": { "port": port }, "periodSeconds": 1 },
@@ -434,7 +473,7 @@ impl Session {
 async fn listening_port(ip: IpAddr) -> Option<u16> {
     let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     for port in listeners(&sockets, ip).into_iter().chain(USUAL_PORTS) {
-        let connecting = TcpStream::connect((ip, port));
+        let connecting = TcpStream::connect(real_address((ip, port).into()));
         if matches!(tokio::time::timeout(CONNECT_DEADLINE, connecting).await, Ok(Ok(_))) {
             return Some(port);
         }

@@ -207,6 +207,7 @@ impl Member {
                 .max_requests_inflight
                 .saturating_add(api.max_mutating_requests_inflight)
                 .max(1),
+            max_key_value_bytes: api.max_key_value_size,
             request_timeout: api.request_timeout,
             encryption: api.encryption_provider_config.clone(),
             audit: api.audit(),

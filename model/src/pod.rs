@@ -18,8 +18,8 @@ pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// RuntimeClass names that work without a RuntimeClass object, so that manifests written for other Wasm
 /// runtimes apply unchanged. They select nothing: the image decides how a container runs.
-pub const RUNTIME_HANDLERS: [&str; 8] =
-    ["naru", "wasm", "wasmtime", "wasmedge", "spin", "wasmtime-spin-v2", "wws", "slight"];
+pub const RUNTIME_HANDLERS: [&str; 9] =
+    ["naru", "wasm", "wasmtime", "wasmedge", "spin", "wasmtime-spin", "wasmtime-spin-v2", "wws", "slight"];
 
 /// The RuntimeClass handlers that select an OCI runtime for Linux containers.
 pub const OCI_RUNTIMES: [&str; 4] = ["runc", "crun", "runsc", "youki"];

@@ -38,8 +38,8 @@ fn main() {
 }
 
 fn wasi02(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
-    deploy(kubectl, "fresh", "hello", "");
-    deploy(kubectl, "reused", "hello", REUSE);
+    deploy(kubectl, "fresh", "hello", None);
+    deploy(kubectl, "reused", "hello", Some(1_000_000));
     let peer = WasmtimeServe::start("hello", &[]);
     let mut servers = vec![("hyper alone, no wasm", hyper.to_string())];
     servers.extend(peer.iter().map(|peer| ("`wasmtime serve`, default flags", peer.address.to_string())));
@@ -58,8 +58,8 @@ fn wasi02(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
 
 /// `wasmtime serve` reuses instances of WASI 0.3 unless it is told not to.
 fn wasi03(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
-    deploy(kubectl, "fresh03", "hello-p3", "");
-    deploy(kubectl, "reused03", "hello-p3", REUSE);
+    deploy(kubectl, "fresh03", "hello-p3", Some(1));
+    deploy(kubectl, "reused03", "hello-p3", None);
     let peer = WasmtimeServe::start("hello-p3", &[]);
     let fresh_peer = WasmtimeServe::start("hello-p3", &["--max-instance-reuse-count=1"]);
     let mut servers = vec![("hyper alone, no wasm", hyper.to_string())];
@@ -70,16 +70,15 @@ fn wasi03(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
     servers.extend(peers.iter().filter_map(|(name, peer)| Some((*name, peer.as_ref()?.address.to_string()))));
     servers.extend([
         ("a Service, fresh instance per request", address(kubectl, "fresh03", true)),
-        ("a Service, instances reused", address(kubectl, "reused03", true)),
+        ("a Service, defaults: instances reused", address(kubectl, "reused03", true)),
     ]);
     let mut table = Table::new(&COLUMNS);
     measure(&servers, 64, peer.is_some(), &mut table);
     table
 }
 
-fn deploy(kubectl: &Kubectl, name: &str, image: &str, annotation: &str) {
-    let annotations =
-        if annotation.is_empty() { "{}".into() } else { format!("{{{annotation}: \"1000000\"}}") };
+fn deploy(kubectl: &Kubectl, name: &str, image: &str, max_requests: Option<u32>) {
+    let annotations = max_requests.map_or_else(|| "{}".into(), |max| format!("{{{REUSE}: \"{max}\"}}"));
     kubectl.apply(&format!(
         "apiVersion: apps/v1
 kind: Deployment

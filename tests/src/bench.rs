@@ -46,10 +46,21 @@ impl Samples {
 /// Requests per second, and p50 and p99 in milliseconds, that `wrk` sees at a URL. Any other status than 2xx is a failure.
 pub fn wrk(url: &str, host: Option<&str>, connections: usize, seconds: u64) -> [f64; 3] {
     let mut command = Command::new("wrk");
-    command.args(["-t1", "--latency", &format!("-c{connections}"), &format!("-d{seconds}s")]);
     if let Some(host) = host {
         command.args(["-H", &format!("Host: {host}")]);
     }
+    run_wrk(&mut command, url, connections, seconds)
+}
+
+/// As [`wrk`], with a Lua script that makes the requests.
+pub fn wrk_script(url: &str, script: &str, connections: usize, seconds: u64) -> [f64; 3] {
+    let file = tempfile::NamedTempFile::new().expect("a temp file");
+    std::fs::write(&file, script).expect("the temp file is writable");
+    run_wrk(Command::new("wrk").arg("-s").arg(file.path()), url, connections, seconds)
+}
+
+fn run_wrk(command: &mut Command, url: &str, connections: usize, seconds: u64) -> [f64; 3] {
+    command.args(["-t1", "--latency", &format!("-c{connections}"), &format!("-d{seconds}s")]);
     let output = command.arg(url).output().expect("wrk is installed: apt-get install wrk");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(!text.contains("Non-2xx"), "{url}: {text}");

@@ -86,13 +86,18 @@ impl Echo {
 
     /// A Service `name` whose port 80 routes to this server.
     pub fn service(&self, name: &str) -> String {
-        let (ip, port) = (self.address.ip(), self.address.port());
-        format!(
-            "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
-             {{apiVersion: v1, kind: Endpoints, metadata: {{name: {name}}}, \
-             subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: {port}}}]}}]}}\n---\n"
-        )
+        service(name, 80, self.address)
     }
+}
+
+/// A Service whose `port` routes to a server of the test.
+pub fn service(name: &str, port: u16, server: SocketAddr) -> String {
+    let (ip, target) = (server.ip(), server.port());
+    format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: {port}}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: {name}}}, \
+         subsets: [{{addresses: [{{ip: {ip}}}], ports: [{{port: {target}}}]}}]}}\n---\n"
+    )
 }
 
 impl Drop for Echo {

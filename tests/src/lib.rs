@@ -4,6 +4,7 @@
 //! that it started. Tests wait for states, with a deadline, never for a time.
 
 pub mod api;
+pub mod applications;
 pub mod bench;
 mod cluster;
 pub mod csi_driver;
@@ -25,7 +26,7 @@ pub mod reviews;
 mod wait;
 
 pub use cluster::{ANY_DISK, Cluster, Options, signal};
-pub use echo::Echo;
+pub use echo::{Echo, service as external_service};
 pub use guest::{guest, sample, write_guest};
 pub use kubectl::{CommandOutput, Kubectl, needs_tools, tool};
 pub use wait::{DEADLINE, eventually, eventually_within};

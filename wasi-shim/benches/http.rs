@@ -21,9 +21,10 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper_util::rt::TokioIo;
 use naru_wasi_shim::{
-    Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter, Module,
-    NetworkError, PodNetwork, Protocol, Reuse,
+    ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter,
+    Module, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
 };
+use naru_wasm_settings::{ContainerSettings, KeyValueAccess};
 use tokio::net::{TcpListener, TcpStream};
 
 const CONNECTIONS: [usize; 3] = [1, 16, 64];
@@ -50,6 +51,15 @@ impl PodNetwork for Network {
 
 struct Silence;
 
+#[async_trait::async_trait]
+impl PodHost for Silence {
+    fn warn(&self, _: &'static str, _: String) {}
+
+    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
+        Err("there is no cluster".into())
+    }
+}
+
 impl LogWriter for Silence {
     fn write(&self, _: LogStream, _: &[u8]) {}
 }
@@ -65,7 +75,7 @@ async fn main() {
     let cache = tempfile::tempdir().expect("a temporary directory");
     let settings =
         EngineSettings { cache_dir: cache.path().into(), max_instances: Some(1000), harden: false };
-    let engine = Engine::new(settings).expect("an engine");
+    let engine = naru_wasi_shim::engine(settings).expect("an engine");
 
     let started = Instant::now();
     let module = engine.load(&wasm, "cold", Reuse::Never).await.expect("a component");
@@ -106,7 +116,7 @@ async fn main() {
         let mut guests = Vec::new();
         for _ in 0..2 {
             let spec = ContainerSpec { http_ports: Vec::new(), ..spec(&endless, 0, Reuse::Never) };
-            guests.push(Container::start(&engine, spec).await.expect("a container"));
+            guests.push(naru_wasi_shim::start(&engine, spec).await.expect("a container"));
         }
         row("two guests that loop", fresh_at, connections, time).await;
     }
@@ -150,11 +160,17 @@ impl Drop for NativeLoops {
 fn spec(module: &Arc<Module>, port: u16, reuse: Reuse) -> ContainerSpec {
     ContainerSpec {
         name: "bench".into(),
-        module: module.clone(),
-        args: vec!["hello".into()],
-        env: vec![("GREETING".into(), "hello".into())],
-        working_dir: None,
-        mounts: Vec::new(),
+        components: vec![ComponentSpec {
+            module: module.clone(),
+            program: Program {
+                args: vec!["hello".into()],
+                env: vec![("GREETING".into(), "hello".into())],
+                ..Program::default()
+            },
+        }],
+        triggers: None,
+        settings: ContainerSettings::default(),
+        host: Arc::new(Silence),
         limits: Limits { memory_bytes: Some(1 << 30), cpu_shares: 1024, cpu_limit_millis: None },
         network: Arc::new(Network),
         log: Arc::new(Silence),
@@ -170,7 +186,7 @@ async fn idle(engine: &Engine, module: &Arc<Module>) -> f64 {
     let before = resident_bytes();
     let mut containers = Vec::new();
     for port in PORTS.rev() {
-        containers.extend(Container::start(engine, spec(module, port, Reuse::Never)).await);
+        containers.extend(naru_wasi_shim::start(engine, spec(module, port, Reuse::Never)).await);
         if containers.len() as u32 == MANY {
             break;
         }
@@ -185,7 +201,7 @@ fn resident_bytes() -> u64 {
 
 async fn container(engine: &Engine, module: &Arc<Module>, reuse: Reuse) -> (Container, SocketAddr) {
     for port in PORTS {
-        if let Ok(container) = Container::start(engine, spec(module, port, reuse)).await {
+        if let Ok(container) = naru_wasi_shim::start(engine, spec(module, port, reuse)).await {
             return (container, SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
         }
     }

@@ -1,61 +1,68 @@
-//! Runs containers that are WASI modules, in wasmtime. This crate knows nothing of Kubernetes.
+//! Runs containers that are WebAssembly applications. This crate knows nothing of Kubernetes.
 //!
-//! - [`Engine`] loads wasm files as [`Module`]s. Each file is compiled once.
-//! - [`Container`] runs a module with arguments, mounts, limits and a network.
-//! - [`PodNetwork`] is implemented by the caller, and decides what guests can connect to.
+//! It joins the engine with its capabilities and triggers, which do not know each other.
 //!
 //! Invariant: guests have access only to what their [`ContainerSpec`] lists, stay within its [`Limits`], and can be
 //! killed at any time. They cannot stop other containers.
 //!
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
-mod binary;
-mod command;
-mod compile_cost;
-mod compile_queue;
-mod container;
-mod cpu_clock;
-mod cpu_scheduler;
-mod descriptors;
-mod engine;
-mod engine_config;
-mod epoch_ticker;
-mod event_loops;
-mod exec;
-mod failure;
-mod fair_queue;
-mod files;
-mod function_cache;
-mod guest;
-mod guest_task;
-mod host_memory;
-mod idle_instances;
-mod instances;
-mod listen;
-mod memory;
-mod module;
-mod module_cache;
-mod network;
-mod outgoing;
-mod output;
-mod pipe;
-mod pooled_engine;
-mod response_body;
-mod serve;
-mod sockets;
-mod tiers;
-mod worlds;
+use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OutgoingHttp, Sockets};
+use naru_wasm_databases::{Postgres, Redis, Sqlite};
+use naru_wasm_engine::Extensions;
+pub use naru_wasm_engine::{
+    Descriptors, Engine, EngineSettings, HostDir, HttpBody, Limits, LoadError, LogStream, LogWriter,
+    MissingImports, Module, ModuleKind, Mount, NetworkError, NetworkNamespace, PipeReader, PodHost,
+    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse,
+};
+use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert};
+use naru_wasm_storage::{Blobstore, KeyValue};
+pub use naru_wasm_triggers::{
+    Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus, Stats,
+};
 
-pub use container::{
-    Container, ContainerSpec, ExitReason, ExitStatus, Limits, LogStream, LogWriter, Mount, Reuse, Stats,
-};
-pub use descriptors::Descriptors;
-pub use engine::{Engine, EngineSettings, LoadError, check};
-pub use exec::{Exec, ExecError};
-pub use files::{HostDir, OpenDir};
-pub use module::{Module, ModuleKind};
-pub use network::{
-    HttpBody, NetworkError, NetworkNamespace, PodNetwork, Protocol, RequestEvent, RequestObserver,
-    create_socket,
-};
-pub use pipe::PipeReader;
+/// Everything that guests can import.
+fn extensions() -> Extensions {
+    Extensions::default()
+        .with::<Arguments>()
+        .with::<Files>()
+        .with::<Sockets>()
+        .with::<OutgoingHttp>()
+        .with::<Config>()
+        .with::<Logging>()
+        .with::<KeyValue>()
+        .with::<Blobstore>()
+        .with::<Sqlite>()
+        .with::<Postgres>()
+        .with::<Redis>()
+        .with::<SpinHttp>()
+        .with::<WasiCandidate>()
+        .with_converter(convert)
+}
+
+/// Creates a node's engine, with all capabilities.
+///
+/// # Errors
+/// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
+pub fn engine(settings: EngineSettings) -> std::io::Result<Engine> {
+    Engine::new(settings, extensions())
+}
+
+/// Checks whether an [`Engine`] can run `wasm`, without compiling it.
+///
+/// # Errors
+/// The first error in the file.
+pub fn check(wasm: &[u8]) -> Result<MissingImports, LoadError> {
+    naru_wasm_engine::check(wasm, &extensions())
+}
+
+/// Starts a container. When this returns, one that serves HTTP listens on its ports.
+///
+/// # Errors
+/// A user-facing message, for example that a port is taken or a mount cannot be opened.
+pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, String> {
+    Container::start(engine, spec, |context, trigger| {
+        Box::pin(naru_wasm_databases::subscribe(context, trigger.url.expose(), &trigger.channel))
+    })
+    .await
+}

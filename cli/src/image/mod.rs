@@ -149,7 +149,11 @@ fn tell(what: &str, image: &StoredImage) -> anyhow::Result<()> {
 /// Reads a WebAssembly file and checks it, so that a bad file is reported without a cluster.
 pub fn read_wasm(file: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    naru_wasi_shim::check(&bytes).with_context(|| format!("cannot import {}", file.display()))?;
+    let missing =
+        naru_wasi_shim::check(&bytes).with_context(|| format!("cannot import {}", file.display()))?;
+    if !missing.0.is_empty() {
+        eprintln!("naru: warning: {} {missing}", file.display());
+    }
     Ok(bytes)
 }
 

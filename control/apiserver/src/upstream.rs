@@ -10,6 +10,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use naru_access::{auth::pki::RenewedIdentity, dialing, trust};
+use naru_connections::real_port;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -81,7 +82,9 @@ impl Upstream {
         B::Error: Into<Box<dyn StdError + Send + Sync>>,
     {
         let unreachable = |error| UpstreamError::Unreachable(self.address(), error);
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(unreachable)?;
+        let stream = TcpStream::connect((self.host.as_str(), real_port(&self.host, self.port)))
+            .await
+            .map_err(unreachable)?;
         let _ = stream.set_nodelay(true); // A failure here only makes the connection slower.
         match &self.tls {
             None => http_over(stream, shutdown).await,

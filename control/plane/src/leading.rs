@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use naru_apiserver::registry::Registry;
 use naru_controllers::ControllerSettings;
+use naru_keyvalue::KeyValue;
 use naru_model::ClusterSettings;
 use naru_store::Term;
 use naru_tasks::Supervisor;
@@ -15,6 +16,7 @@ use super::bootstrap::{self, CaCerts};
 /// members at once.
 pub(super) struct Duties {
     pub registry: Registry,
+    pub key_value: KeyValue,
     pub cluster: ClusterSettings,
     pub controllers: ControllerSettings,
     /// The client CA and the front-proxy CA.
@@ -43,6 +45,8 @@ impl Duties {
         let client = registry.client("system:apiserver");
         naru_controllers::spawn(&client, self.controllers.clone(), section);
         naru_scheduler::spawn(client.acting_as("system:kube-scheduler"), section);
+        let (key_value, reporter) = (self.key_value.clone(), client.clone());
+        section.keep_endless("key-value usage", move || key_value.clone().report_usage(reporter.clone()));
         section.keep_endless("the cluster's first objects", move || {
             let (duties, client) = (self.clone(), client.clone());
             async move {

@@ -42,6 +42,7 @@ use naru_apiserver::{
     registry::Registry,
 };
 use naru_controllers::ControllerSettings;
+use naru_keyvalue::{KeyValue, PodServer};
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
 use naru_store::{Encryptor, MemberSettings, Store, StoreError};
@@ -50,7 +51,7 @@ use naru_tasks::Supervisor;
 use tokio::net::TcpListener;
 
 use image_copies::OtherMembers;
-use members::MemberTransport;
+use members::{KeyValueTransport, MemberTransport};
 
 /// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
@@ -96,6 +97,8 @@ pub struct PlaneSettings {
     pub load_balancer_range: ipnet::Ipv4Net,
     /// The maximum number of requests in flight.
     pub max_requests_inflight: u32,
+    /// The size limit of the guests' key-value store, for all namespaces together.
+    pub max_key_value_bytes: u64,
     /// Deadline of a request; watches and other long-running requests have none.
     pub request_timeout: Duration,
     /// The file with the keys for encryption at rest, if the store is encrypted.
@@ -187,8 +190,12 @@ impl ControlPlane {
         let authenticator = authenticator.map_err(StartError::Authentication)?;
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
+        let key_value_transport = Arc::new(KeyValueTransport(transport.clone()));
+        let key_value = KeyValue::new(store.clone(), key_value_transport, settings.max_key_value_bytes);
+        let pod_server = PodServer::new(key_value.clone(), issuer.clone());
         // Serve other members first: this member may need them to get the latest state.
-        let server = Arc::new(serve::Server::new(listener, tls, store.clone()));
+        let server =
+            Arc::new(serve::Server::new(listener, tls, store.clone(), key_value.clone(), pod_server));
         let supervisor = Supervisor::default();
         // If the start fails, this stops the tasks started so far.
         let unless_started = supervisor.shutdown().clone().drop_guard();
@@ -201,6 +208,7 @@ impl ControlPlane {
             record_others(marker_store.clone(), marker.clone())
         });
         tokio::try_join!(announce(&store, own), catch_up_unless_dismissed(&store))?;
+        key_value.start(&supervisor).await?;
         let others =
             Arc::new(OtherMembers { store: store.clone(), transport, own_name: settings.name.clone() });
         let images = ImageLibrary::open(&settings.data_dir.join("images"), store.clone()).await;
@@ -271,6 +279,7 @@ impl ControlPlane {
         )
         .map_err(StartError::Tls)?
         .with_backup(settings.backup.clone())
+        .with_key_value(key_value.clone())
         .with_request_timeout(settings.request_timeout)
         .with_flags(settings.flags.clone())
         .with_build(settings.build.clone());
@@ -322,6 +331,7 @@ impl ControlPlane {
         };
         let duties = Arc::new(leading::Duties {
             registry,
+            key_value,
             cluster: settings.cluster.clone(),
             controllers: controller_settings,
             ca_certs: [pki.ca().to_owned(), pki.proxy_ca.clone()],

@@ -25,6 +25,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The ALPN name of the protocol between store members.
 pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
+/// The ALPN name of the same protocol for the Raft group of the key-value store.
+pub(super) const KEY_VALUE_MEMBER_PROTOCOL: &[u8] = b"naru-keyvalue-member/1";
 /// The TLS server name in every member's certificate, whatever its address.
 const SERVER_NAME: &str = "kubernetes";
 
@@ -39,6 +41,7 @@ pub(super) struct MemberResponse {
 #[derive(Default)]
 pub(super) struct MemberTransport {
     store: OnceLock<Arc<ClientConfig>>,
+    key_value: OnceLock<Arc<ClientConfig>>,
     http: OnceLock<Arc<ClientConfig>>,
 }
 
@@ -47,6 +50,7 @@ impl MemberTransport {
         // Only members have certificates of the proxy's CA.
         let ways = [
             (&self.store, MEMBER_PROTOCOL, &pki.proxy_client),
+            (&self.key_value, KEY_VALUE_MEMBER_PROTOCOL, &pki.proxy_client),
             (&self.http, &b"http/1.1"[..], &pki.kubelet_client),
         ];
         for (place, protocol, certificate) in ways {
@@ -88,6 +92,16 @@ async fn dial(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<
 impl Transport for MemberTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
         let config = self.store.get().cloned();
+        Box::pin(async move { Ok(Box::new(dial(config, address).await?) as Box<dyn MemberStream>) })
+    }
+}
+
+/// Connects to the key-value stores of other members.
+pub(super) struct KeyValueTransport(pub Arc<MemberTransport>);
+
+impl Transport for KeyValueTransport {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
+        let config = self.0.key_value.get().cloned();
         Box::pin(async move { Ok(Box::new(dial(config, address).await?) as Box<dyn MemberStream>) })
     }
 }

@@ -27,9 +27,13 @@ use naru_access::log_limit::LogLimiter;
 use naru_apiserver::api::{self, Caller, ServerState};
 use naru_connections::{BodyWith, Connection, Connections};
 
+use naru_keyvalue::{KeyValue, PodServer};
 use naru_store::Store;
 
-use super::{members::MEMBER_PROTOCOL, tls::Tls};
+use super::{
+    members::{KEY_VALUE_MEMBER_PROTOCOL, MEMBER_PROTOCOL},
+    tls::Tls,
+};
 
 /// The time limit for the TLS handshake.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -63,6 +67,8 @@ pub(super) struct Server {
     listener: TcpListener,
     tls: Arc<Tls>,
     store: Store,
+    key_value: KeyValue,
+    pod_server: Arc<PodServer>,
     /// `None` while the API is not ready. Clients wait until then. Other members do not, since the API may need them to
     /// become ready.
     state: watch::Sender<Option<Arc<ServerState>>>,
@@ -74,13 +80,21 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn new(listener: TcpListener, tls: Arc<Tls>, store: Store) -> Self {
+    pub(super) fn new(
+        listener: TcpListener,
+        tls: Arc<Tls>,
+        store: Store,
+        key_value: KeyValue,
+        pod_server: PodServer,
+    ) -> Self {
         let (connections, error_counts, tasks) =
             (Connections::for_process(), Arc::default(), TaskTracker::new());
         Self {
             listener,
             tls,
             store,
+            key_value,
+            pod_server: Arc::new(pod_server),
             state: watch::Sender::default(),
             connections,
             error_counts,
@@ -147,10 +161,15 @@ impl Server {
         let (tls, store, mut state) = (self.tls.clone(), self.store.clone(), self.state.subscribe());
         let (error_counts, shutdown) = (self.error_counts.clone(), shutdown.clone());
         let members = self.members.clone();
+        let (key_value, pod_server) = (self.key_value.clone(), self.pod_server.clone());
         self.tasks.spawn(async move {
             let Some(stream) = handshake(stream, &tls, &error_counts).await else { return };
-            if stream.get_ref().1.alpn_protocol() == Some(MEMBER_PROTOCOL) {
-                if tls.is_member(&stream) {
+            let protocol = stream.get_ref().1.alpn_protocol().unwrap_or_default();
+            let is_pod = protocol == naru_keyvalue_client::PROTOCOL;
+            if matches!(protocol, MEMBER_PROTOCOL | KEY_VALUE_MEMBER_PROTOCOL) {
+                let store =
+                    if protocol == MEMBER_PROTOCOL { Some(store) } else { key_value.store().cloned() };
+                if let Some(store) = store.filter(|_| tls.is_member(&stream)) {
                     // Spawned separately from the tasks that stop before the store.
                     tokio::spawn(async move {
                         let served = members.run_until_cancelled(store.serve_member(stream)).await;
@@ -161,9 +180,27 @@ impl Server {
             }
             let opened = shutdown.run_until_cancelled(state.wait_for(Option::is_some)).await;
             let Some(state) = opened.and_then(Result::ok).and_then(|state| state.clone()) else { return };
+            if is_pod {
+                return serve_pod(stream, connection, pod_server, shutdown).boxed().await;
+            }
             let caller = Caller { certificate: tls.client_certificate(&stream), address: Some(address.ip()) };
             serve_one(stream, caller, connection, state, &error_counts, shutdown).await;
         });
+    }
+}
+
+/// Serves a pod's connection to the key-value store.
+async fn serve_pod(
+    stream: TlsStream<TcpStream>,
+    connection: Arc<Connection>,
+    server: Arc<PodServer>,
+    shutdown: CancellationToken,
+) {
+    let closing = async {
+        shutdown.run_until_cancelled(connection.idle(HEADER_DEADLINE, IDLE_DEADLINE)).await;
+    };
+    if let Err(error) = server.serve(stream, &connection, closing.boxed()).await {
+        tracing::debug!(%error, "a pod's connection to the key-value store ended early");
     }
 }
 

@@ -10,8 +10,8 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::{
-    Change, Entry, Event, EventKind, Op, Precondition, Revision, Snapshot, StoreError, history::History,
-    watch_notifier::WatchNotifier,
+    Change, Entry, Event, EventKind, Op, Precondition, Revision, Snapshot, StoreError, ValueWrite,
+    history::History, value, watch_notifier::WatchNotifier,
 };
 
 /// The result of a transaction: an entry for each operation, or the failed precondition.
@@ -151,9 +151,9 @@ impl Cache {
     pub fn apply<'a>(&self, transactions: impl IntoIterator<Item = &'a [Op]>) -> Vec<Outcome> {
         let _one_at_a_time = self.writer.lock();
         let mut view = self.snapshot();
-        let mut events = Vec::new();
+        let (mut events, before) = (Vec::new(), view.revision);
         let outcomes = transactions.into_iter().map(|ops| transact(&mut view, ops, &mut events)).collect();
-        if !events.is_empty() {
+        if view.revision != before {
             self.publish(view, events);
         }
         outcomes
@@ -215,20 +215,21 @@ impl CacheState {
 /// Applies `ops` to `view` if all preconditions hold. Otherwise, `view` and `events` stay as they are.
 fn transact(view: &mut Snapshot, ops: &[Op], events: &mut Vec<Event>) -> Outcome {
     if let [op] = ops {
-        check(op, 0, || view.get(&op.key))?;
-        return Ok(vec![write(view, op, events)]);
+        return Ok(vec![write(view, op, 0, events)?]);
     }
     // Operations see the writes of earlier ones, so these are undone if a later one is refused.
     let before = view.clone();
     let events_before = events.len();
     let mut results = Vec::with_capacity(ops.len());
     for (index, op) in ops.iter().enumerate() {
-        if let Err(conflict) = check(op, index, || view.get(&op.key)) {
-            *view = before;
-            events.truncate(events_before);
-            return Err(conflict);
+        match write(view, op, index, events) {
+            Ok(result) => results.push(result),
+            Err(conflict) => {
+                *view = before;
+                events.truncate(events_before);
+                return Err(conflict);
+            }
         }
-        results.push(write(view, op, events));
     }
     Ok(results)
 }
@@ -247,9 +248,24 @@ fn check(op: &Op, index: usize, current: impl FnOnce() -> Option<Arc<Entry>>) ->
     if holds { Ok(()) } else { Err(Conflict { index, current }) }
 }
 
-fn write(view: &mut Snapshot, op: &Op, events: &mut Vec<Event>) -> Option<Arc<Entry>> {
+fn write(
+    view: &mut Snapshot,
+    op: &Op,
+    index: usize,
+    events: &mut Vec<Event>,
+) -> Result<Option<Arc<Entry>>, Conflict> {
+    check(op, index, || view.get(&op.key))?;
     let next = Revision(view.revision.0 + 1);
-    match &op.change {
+    Ok(match &op.change {
+        Change::Value(write) => {
+            let current = view.get(&op.key);
+            let entry =
+                written_value(view, op, write, current.as_deref()).ok_or(Conflict { index, current })?;
+            view.revision = next;
+            view.put(entry.clone());
+            // Results travel between members, and nobody needs a value back that they have just set.
+            write.is_increment.then_some(entry)
+        }
         Change::Check => view.get(&op.key),
         Change::Put(draft) => {
             let entry = Arc::new(Entry::new(op.key.clone(), next, draft));
@@ -260,11 +276,32 @@ fn write(view: &mut Snapshot, op: &Op, events: &mut Vec<Event>) -> Option<Arc<En
             Some(entry)
         }
         Change::Delete => {
-            let previous = view.remove(&op.key)?;
+            let Some(previous) = view.remove(&op.key) else { return Ok(None) };
             view.revision = next;
+            if previous.is_value() {
+                return Ok(None);
+            }
             let entry = Arc::new(previous.at(next));
             events.push(Event::new(EventKind::Deleted, entry.clone(), Some(previous)));
             Some(entry)
         }
+    })
+}
+
+/// The entry that replaces `current`. `None` if an increment fails, or the entry would grow beyond the quota.
+fn written_value(
+    view: &Snapshot,
+    op: &Op,
+    write: &ValueWrite,
+    current: Option<&Entry>,
+) -> Option<Arc<Entry>> {
+    let stored = write.result(current)?;
+    let growth = value::size(&op.key, &stored).saturating_sub(current.map_or(0, Entry::value_size));
+    if growth > 0
+        && (view.value_bytes_in(op.key.namespace()) + growth > write.quota.namespace_bytes
+            || view.value_bytes() + growth > write.quota.total_bytes)
+    {
+        return None;
     }
+    Entry::stored(op.key.clone(), Revision(view.revision.0 + 1), 0, stored).ok().map(Arc::new)
 }

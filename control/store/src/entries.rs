@@ -12,6 +12,9 @@ pub(super) struct Entries {
     by_key: OrdMap<Key, Arc<Entry>>,
     /// The number of entries per namespace. Cluster-scoped entries are counted under "".
     per_namespace: OrdMap<Arc<str>, usize>,
+    /// The sum of [`Entry::value_size`] for each namespace that has values.
+    pub value_bytes: OrdMap<Arc<str>, u64>,
+    pub total_value_bytes: u64,
 }
 
 impl Entries {
@@ -21,8 +24,9 @@ impl Entries {
 
     /// Inserts `entry`, and returns the one that it replaces.
     pub fn insert(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
-        let key = entry.key.clone();
+        let (key, size) = (entry.key.clone(), entry.value_size());
         let previous = self.by_key.insert(key.clone(), entry);
+        self.count_value_bytes(&key, previous.as_deref().map_or(0, Entry::value_size), size);
         if previous.is_none() {
             match self.per_namespace.get_mut(key.namespace()) {
                 Some(count) => *count += 1,
@@ -34,6 +38,7 @@ impl Entries {
 
     pub fn remove(&mut self, key: &Key) -> Option<Arc<Entry>> {
         let previous = self.by_key.remove(key)?;
+        self.count_value_bytes(key, previous.value_size(), 0);
         if let Some(count) = self.per_namespace.get_mut(key.namespace()) {
             *count -= 1;
             if *count == 0 {
@@ -41,6 +46,18 @@ impl Entries {
             }
         }
         Some(previous)
+    }
+
+    fn count_value_bytes(&mut self, key: &Key, removed: u64, added: u64) {
+        if removed == added {
+            return;
+        }
+        self.total_value_bytes = self.total_value_bytes + added - removed;
+        match self.value_bytes.get_mut(key.namespace()) {
+            Some(bytes) if *bytes + added > removed => *bytes = *bytes + added - removed,
+            Some(_) => drop(self.value_bytes.remove(key.namespace())),
+            None => drop(self.value_bytes.insert(key.namespace().into(), added)),
+        }
     }
 
     pub fn len(&self) -> usize {

@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     fmt,
-    sync::{Arc, OnceLock},
+    sync::{Arc, LazyLock, OnceLock},
     thread::LocalKey,
 };
 
@@ -175,6 +175,9 @@ impl Meta {
     }
 }
 
+/// Shared by all values.
+static NO_META: LazyLock<Arc<Meta>> = LazyLock::new(Arc::default);
+
 /// See [`Entry::brief`].
 type Brief = Arc<dyn Any + Send + Sync>;
 
@@ -279,14 +282,14 @@ impl Entry {
         json: Bytes,
     ) -> Result<Self, serde_json::Error> {
         let meta = match metadata_json::find(&json, metadata_json::REVISION) {
-            Some(place) => Meta::decode(&json[place.metadata])?,
-            None => Meta::default(),
+            Some(place) => Arc::new(Meta::decode(&json[place.metadata])?),
+            None => NO_META.clone(),
         };
         Ok(Self {
             key,
             revision,
             written: revision,
-            meta: Arc::new(meta),
+            meta,
             json,
             revision_at,
             typed: Mutex::default(),

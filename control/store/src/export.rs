@@ -71,6 +71,16 @@ pub fn restore(
     raft::create(dir, &view, Arc::new(encryptor))
 }
 
+/// As [`restore`], for the secondary store of the store in `dir`.
+pub fn restore_secondary(
+    dir: &Path,
+    encryptor: Encryptor,
+    revision: Revision,
+    values: impl Read,
+) -> Result<(), StoreError> {
+    restore(&raft::secondary_dir(dir), encryptor, revision, values)
+}
+
 /// A revision higher than any that clients may have seen before the cluster was restored to the state at `revision`.
 ///
 /// The cluster may have been restored several times, each time skipping revisions. So the current time in microseconds

@@ -14,6 +14,7 @@ mod members; // Members of a replicated store.
 mod metadata_json; // Inserts the revision into an object's JSON.
 mod raft;
 mod snapshot;
+mod value; // Opaque values, for the guests' key-value store.
 mod watch;
 mod watch_notifier; // Wakes watchers.
 
@@ -28,18 +29,21 @@ use std::{
 };
 
 use cache::Cache;
+use futures::future::OptionFuture;
 use naru_model::ApiError;
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
 pub use encryption::{DecryptionError, Encryptor};
 pub use entry::{Draft, Entry, Meta};
-pub use export::{Export, restore};
+pub use export::{Export, restore, restore_secondary};
 pub use key::{Key, Scope};
 pub use members::{MemberSettings, MemberStatus, MemberStream, Role, Term, Transport};
 pub use metadata_json::{blank, differing};
+pub use raft::InitialVoters;
 #[cfg(any(test, fuzzing))]
 pub use raft::fuzzing;
 pub use snapshot::{Contents, Snapshot};
+pub use value::{Quota, VALUES, ValueWrite, incremented};
 pub use watch::{Event, EventKind, Lagged, Watch};
 
 /// The idle time after which a decoded object is dropped. It may stay for up to twice as long.
@@ -68,6 +72,8 @@ pub struct Fingerprint(pub [u8; 16]);
 #[derive(Debug, Clone)]
 pub enum Change {
     Put(Draft),
+    /// For keys of the resource [`VALUES`].
+    Value(ValueWrite),
     Delete,
     /// Writes nothing, but the transaction fails if the precondition does not hold.
     Check,
@@ -202,8 +208,36 @@ impl Store {
         settings: Option<MemberSettings>,
     ) -> Result<Self, StoreError> {
         let encryptor = Arc::new(encryptor);
-        let (member, cache) = Member::open(dir, encryptor.clone(), settings).await?;
+        let (member, cache) = Member::open(dir, encryptor.clone(), settings, None).await?;
         Ok(Self { cache, member: Some(Arc::new(member)), encryptor, writer: AllowedWriter::AnyLeader })
+    }
+
+    /// The current voters, for [`Store::open_secondary`].
+    pub fn voters(&self) -> InitialVoters {
+        self.member.as_ref().map(|member| member.voters()).unwrap_or_default()
+    }
+
+    /// Opens or creates this member's part of the secondary store: a second Raft group on the same members, in a
+    /// subdirectory. Call it once, after this store has caught up.
+    ///
+    /// From then on, this store's handover, closing, re-encryption and removal of members include the secondary one.
+    pub async fn open_secondary(
+        &self,
+        initial: InitialVoters,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Self, StoreError> {
+        let Some(primary) = &self.member else { return Ok(Self::in_memory()) };
+        let encryptor = self.encryptor.clone();
+        let (member, cache) = primary.open_secondary(initial, encryptor.clone(), transport).await?;
+        Ok(Self { cache, member: Some(member), encryptor, writer: AllowedWriter::AnyLeader })
+    }
+
+    /// Keeps the members of this secondary store equal to those of `primary`. For its leader; never returns.
+    pub async fn follow_members(&self, primary: &Self) {
+        match (&self.member, &primary.member) {
+            (Some(member), Some(primary)) => Box::pin(member.follow_members(primary)).await,
+            _ => std::future::pending().await,
+        }
     }
 
     /// Prepares `dir` for a member with the id that [`Store::add_member`] has returned.
@@ -300,10 +334,10 @@ impl Store {
 
     /// The members as seen by the leader, which is in contact with all of them.
     pub async fn all_members(&self) -> Vec<MemberStatus> {
-        match &self.member {
-            Some(member) => member.all_members().await,
-            None => Vec::new(),
-        }
+        let Some(member) = &self.member else { return Vec::new() };
+        let mut members = member.all_members().await;
+        member.adjust_roles(&mut members);
+        members
     }
 
     /// Adds a member, to which replication begins once it responds. It becomes a voter when it has caught up and the
@@ -320,6 +354,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::Refused`] if there is no member of this name, or most of the other voters do not respond.
     pub async fn remove_member(&self, name: &str) -> Result<(), StoreError> {
+        if let Some(member) = &self.member {
+            member.remove_from_secondary(name).await?;
+        }
         self.change_members(MembersChange::Remove(name.into())).await.map(drop)
     }
 
@@ -373,7 +410,7 @@ impl Store {
     /// Transfers leadership to another member before this one stops.
     pub async fn hand_over(&self) {
         if let Some(member) = &self.member {
-            member.hand_over().await;
+            tokio::join!(member.hand_over(), OptionFuture::from(member.secondary().map(Member::hand_over)));
         }
     }
 
@@ -459,6 +496,7 @@ impl Store {
     /// Closes the store and unlocks its directory. Later writes fail. Has no effect on a store in memory.
     pub async fn close(&self) {
         if let Some(member) = &self.member {
+            OptionFuture::from(member.secondary().map(Member::close)).await;
             member.close().await;
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::{Entry, Key, Revision, Scope, entries::Entries};
+use super::{Entry, Key, Revision, Scope, VALUES, entries::Entries};
 
 /// An immutable view of all objects. Cheap to create and clone, and never blocks writers.
 #[derive(Clone, Default)]
@@ -96,6 +96,25 @@ impl Snapshot {
             }
         };
         self.range(scope, None).filter_map(decode).collect()
+    }
+
+    /// The sum of [`Entry::value_size`] over all namespaces.
+    pub fn value_bytes(&self) -> u64 {
+        self.resources.get(VALUES).map_or(0, |values| values.total_value_bytes)
+    }
+
+    /// The sum of [`Entry::value_size`] in one namespace.
+    pub fn value_bytes_in(&self, namespace: &str) -> u64 {
+        self.resources.get(VALUES).and_then(|values| values.value_bytes.get(namespace).copied()).unwrap_or(0)
+    }
+
+    /// The namespaces that have values.
+    pub fn value_namespaces(&self) -> impl Iterator<Item = &str> {
+        self.resources
+            .get(VALUES)
+            .into_iter()
+            .flat_map(|values| values.value_bytes.keys())
+            .map(|name| &**name)
     }
 
     pub(super) fn put(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {

@@ -711,6 +711,17 @@ impl Runtime for FakeRuntime {
         Ok(futures::stream::pending().boxed())
     }
 
+    async fn warnings(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::PodWarning>>> {
+        Ok(futures::stream::pending().boxed())
+    }
+
+    async fn key_value_requests(
+        &self,
+        _: mpsc::Receiver<dataplane::KeyValueGrant>,
+    ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::KeyValueRequest>>> {
+        Ok(futures::stream::pending().boxed())
+    }
+
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse> {
         Ok(dataplane::TrafficResponse::default())
     }

@@ -23,6 +23,7 @@ mod node_api; // The node's own HTTPS server.
 mod node_status; // Registers the node, and renews its Lease.
 mod pod; // The model of a pod, and pure decisions.
 mod runtime; // The container runtime.
+mod runtime_requests; // Events and tokens for the runtime.
 mod services;
 mod settings;
 mod status; // Statuses and events.
@@ -45,6 +46,7 @@ use node::NodeContext;
 use node_api::NodeApi;
 use node_status::{NodeStatus, host_allocatable};
 use runtime::{GrpcRuntime, Runtime};
+use runtime_requests::RuntimeRequests;
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings};
 use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
@@ -84,6 +86,8 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
         supervisor.keep_endless("API servers", move || servers.clone().follow(client.clone()));
     }
     start_feeds(&settings, &node, &network, &client, single_object_client);
+    let requests = RuntimeRequests::new(&settings, node.clone());
+    supervisor.keep_endless("runtime requests", move || requests.clone().run());
     start_storage(&node, &storage, &client);
     let workers =
         WorkerContext::new(&settings, host_allocatable(&settings), node.clone(), network, storage.clone());

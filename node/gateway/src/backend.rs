@@ -19,7 +19,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioIo,
 };
-use naru_connections::BodyWith;
+use naru_connections::{BodyWith, real_address};
 use naru_network::{ActiveRequest, Network, Traffic};
 use naru_routing::{BackendService, BackendTls};
 use parking_lot::Mutex;
@@ -143,7 +143,7 @@ impl Backends {
             active.record_response(response.status().is_server_error());
             return Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()));
         }
-        let sent = self.send_by_client(endpoint, service, is_http2, request.copy()).await;
+        let sent = self.send_by_client(real_address(endpoint), service, is_http2, request.copy()).await;
         let response = sent.map_err(|why| Unsent::after_copy(why, request))?;
         active.record_response(response.status().is_server_error());
         let mut response = response.map(|body| body.map_err(Into::into).boxed_unsync());

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use naru_connections::real_address;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -36,7 +37,7 @@ impl BackendStream {
     /// # Errors
     /// Why connecting to the endpoint failed.
     pub async fn connect(endpoint: SocketAddr) -> Result<(Self, Observer), String> {
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await;
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(real_address(endpoint))).await;
         let stream =
             stream.map_err(|_| "it accepts no connection in time")?.map_err(|error| error.to_string())?;
         let _ = stream.set_nodelay(true);

@@ -14,7 +14,7 @@ use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
-use naru_connections::BodyWith;
+use naru_connections::{BodyWith, real_address};
 use naru_network::ActiveRequest;
 use naru_routing::Retry;
 use tokio::{
@@ -334,7 +334,7 @@ pub async fn stream(
     let (backends, address) = (&gateways.shared.backends, client.address.ip());
     let mut failed = Vec::new();
     while let Some((endpoint, traffic)) = backends.endpoint(service, address, &failed).await {
-        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(real_address(endpoint))).await {
             Ok(Ok(backend)) => {
                 let _ = backend.set_nodelay(true);
                 let _active = backends.begin(endpoint, &traffic);

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use naru_connections::real_address;
 use tokio::{
     io::Interest,
     net::{TcpListener, TcpSocket, TcpStream},
@@ -99,7 +100,7 @@ async fn connect(network: &Network, client: IpAddr, endpoint: SocketAddr) -> io:
         }
         Ok(socket)
     };
-    network.socket_for(client, endpoint.ip(), create)?.connect(endpoint).await
+    network.socket_for(client, endpoint.ip(), create)?.connect(real_address(endpoint)).await
 }
 
 /// Waits until the client has disconnected, without reading. A client that has sent data and then half-closes may still

@@ -2,6 +2,10 @@
 //!
 //! The runtime serves [`dataplane`] on the same socket as CRI v1. The constants name what CRI leaves to each runtime.
 
+mod wasm_options;
+
+pub use wasm_options::{WASM_OPTIONS, WasmOptions};
+
 /// A node condition that the runtime reports beside CRI's own: whether there are file descriptors left for more containers.
 pub const DESCRIPTORS_AVAILABLE: &str = "DescriptorsAvailable";
 

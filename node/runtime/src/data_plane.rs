@@ -23,7 +23,7 @@ use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{error::PodError, pods::Pods};
+use super::{error::PodError, key_value::KeyValueBroker, pods::Pods, warnings::Warnings};
 
 /// The limit of the cluster's image store, in bytes.
 const MAX_IMAGE: u64 = 16 << 30;
@@ -34,6 +34,8 @@ const PREPARE_AFTER: Duration = Duration::from_millis(500);
 pub(super) struct DataPlaneService {
     pub pods: Arc<Pods>,
     pub gateways: Gateways,
+    pub warnings: Warnings,
+    pub key_value: KeyValueBroker,
     /// As in [`RuntimeSettings`](super::RuntimeSettings).
     pub host_address: Option<Ipv4Addr>,
     pub closing: CancellationToken,
@@ -121,6 +123,28 @@ impl DataPlane for DataPlaneService {
         let wanted = WatchStream::new(self.pods.network.wanted());
         let responses = wanted.map(|wanted| Ok(WantedResponse { services: wanted.into_keys().collect() }));
         Ok(Response::new(Box::pin(responses.take_until(self.closing.clone().cancelled_owned()))))
+    }
+
+    type WarningsStream = Pin<Box<dyn Stream<Item = Result<wire::PodWarning, Status>> + Send>>;
+
+    async fn warnings(
+        &self,
+        _: Request<wire::WarningsRequest>,
+    ) -> Result<Response<Self::WarningsStream>, Status> {
+        let warnings = self.warnings.receive().map(Ok);
+        Ok(Response::new(Box::pin(warnings.take_until(self.closing.clone().cancelled_owned()))))
+    }
+
+    type KeyValueStream = Pin<Box<dyn Stream<Item = Result<wire::KeyValueRequest, Status>> + Send>>;
+
+    async fn key_value(
+        &self,
+        grants: Request<Streaming<wire::KeyValueGrant>>,
+    ) -> Result<Response<Self::KeyValueStream>, Status> {
+        let (sender, requests) = mpsc::channel(16);
+        let served = self.key_value.clone().serve(sender, grants.into_inner());
+        tokio::spawn(self.closing.clone().run_until_cancelled_owned(served));
+        Ok(Response::new(Box::pin(ReceiverStream::new(requests).map(Ok))))
     }
 
     async fn traffic(&self, _: Request<TrafficRequest>) -> Result<Response<TrafficResponse>, Status> {

@@ -16,6 +16,7 @@ mod data_plane; // The data plane's gRPC service, for the agent.
 mod error; // Errors and their gRPC codes.
 mod events; // CRI's GetContainerEvents.
 mod image_cleanup; // Removes unused images from a full disk.
+mod key_value; // Pods' credentials for the cluster's key-value store.
 mod linux; // Linux containers.
 mod messages; // Records as CRI messages.
 mod metrics; // The usage of pods and containers.
@@ -25,6 +26,7 @@ mod process; // Locks, socket, parent process.
 mod sandbox; // The record of a pod.
 mod streaming_server; // The URLs of CRI's Exec, Attach and PortForward.
 mod streams; // exec and attach.
+mod warnings; // Warning events of pods.
 mod wasm; // Runs WebAssembly containers.
 
 use std::{
@@ -53,7 +55,7 @@ use naru_oci_fallback::{ImageStore, Limits, PullError};
 use naru_protocol::dataplane::{
     InfoRequest, data_plane_client::DataPlaneClient, data_plane_server::DataPlaneServer,
 };
-use naru_wasi_shim::{Descriptors, Engine, EngineSettings};
+use naru_wasi_shim::{Descriptors, EngineSettings};
 use pods::Pods;
 use process::{Lock, Socket};
 use streaming_server::StreamingServer;
@@ -166,7 +168,7 @@ pub async fn serve(
     let listener = socket.listener.take().expect("a socket that was just bound has its listener");
     write_pid(&settings.data_dir)?;
 
-    let (pods, gateways) = open(&settings, &images_dir).await?;
+    let (pods, gateways, wasm) = open(&settings, &images_dir).await?;
     let closing = CancellationToken::new();
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
@@ -181,6 +183,8 @@ pub async fn serve(
         .add_service(DataPlaneServer::new(DataPlaneService {
             pods: Arc::clone(&pods),
             gateways,
+            warnings: wasm.warnings.clone(),
+            key_value: wasm.key_value.clone(),
             host_address: settings.host_address,
             closing: closing.clone(),
         }))
@@ -221,13 +225,16 @@ pub async fn linux_obstacle(socket: &Path) -> io::Result<Option<String>> {
 }
 
 /// Opens the engine's pool and the store's index concurrently, off the async threads: each takes milliseconds.
-async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods>, Gateways), RuntimeError> {
+async fn open(
+    settings: &RuntimeSettings,
+    images_dir: &Path,
+) -> Result<(Arc<Pods>, Gateways, Arc<Wasm>), RuntimeError> {
     let engine_settings = EngineSettings {
         cache_dir: settings.data_dir.join("modules"),
         max_instances: settings.max_instances,
         harden: settings.harden_guests,
     };
-    let engine = tokio::task::spawn_blocking(move || Engine::new(engine_settings));
+    let engine = tokio::task::spawn_blocking(move || naru_wasi_shim::engine(engine_settings));
     let (images_dir, limits) = (images_dir.to_owned(), settings.image_limits.clone());
     let images = tokio::task::spawn_blocking(move || ImageStore::open_with_limits(&images_dir, limits));
     let engine =
@@ -238,7 +245,7 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
     let images = images.map_err(RuntimeError::Images)?;
-    let wasm = Wasm::new(engine, images.clone(), network.clone(), containers);
+    let wasm = Arc::new(Wasm::new(engine, images.clone(), network.clone(), containers));
     let gateways = {
         let dir = settings.data_dir.join("gateway");
         Gateways::new(network.clone(), wasm.local_containers.clone(), dir)
@@ -265,11 +272,11 @@ async fn open(settings: &RuntimeSettings, images_dir: &Path) -> Result<(Arc<Pods
         Ok((linux, left)) => (Ok(Arc::new(linux)), Some(left)),
         Err(reason) => (Err(reason), None),
     };
-    let pods = Arc::new(Pods::new(images, network, Arc::new(wasm), linux, plugins));
+    let pods = Arc::new(Pods::new(images, network, wasm.clone(), linux, plugins));
     if let Some(left) = left {
         pods.adopt(left).await;
     }
-    Ok((pods, gateways))
+    Ok((pods, gateways, wasm))
 }
 
 /// Lets the kernel forward connections to services, if it can. Else this process does, as in mode `loopback`.

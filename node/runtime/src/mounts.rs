@@ -119,6 +119,29 @@ impl Mounted {
         Ok(Self { container_path, read_only: mount.readonly, is_file, source })
     }
 
+    /// A path on the host, valid while `self` exists.
+    pub(super) fn path(&self) -> PathBuf {
+        match &self.source {
+            Source::Path(path) => path.clone(),
+            Source::Handle(handle) => path_of(handle),
+        }
+    }
+
+    /// An entry of a mounted directory. Links are followed only within it.
+    pub(super) fn below(&self, name: &Path) -> io::Result<Self> {
+        use cap_primitives::fs::{OpenOptions, OpenOptionsExt as _, open};
+        let flags = OFlags::PATH.bits().cast_signed();
+        let dir = File::options().read(true).custom_flags(flags).open(self.path())?;
+        let handle = open(&dir, name, OpenOptions::new().read(true).custom_flags(flags))?;
+        let container_path = format!("{}/{}", self.container_path, name.display());
+        Ok(Self {
+            container_path,
+            read_only: self.read_only,
+            is_file: handle.metadata()?.is_file(),
+            source: Source::Handle(handle),
+        })
+    }
+
     /// An `O_PATH` handle to the file. It is not opened for I/O, because a container with write access may have
     /// replaced it with a device or a FIFO.
     fn file(&self) -> io::Result<File> {

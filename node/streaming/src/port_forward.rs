@@ -6,6 +6,7 @@
 use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use naru_connections::real_address;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{
@@ -54,7 +55,7 @@ impl Target {
         let connect = async {
             match new_socket {
                 Some(new_socket) => new_socket()?.connect((*address, port).into()).await,
-                None => TcpStream::connect((*address, port)).await,
+                None => TcpStream::connect(real_address((*address, port).into())).await,
             }
         };
         let cause = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {

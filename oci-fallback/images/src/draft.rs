@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use crate::{
     Image, ImageStore, PullError,
     entries::{invalid, read_entries},
+    image::WasmLayout,
     images::copy,
     manifest::{Content, Layer, Manifest, Platform, archive_path},
     pending_file::VerifiedFile,
@@ -32,8 +33,7 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// `bytes` is the manifest as received. The config must already be stored, as must a Spin application's list of
-    /// components.
+    /// `bytes` is the manifest as received. The config must already be stored.
     pub(crate) fn new(
         store: ImageStore,
         name: String,
@@ -41,15 +41,10 @@ impl Draft {
         manifest: Manifest,
         names: Names,
     ) -> Result<Self, PullError> {
-        let read = |digest: &str| -> io::Result<Vec<u8>> {
-            let mut content = Vec::new();
-            store.dirs().open(digest)?.read_to_end(&mut content)?;
-            Ok(content)
-        };
-        let spin = manifest.spin_application().map(|application| read(&application.digest)).transpose()?;
-        let config = read(&manifest.config.digest)?;
+        let mut config = Vec::new();
+        store.dirs().open(&manifest.config.digest)?.read_to_end(&mut config)?;
         let (content, run) = manifest
-            .interpret(&config, spin.as_deref(), &Platform::host())
+            .interpret(&config, &Platform::host())
             .map_err(|reason| PullError::Unsupported { image: name.clone(), reason })?;
         let digest = store_document(&store, bytes)?;
         let blobs = manifest.layers.iter().chain([&manifest.config]);
@@ -65,6 +60,7 @@ impl Draft {
             repo_digests: names.repo_digests,
             run,
             linux: None,
+            layout: WasmLayout::Program,
             blobs,
             sequence: 0,
         };
@@ -75,7 +71,7 @@ impl Draft {
     pub(crate) fn linux_layers(&self) -> &[Layer] {
         match &self.content {
             Content::Linux(linux) => &linux.layers,
-            Content::WasmLayer(_) | Content::WasmArchive => &[],
+            Content::WasmLayer(_) | Content::WasmArchive | Content::SpinArtifact(_) => &[],
         }
     }
 
@@ -94,11 +90,19 @@ impl Draft {
                 self.record.content_size = layer.map(|layer| layer.size).unwrap_or_default();
                 self.record.content_digest.clone_from(digest);
             }
+            Content::SpinArtifact(application) => {
+                self.record.layout = WasmLayout::SpinArtifact;
+                self.record.content_size = application.size;
+                self.record.content_digest.clone_from(&application.digest);
+            }
             Content::WasmArchive => {
-                let file = self.find_program()?;
-                self.record.content_size = file.size;
-                self.record.content_digest.clone_from(&file.digest);
-                extracted = Some(file);
+                self.record.layout = self.layout()?;
+                if self.record.layout != WasmLayout::SpinSources {
+                    let file = self.find_program()?;
+                    self.record.content_size = file.size;
+                    self.record.content_digest.clone_from(&file.digest);
+                    extracted = Some(file);
+                }
             }
         }
         self.store.file(self.record, extracted)
@@ -110,6 +114,26 @@ impl Draft {
             Ok(()) if head == *b"\0asm" => Ok(()),
             _ => Err(self.invalid("its layer is not a WebAssembly file".to_owned())),
         }
+    }
+
+    /// The layout of an image whose layers are archives.
+    fn layout(&self) -> Result<WasmLayout, PullError> {
+        let limits = Limits { unpacked_bytes: MAX_WASM, ..self.store.settings().limits.clone() };
+        let (mut files, mut has_manifest) = (0_u64, false);
+        for layer in &self.manifest.layers {
+            let read = read_entries(self.store.dirs().open(&layer.digest)?, &limits, |entry, _| {
+                files += u64::from(entry.header().entry_type().is_file());
+                has_manifest |= archive_path(&String::from_utf8_lossy(&entry.path_bytes())) == "spin.toml";
+                Ok(())
+            });
+            read.map_err(|error| describe(&self.name, &layer.digest, error))?;
+        }
+        let names_module = self.record.run.program().is_some_and(|program| program.ends_with(".wasm"));
+        Ok(match files {
+            _ if has_manifest && !names_module => WasmLayout::SpinSources,
+            0 | 1 => WasmLayout::Program,
+            _ => WasmLayout::ProgramWithFiles,
+        })
     }
 
     /// Searches the layers from the last to the first, because later layers replace files of earlier ones.

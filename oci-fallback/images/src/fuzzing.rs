@@ -8,13 +8,12 @@ use crate::{
     registry, unpack,
 };
 
-/// Interprets a registry's manifest or index, with the image configuration and the Spin application that it refers to.
-pub fn registry_documents(manifest: &[u8], config: &[u8], spin: Option<&[u8]>) {
+/// Interprets a registry's manifest or index, with the image configuration that it refers to.
+pub fn registry_documents(manifest: &[u8], config: &[u8]) {
     match Document::parse(manifest) {
         Ok(Document::Index(entries)) => drop(manifest::choose(&entries, &Platform::host())),
         Ok(Document::Image(manifest)) => {
-            let spin = manifest.spin_application().and(spin);
-            let _ = manifest.interpret(config, spin, &Platform::host()).map(|(_, config)| config.program());
+            let _ = manifest.interpret(config, &Platform::host()).map(|(_, config)| config.program());
         }
         Err(_) => {}
     }

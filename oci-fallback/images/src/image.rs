@@ -6,10 +6,23 @@ use crate::{manifest::LinuxConfig, record::StoreDirs};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageKind {
-    /// `file` is the WebAssembly module or component.
-    Wasm { file: PathBuf },
+    /// `file` is the WebAssembly module or component, unless the layout says otherwise.
+    Wasm { file: PathBuf, layout: WasmLayout },
     /// An image with a Linux file system and program.
     Linux(LinuxImage),
+}
+
+/// The content of a Wasm image. [`ImageStore::files`](crate::ImageStore::files) has all but a single program.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum WasmLayout {
+    #[default]
+    Program,
+    /// A program, and a root file system with other files.
+    ProgramWithFiles,
+    /// A Spin application as `spin registry push` writes it. The image's file is the locked application.
+    SpinArtifact,
+    /// A root file system with `/spin.toml`. The image's file is its config.
+    SpinSources,
 }
 
 /// The fields that only Linux images have.

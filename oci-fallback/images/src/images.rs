@@ -314,6 +314,27 @@ impl ImageStore {
         self.shared.downloads.of(&file.to_string_lossy())
     }
 
+    /// Creates `dir` atomically with `fill`, unless it exists.
+    pub(crate) fn make_dir_once(
+        &self,
+        dir: &Path,
+        fill: impl FnOnce(&Path) -> std::io::Result<()>,
+    ) -> std::io::Result<()> {
+        let turn = self.shared.unpacking.of(&dir.to_string_lossy());
+        let _turn = turn.lock();
+        if dir.exists() {
+            return Ok(());
+        }
+        let temporary = self.shared.dirs.temporary();
+        let make = || {
+            fs::create_dir(&temporary)?;
+            fill(&temporary)?;
+            rustix::fs::syncfs(File::open(&temporary)?)?;
+            fs::rename(&temporary, dir)
+        };
+        make().inspect_err(|_| delete(vec![temporary.clone()]))
+    }
+
     /// Keeps files and unpacked layers from being removed before the image that needs them is listed.
     pub(crate) fn lease_all(&self, digests: Vec<String>) -> Lease {
         let mut index = self.index();
@@ -579,7 +600,7 @@ mod tests {
             assert_eq!(store.get(reference).expect(reference).digest, image.digest);
         }
         assert!(store.get("hello:v2").is_none());
-        let ImageKind::Wasm { file } = store.get("hello").unwrap().kind else { panic!("not wasm") };
+        let ImageKind::Wasm { file, .. } = store.get("hello").unwrap().kind else { panic!("not wasm") };
         assert_eq!(fs::read(file).unwrap(), wasm("a"));
     }
 

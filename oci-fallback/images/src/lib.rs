@@ -10,10 +10,12 @@ mod compression; // gzip and zstd.
 mod download; // Resumable blob downloads.
 mod draft; // Builds an image from a manifest and its content.
 mod entries; // Reads untrusted tar archives.
+mod file_tree; // The paths of a Wasm image.
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hosts; // Mirrors and private certificate authorities.
 mod image; // The images and errors that the store returns.
+mod image_files; // The files of a Wasm image.
 mod images; // The image store: names, digests, atomic imports.
 mod manifest; // Interpretation of OCI manifests.
 mod package; // Builds a manifest and its content from an image.
@@ -27,7 +29,9 @@ mod settings; // Limits and progress.
 mod unpack; // Layers as directories for overlayfs.
 
 pub use archive::is_archive;
-pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError};
+pub use file_tree::{FileEntry, FileTree};
+pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError, WasmLayout};
+pub use image_files::ImageFiles;
 pub use images::{ImageStore, Lease};
 pub use pending_file::PendingFile;
 pub use settings::{Limits, Progress, Settings};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::record::is_digest;
 
@@ -136,7 +136,9 @@ impl Document {
         match (raw.config, raw.manifests) {
             (Some(config), None) => {
                 let layers = raw.layers.unwrap_or_default();
-                if layers.len() > MAX_LAYERS {
+                // Spin has as many, and then adds the application's description.
+                let is_described = layers.last().is_some_and(|layer| layer.media_type == SPIN_APPLICATION);
+                if layers.len() > MAX_LAYERS + usize::from(is_described) {
                     return Err(format!("it has {} layers, the limit is {MAX_LAYERS}", layers.len()));
                 }
                 let media_type = raw.media_type.unwrap_or_else(|| OCI_MANIFEST.to_owned());
@@ -184,6 +186,8 @@ pub(crate) enum Content {
     WasmLayer(String),
     /// The Wasm file is in one of the layers, which are archives.
     WasmArchive,
+    /// A Spin application, which this blob describes.
+    SpinArtifact(Descriptor),
     Linux(LinuxConfig),
 }
 
@@ -259,36 +263,20 @@ fn or_default<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(from: D)
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
-/// A Spin application: its components and their requirements.
-#[derive(Deserialize)]
-struct SpinApplication {
-    components: Vec<SpinComponent>,
-}
-
-#[derive(Deserialize)]
-struct SpinComponent {
-    #[serde(default)]
-    env: BTreeMap<String, String>,
-    #[serde(default)]
-    files: Vec<IgnoredAny>,
-}
-
 impl Manifest {
     /// The layer that says what the components of a Spin application are.
-    pub(crate) fn spin_application(&self) -> Option<&Descriptor> {
+    fn spin_application(&self) -> Option<&Descriptor> {
         self.layers.iter().chain([&self.config]).find(|layer| layer.media_type == SPIN_APPLICATION)
     }
 
-    /// Determines the kind of image. `config` is its config blob, and `spin` the content of [`Self::spin_application`].
+    /// Determines the kind of image. `config` is its config blob.
     ///
     /// # Errors
     /// A user-facing message.
-    pub(crate) fn interpret(
-        &self,
-        config: &[u8],
-        spin: Option<&[u8]>,
-        host: &Platform,
-    ) -> Result<(Content, RunConfig), String> {
+    pub(crate) fn interpret(&self, config: &[u8], host: &Platform) -> Result<(Content, RunConfig), String> {
+        if let Some(application) = self.spin_application() {
+            return Ok((Content::SpinArtifact(application.clone()), RunConfig::default()));
+        }
         let kind = self.config.media_type.as_str();
         let file: Option<ConfigFile> = IMAGE_CONFIGS
             .contains(&kind)
@@ -296,17 +284,15 @@ impl Manifest {
             .transpose()?;
         let is_wasm = |layer: &&Descriptor| WASM_LAYERS.contains(&layer.media_type.as_str());
         let (wasm, others): (Vec<_>, Vec<_>) = self.layers.iter().partition(is_wasm);
-        let is_alone = others.iter().all(|layer| layer.media_type == SPIN_APPLICATION);
+
         match (wasm.as_slice(), file) {
             ([], Some(file)) => self.interpret_archives(file, host),
             ([], None) => {
                 Err(format!("its config is of type {kind} and it has no layer of type application/wasm"))
             }
-            ([layer], file) if is_alone || WASM_CONFIGS.contains(&kind) => {
-                let mut run = file.map(|file| file.config.into_run_config()).unwrap_or_default();
-                if let Some(spin) = spin {
-                    run.env.extend(spin_environment(spin)?);
-                }
+            ([layer], file) if others.is_empty() || WASM_CONFIGS.contains(&kind) => {
+                let run = file.map(|file| file.config.into_run_config()).unwrap_or_default();
+
                 Ok((Content::WasmLayer(layer.digest.clone()), run))
             }
             (layers, _) => Err(format!(
@@ -359,22 +345,6 @@ impl ContainerConfig {
     }
 }
 
-/// The environment of a Spin application's only component.
-fn spin_environment(application: &[u8]) -> Result<Vec<String>, String> {
-    let application: SpinApplication =
-        serde_json::from_slice(application).map_err(|error| format!("its Spin application: {error}"))?;
-    match application.components.as_slice() {
-        [component] if component.files.is_empty() => {
-            Ok(component.env.iter().map(|(name, value)| format!("{name}={value}")).collect())
-        }
-        [_] => Err("it is a Spin application whose component has files, which is not supported".to_owned()),
-        components => Err(format!(
-            "it is a Spin application with {} components; one is supported: make an image of each",
-            components.len()
-        )),
-    }
-}
-
 impl RunConfig {
     /// The path of the program inside the image, in the format of [`archive_path`].
     pub(crate) fn program(&self) -> Option<String> {
@@ -420,7 +390,7 @@ mod tests {
     fn artifacts_of_every_generation_are_wasm() {
         for config in ["application/vnd.wasm.config.v0+json", "application/vnd.oci.empty.v1+json"] {
             for layer in WASM_LAYERS {
-                let (content, _) = manifest(config, &[layer]).interpret(b"{}", None, &host()).unwrap();
+                let (content, _) = manifest(config, &[layer]).interpret(b"{}", &host()).unwrap();
                 assert!(
                     matches!(content, Content::WasmLayer(found) if found == digest(1)),
                     "{config} {layer}"
@@ -437,7 +407,7 @@ mod tests {
             "config":{{"Cmd":["sh"],"Env":null,"ExposedPorts":{{"80/tcp":{{}}}},"StopSignal":"SIGQUIT"}}}}"#,
             digest(7)
         );
-        let (content, run) = manifest.interpret(linux.as_bytes(), None, &host()).unwrap();
+        let (content, run) = manifest.interpret(linux.as_bytes(), &host()).unwrap();
         let Content::Linux(config) = content else { panic!("not Linux") };
         assert_eq!(config.layers, [Layer { digest: digest(1), diff_id: digest(7) }]);
         assert_eq!(
@@ -448,32 +418,28 @@ mod tests {
 
         let wasm = br#"{"architecture":"wasm","os":"wasip1","rootfs":{"type":"layers","diff_ids":[]},
             "config":{"Entrypoint":["./app.wasm"],"WorkingDir":"/srv","Env":["A=b"]}}"#;
-        let (content, run) = manifest.interpret(wasm, None, &host()).unwrap();
+        let (content, run) = manifest.interpret(wasm, &host()).unwrap();
         assert!(matches!(content, Content::WasmArchive));
         assert_eq!(run.program().as_deref(), Some("srv/app.wasm"));
         assert_eq!(run.env, ["A=b"]);
     }
 
     #[test]
-    fn of_a_spin_application_its_only_component_runs() {
-        let manifest = manifest(IMAGE_CONFIGS[0], &[WASM_LAYERS[1], SPIN_APPLICATION]);
-        let config = br#"{"architecture":"wasm","os":"wasip1"}"#;
-        assert_eq!(manifest.spin_application().unwrap().digest, digest(2));
-        let interpret = |spin: &str| manifest.interpret(config, Some(spin.as_bytes()), &host());
-        let (content, run) = interpret(r#"{"components":[{"id":"a","env":{"A":"b"}}]}"#).unwrap();
-        assert!(matches!(content, Content::WasmLayer(_)));
-        assert_eq!(run.env, ["A=b"]);
-        let error = interpret(r#"{"components":[{"id":"a"},{"id":"b"}]}"#).unwrap_err();
-        assert!(error.contains("2 components"), "{error}");
-        let error = interpret(r#"{"components":[{"id":"a","files":[{"path":"x"}]}]}"#).unwrap_err();
-        assert!(error.contains("has files"), "{error}");
+    fn a_spin_application_is_found_in_a_layer_or_in_the_config() {
+        for manifest in [
+            manifest(IMAGE_CONFIGS[0], &[WASM_LAYERS[1], SPIN_APPLICATION]),
+            manifest(SPIN_APPLICATION, &[WASM_LAYERS[1]]),
+        ] {
+            let (content, _) = manifest.interpret(b"{}", &host()).unwrap();
+            assert!(matches!(content, Content::SpinArtifact(blob) if blob.media_type == SPIN_APPLICATION));
+        }
     }
 
     #[test]
     fn what_cannot_be_run_says_why() {
         #[track_caller]
         fn check(manifest: Manifest, config: &str, expected: &str) {
-            let error = manifest.interpret(config.as_bytes(), None, &host()).unwrap_err();
+            let error = manifest.interpret(config.as_bytes(), &host()).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
         check(manifest("application/vnd.cncf.helm.config.v1+json", &["x"]), "{}", "helm");

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     Image, ImageStore, PullError, archive,
+    image::WasmLayout,
     manifest::RunConfig,
     record::{Record, StoreDirs},
     reference::check_pin,
@@ -74,6 +75,7 @@ impl PendingFile {
             repo_digests: Vec::new(),
             run: RunConfig::default(),
             linux: None,
+            layout: WasmLayout::Program,
             blobs: Vec::new(),
             sequence: 0,
         };

@@ -88,11 +88,9 @@ impl Pull<'_> {
         let _blobs = self.store.lease_all(blobs.chain([digest.clone()]).collect());
         self.progress.begin(size);
 
-        // These documents determine the image's kind. If it can't run here, nothing else is downloaded.
+        // The config determines the image's kind. If it can't run here, nothing else is downloaded.
         self.fetch_document(&manifest.config).await?;
-        if let Some(application) = manifest.spin_application() {
-            self.fetch_document(application).await?;
-        }
+
         let repository = format!("{}/{}", self.reference.registry(), self.reference.repository());
         let names = Names {
             names: vec![self.reference.whole()],

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    image::{Image, ImageKind, LinuxImage},
+    image::{Image, ImageKind, LinuxImage, WasmLayout},
     manifest::{LinuxConfig, RunConfig},
 };
 
@@ -38,6 +38,8 @@ pub(crate) struct Record {
     pub run: RunConfig,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux: Option<LinuxConfig>,
+    #[serde(default)]
+    pub layout: WasmLayout,
     /// The original manifest, config and layers, for pushing and saving. Empty for imported Wasm files.
     #[serde(default)]
     pub blobs: Vec<Blob>,
@@ -53,7 +55,7 @@ pub(crate) struct Blob {
 impl Record {
     pub(crate) fn image(&self, dirs: &StoreDirs) -> Image {
         let kind = match &self.linux {
-            None => ImageKind::Wasm { file: dirs.blob(&self.content_digest) },
+            None => ImageKind::Wasm { file: dirs.blob(&self.content_digest), layout: self.layout },
             Some(config) => ImageKind::Linux(LinuxImage::new(config, dirs)),
         };
         Image {
@@ -193,6 +195,11 @@ impl StoreDirs {
 
     pub(crate) fn layer(&self, diff_id: &str) -> PathBuf {
         self.layers.join(hexadecimal(diff_id))
+    }
+
+    /// The directory of a Wasm image's extracted files.
+    pub(crate) fn files(&self, image: &str) -> PathBuf {
+        self.layer(image).with_extension("files")
     }
 
     pub(crate) fn record(&self, digest: &str) -> PathBuf {

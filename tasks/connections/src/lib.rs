@@ -5,6 +5,8 @@
 //!
 //! Not here: the protocols of connections.
 
+mod low_ports;
+
 use std::{
     collections::VecDeque,
     os::fd::AsFd,
@@ -18,6 +20,7 @@ use std::{
 };
 
 use http_body::{Frame, SizeHint};
+pub use low_ports::{real_address, real_port};
 use parking_lot::Mutex;
 use rustix::{
     net::sockopt,

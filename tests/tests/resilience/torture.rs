@@ -1,9 +1,11 @@
 //! Clients of all members of a control plane write, read and watch a few ConfigMaps, while members are killed, paused and cut
 //! off, disks fill up, and logs lose their last write. Whatever the clients saw must fit to a single copy of the objects: see
-//! `naru_tests::history`.
+//! `naru_tests::history`. Other clients check the key-value store: see `counter`.
 //!
 //! The test runs for `NARU_TORTURE_SECONDS`, in rounds, so that a violation is reported soon. `NARU_TORTURE_SEED`
 //! repeats the choice of faults and requests of an earlier run.
+
+mod counter;
 
 use std::{
     cell::Cell,
@@ -11,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use counter::Counter;
 use futures::future::join_all;
 use naru_tests::{
     DEADLINE,
@@ -221,7 +224,8 @@ impl Trouble {
 /// the write, followed by a torn one, as after a crash.
 fn cut_log(host: &mut Host) {
     // The file `end` has the number of the last log file, and its length when it was last flushed.
-    const FIND: &str = r#"cd "$(dirname "$(find "$1/server" -name end)")" && read -r file length rest < end"#;
+    const FIND: &str =
+        r#"cd "$(dirname "$(find "$1/server" -path "*/store/log/end")")" && read -r file length rest < end"#;
     host.kill("server");
     let cut = r#"cp "$file.log" "$1/whole.log" && truncate -s "$(expr "$length" - 5)" "$file.log""#;
     shell(host, &format!("{FIND} && {cut}"));
@@ -245,6 +249,12 @@ async fn round(
     for client in 0..MEMBERS * CLIENTS_PER_MEMBER {
         clients.push(round.work(client % MEMBERS, StdRng::seed_from_u64(rng.random())));
     }
+    let counter = Counter::new(number);
+    let counting = join_all(
+        members
+            .iter()
+            .map(|member| counter.work(member, &round.is_fixed, StdRng::seed_from_u64(rng.random()))),
+    );
     let troubles = async {
         while round.began.elapsed() < ROUND {
             // The times are part of the test; nothing waits for a state here.
@@ -262,7 +272,8 @@ async fn round(
         operations
     };
     let watches = join_all((0..MEMBERS).map(|member| round.watch(member, from)));
-    let ((), operations, watches) = tokio::join!(troubles, requests, watches);
+    let ((), operations, watches, _) = tokio::join!(troubles, requests, watches, counting);
+    println!("{} writes to the key-value store were acknowledged", counter.acknowledged());
     History { operations, watches: watches.into_iter().flatten().collect() }
 }
 

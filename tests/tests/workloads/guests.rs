@@ -32,13 +32,14 @@ fn a_file_that_is_not_wasm_is_not_imported() {
 
 /// `naru image import` rejects such a module; a registry, or another client of the image store, does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn truncated_modules_and_missing_imports_are_reported_at_import_and_in_events() {
+async fn truncated_modules_and_unlinkable_imports_are_reported_at_import_and_in_events() {
     let cluster = Cluster::start();
     let (kubectl, api) = (cluster.kubectl(), Api::of(&cluster).await);
     let whole = std::fs::read(naru_tests::sample("hello")).unwrap();
-    let wanting = br#"(module (import "acme:rockets/launch@1.0.0" "fire" (func)) (import "env" "aim" (func))
+    let wanting =
+        br#"(module (import "acme:rockets/launch@1.0.0" "fire" (func)) (import "env" "aim" (global i32))
         (memory (export "memory") 1) (func (export "_start") (call 0)))"#;
-    let missing = "imports acme:rockets/launch@1.0.0::fire and env::aim, which this runtime does not provide";
+    let missing = "the import env::aim cannot be linked";
     for (name, wasm, reason) in
         [("cut", whole[..whole.len() / 2].to_vec(), "damaged"), ("rockets", wat(wanting), missing)]
     {

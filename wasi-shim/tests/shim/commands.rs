@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use naru_wasi_shim::{Container, ContainerSpec, ExitReason, LogStream, ModuleKind};
+use naru_wasi_shim::{ContainerSpec, ExitReason, LogStream, ModuleKind};
 
 use crate::{
     common::{Log, Node, mount, spec, within},
@@ -74,9 +74,9 @@ async fn a_component_command_sees_its_arguments_environment_and_mounts() {
     std::fs::write(volume.join("greeting"), "from a volume").unwrap();
     let (container, log) = node
         .start(module, |spec| {
-            spec.args = vec!["program".into(), "/data/greeting".into()];
-            spec.env = vec![("COLOUR".into(), "green".into())];
-            spec.mounts = vec![mount(volume, "/data", true)];
+            spec.components[0].program.args = vec!["program".into(), "/data/greeting".into()];
+            spec.components[0].program.env = vec![("COLOUR".into(), "green".into())];
+            spec.components[0].program.mounts = vec![mount(volume, "/data", true)];
         })
         .await;
     assert_eq!(within(container.wait()).await.code, 0);
@@ -95,7 +95,9 @@ async fn a_0_3_command_runs_and_fails_as_its_result_says() {
     assert_eq!(module.kind(), ModuleKind::Command03);
     for (args, code) in [(vec!["program", "argument"], 0), (vec!["program"], 1)] {
         let expected = format!("{}\n", args.join(" "));
-        let change = |spec: &mut ContainerSpec| spec.args = args.into_iter().map(str::to_owned).collect();
+        let change = |spec: &mut ContainerSpec| {
+            spec.components[0].program.args = args.into_iter().map(str::to_owned).collect();
+        };
         let (container, log) = node.start(module.clone(), change).await;
         assert_eq!(within(container.wait()).await.code, code);
         assert_eq!(log.text(), expected);
@@ -106,8 +108,8 @@ async fn a_0_3_command_runs_and_fails_as_its_result_says() {
 async fn a_mount_that_does_not_exist_is_an_error_at_the_start() {
     let node = Node::new();
     let mut spec = spec(node.wat(LOOPS).await, Log::default().into());
-    spec.mounts = vec![mount("/nowhere/at-all", "/data", false)];
-    let error = Container::start(&node.engine, spec).await.err().unwrap();
+    spec.components[0].program.mounts = vec![mount("/nowhere/at-all", "/data", false)];
+    let error = naru_wasi_shim::start(&node.engine, spec).await.err().unwrap();
     assert!(error.starts_with("cannot open /nowhere/at-all for the mount /data: No such file"), "{error}");
 }
 
@@ -139,11 +141,12 @@ async fn dropping_the_last_handle_kills_the_guest() {
     let module = node.wat(LOOPS).await;
     let (container, _) = node.start(module.clone(), |_| {}).await;
     let refused =
-        Container::start(&node.engine, spec(module.clone(), Log::default().into())).await.err().unwrap();
+        naru_wasi_shim::start(&node.engine, spec(module.clone(), Log::default().into())).await.err().unwrap();
     assert_eq!(refused, "the node has no capacity for another wasm instance");
     drop(container);
     within(async {
-        while Container::start(&node.engine, spec(module.clone(), Log::default().into())).await.is_err() {
+        while naru_wasi_shim::start(&node.engine, spec(module.clone(), Log::default().into())).await.is_err()
+        {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     })
@@ -153,4 +156,14 @@ async fn dropping_the_last_handle_kills_the_guest() {
 #[test]
 fn test_guests_are_built_once() {
     assert_eq!(guest("command02"), guest("command02"));
+}
+
+#[tokio::test]
+async fn a_backtrace_has_files_and_lines() {
+    let node = Node::new();
+    let env = vec![("LAST_WORDS_TO".into(), "/nowhere".into())];
+    let (container, _) =
+        node.start(node.guest("command02").await, |spec| spec.components[0].program.env = env).await;
+    let status = within(container.wait()).await;
+    assert!(status.message.contains("command02/src/main.rs:27"), "{}", status.message);
 }

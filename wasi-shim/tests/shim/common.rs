@@ -13,9 +13,10 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use naru_wasi_shim::{
-    Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter, Module, Mount,
-    NetworkError, PodNetwork, Protocol, Reuse,
+    ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter,
+    Module, Mount, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
 };
+use naru_wasm_settings::{ContainerSettings, KeyValueAccess};
 use parking_lot::Mutex;
 use rand::Rng;
 
@@ -43,7 +44,7 @@ impl Node {
             max_instances: Some(max_instances),
             harden: false,
         };
-        Self { engine: Engine::new(settings).unwrap(), dir }
+        Self { engine: naru_wasi_shim::engine(settings).unwrap(), dir }
     }
 
     pub async fn wat(&self, text: &str) -> Arc<Module> {
@@ -79,18 +80,20 @@ impl Node {
         let log = Arc::new(Log::default());
         let mut spec = spec(module, log.clone());
         change(&mut spec);
-        (Container::start(&self.engine, spec).await.unwrap(), log)
+        (naru_wasi_shim::start(&self.engine, spec).await.unwrap(), log)
     }
 }
 
 pub fn spec(module: Arc<Module>, log: Arc<Log>) -> ContainerSpec {
     ContainerSpec {
         name: "shop/front/web".into(),
-        module,
-        args: vec!["program".into()],
-        env: Vec::new(),
-        working_dir: None,
-        mounts: Vec::new(),
+        components: vec![ComponentSpec {
+            module,
+            program: Program { args: vec!["program".into()], ..Program::default() },
+        }],
+        triggers: None,
+        settings: ContainerSettings::default(),
+        host: log.clone(),
         limits: Limits { memory_bytes: Some(64 * MIB), cpu_shares: 1024, cpu_limit_millis: None },
         network: Arc::new(Pod::default()),
         log,
@@ -128,6 +131,17 @@ impl Log {
     pub fn stream(&self, wanted: LogStream) -> String {
         let log = self.0.lock();
         log.iter().filter(|(stream, _)| *stream == wanted).map(|(_, text)| text.as_str()).collect()
+    }
+}
+
+#[async_trait::async_trait]
+impl PodHost for Log {
+    fn warn(&self, reason: &'static str, message: String) {
+        self.write(LogStream::Stderr, format!("event {reason}: {message}\n").as_bytes());
+    }
+
+    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
+        Err("there is no cluster".into())
     }
 }
 

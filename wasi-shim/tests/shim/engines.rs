@@ -3,7 +3,7 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use naru_wasi_shim::{Container, Engine, EngineSettings, Module, Reuse};
+use naru_wasi_shim::{Container, EngineSettings, Module, Reuse};
 
 use crate::{
     common::{Node, eventually, get, within},
@@ -16,7 +16,7 @@ fn node(harden: bool, max_instances: u32) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let cache_dir = dir.path().join("cache");
     let settings = EngineSettings { cache_dir, max_instances: Some(max_instances), harden };
-    Node { engine: Engine::new(settings).unwrap(), dir }
+    Node { engine: naru_wasi_shim::engine(settings).unwrap(), dir }
 }
 
 /// The number of engines for which a module was compiled.

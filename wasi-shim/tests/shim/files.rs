@@ -36,7 +36,9 @@ async fn a_mounted_directory_stays_the_same_when_its_path_is_replaced() {
     let volume = volume(&node);
     let dir = HostDir::open(fs::File::open(&volume).unwrap());
     let mounted = Mount { dir, file: None, guest_path: "/m".into(), read_only: false };
-    let (container, _) = node.start(node.guest("service02").await, |spec| spec.mounts = vec![mounted]).await;
+    let (container, _) = node
+        .start(node.guest("service02").await, |spec| spec.components[0].program.mounts = vec![mounted])
+        .await;
     assert_eq!(get(&container, "/read-file/m/one").await, (200, "one".into()));
 
     let outside = node.dir.path().join("outside");
@@ -61,8 +63,9 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
 
     let (container, log) = node
         .start(node.guest("command02").await, |spec| {
-            spec.args = ["program", "/data/one", "/data/two"].map(str::to_owned).to_vec();
-            spec.mounts = mounts.clone();
+            spec.components[0].program.args =
+                ["program", "/data/one", "/data/two"].map(str::to_owned).to_vec();
+            spec.components[0].program.mounts = mounts.clone();
         })
         .await;
     assert_eq!(within(container.wait()).await.code, 0);
@@ -70,9 +73,13 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
     assert!(out.contains("/data/one: one\n") && out.contains("cannot read /data/two: "), "{out}");
     assert!(data.join("new").exists(), "the other mount can be written to");
 
-    let (service, _) = node.start(node.guest("service02").await, |spec| spec.mounts = mounts.clone()).await;
+    let (service, _) = node
+        .start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts.clone())
+        .await;
     assert_eq!(get(&service, "/write-file/data/one").await.0, 404);
-    let (service, _) = node.start(node.guest("service03").await, |spec| spec.mounts = mounts.clone()).await;
+    let (service, _) = node
+        .start(node.guest("service03").await, |spec| spec.components[0].program.mounts = mounts.clone())
+        .await;
     assert_eq!(get(&service, "/mounted").await, (200, "3 one".into()));
 
     // WASI 0.1, with the mounts as directory descriptors 3 and 4. Prints the file and exits with its size.
@@ -95,7 +102,7 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
             (drop (call $write (i32.const 1) (i32.const 8) (i32.const 1) (i32.const 20)))
             (drop (call $stat (i32.const 4) (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 64)))
             (call $exit (i32.load (i32.const 96)))))"#;
-    let (status, log) = node.run(text, |spec| spec.mounts = mounts).await;
+    let (status, log) = node.run(text, |spec| spec.components[0].program.mounts = mounts).await;
     assert_eq!((status.code, log.as_str()), (3, "one"), "{}", status.message);
 }
 
@@ -104,7 +111,9 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
     let node = Node::new();
     let mounts = vec![mount(volume(&node), "/data", false)];
     for name in ["service02", "service03"] {
-        let (service, log) = node.start(node.guest(name).await, |spec| spec.mounts = mounts.clone()).await;
+        let (service, log) = node
+            .start(node.guest(name).await, |spec| spec.components[0].program.mounts = mounts.clone())
+            .await;
         // The files of an instance are closed when it exits.
         for _ in 0..2 {
             let (status, response) = get(&service, "/files").await;
@@ -131,7 +140,7 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
                 (br_if $more (i32.eqz (local.get $error))))
             (call $exit (local.get $error))))"#;
     const MFILE: i32 = 33;
-    let (status, _) = node.run(text, |spec| spec.mounts = mounts).await;
+    let (status, _) = node.run(text, |spec| spec.components[0].program.mounts = mounts).await;
     assert_eq!(status.code, MFILE, "{}", status.message);
 }
 
@@ -139,7 +148,8 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
 async fn unfinished_directory_reads_block_no_threads() {
     let node = Node::new();
     let mounts = vec![mount(volume(&node), "/data", false)];
-    let (service, _) = node.start(node.guest("service03").await, |spec| spec.mounts = mounts).await;
+    let (service, _) =
+        node.start(node.guest("service03").await, |spec| spec.components[0].program.mounts = mounts).await;
     let all = "[\"one\", \"two\"] Ok(())";
     assert_eq!(get(&service, "/list").await, (200, all.into()));
     assert_eq!(get(&service, "/listings").await, (200, all.into()));
@@ -184,12 +194,16 @@ async fn guests_open_no_fifos_and_devices() {
         naru_test_needs::skip_checks("root");
     }
     let mounts = vec![mount(&volume, "/data", false)];
-    let (service02, _) = node.start(node.guest("service02").await, |spec| spec.mounts = mounts.clone()).await;
-    let (service03, _) = node.start(node.guest("service03").await, |spec| spec.mounts = mounts.clone()).await;
+    let (service02, _) = node
+        .start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts.clone())
+        .await;
+    let (service03, _) = node
+        .start(node.guest("service03").await, |spec| spec.components[0].program.mounts = mounts.clone())
+        .await;
     const NOTSUP: i32 = 58;
     for name in names {
         let text = OPENS_ANOTHER.replace("NAME", name);
-        let (status, _) = node.run(&text, |spec| spec.mounts = mounts.clone()).await;
+        let (status, _) = node.run(&text, |spec| spec.components[0].program.mounts = mounts.clone()).await;
         assert_eq!(status.code, NOTSUP, "{name}: {}", status.message);
         for task in ["read", "write", "touch"] {
             assert_eq!(get(&service02, &format!("/{task}-file/data/{name}")).await.0, 404, "{task} {name}");
@@ -236,9 +250,11 @@ async fn a_file_that_becomes_a_fifo_while_it_is_opened_blocks_nothing() {
                     (then (drop (call $close (i32.load (i32.const 16))))))
                 (local.set $round (i32.add (local.get $round) (i32.const 1)))
                 (br_if $more (i32.lt_u (local.get $round) (i32.const 1000))))))"#;
-    let (status, _) = node.run(text, |spec| spec.mounts = mounts.clone()).await;
+    let (status, _) = node.run(text, |spec| spec.components[0].program.mounts = mounts.clone()).await;
     assert_eq!(status.code, 0, "{}", status.message);
-    let (service, _) = node.start(node.guest("service02").await, |spec| spec.mounts = mounts.clone()).await;
+    let (service, _) = node
+        .start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts.clone())
+        .await;
     for _ in 0..200 {
         get(&service, "/read-file/data/one").await;
     }
@@ -254,7 +270,8 @@ async fn files_are_created_also_through_links() {
     symlink("inner/new", volume.join("link")).unwrap();
     symlink("../../outside", volume.join("inner/out")).unwrap();
     let mounts = vec![mount(&volume, "/data", false)];
-    let (service, _) = node.start(node.guest("service02").await, |spec| spec.mounts = mounts).await;
+    let (service, _) =
+        node.start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts).await;
     let status = async |path: &str| get(&service, &format!("/write-file/data/{path}")).await.0;
     assert_eq!((status("link").await, status("one").await, status("inner/out").await), (200, 200, 404));
     assert_eq!(fs::read_to_string(volume.join("inner/new")).unwrap(), "written");

@@ -143,8 +143,8 @@ async fn files_outside_the_mounts_do_not_exist_for_a_guest() {
     ];
     let (container, log) = node
         .start(node.guest("command02").await, |spec| {
-            spec.args.extend(paths.map(str::to_owned));
-            spec.mounts = vec![mount(&volume, "/data", false)];
+            spec.components[0].program.args.extend(paths.map(str::to_owned));
+            spec.components[0].program.mounts = vec![mount(&volume, "/data", false)];
         })
         .await;
     within(container.wait()).await;

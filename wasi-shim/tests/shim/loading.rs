@@ -2,7 +2,7 @@
 
 use std::{fs, sync::Arc};
 
-use naru_wasi_shim::{Engine, EngineSettings, LoadError, ModuleKind, Reuse};
+use naru_wasi_shim::{EngineSettings, LoadError, ModuleKind, Reuse};
 
 use crate::common::{Node, within};
 
@@ -24,18 +24,14 @@ async fn files_that_cannot_run_are_refused_with_the_reason() {
     check_text("(module)", "the module exports neither _start, wasi:cli/run nor a wasi:http handler").await;
     check_text("(component)", "the component exports neither _start, wasi:cli/run nor a wasi:http handler")
         .await;
-    check_text(
-        r#"(module (import "env" "launch" (func)) (func (export "_start")))"#,
-        "the module imports env::launch, which this runtime does not provide",
-    )
-    .await;
+
     check_text(
         r#"(module
             (import "env" "launch" (func))
             (import "wasi_snapshot_preview1" "proc_exit" (func (param i32)))
             (import "env" "memory" (memory 1))
             (func (export "_start")))"#,
-        "the module imports env::launch and env::memory, which this runtime does not provide",
+        "the import env::memory cannot be linked",
     )
     .await;
 }
@@ -55,26 +51,35 @@ fn command(version: &str, imports: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn all_missing_imports_are_listed_in_one_error() {
+async fn missing_imports_are_listed_and_do_not_stop_a_program() {
     let store =
         r#"(import "wasi:keyvalue/store@0.2.0" (instance (export "open" (func)) (export "close" (func))))"#;
-    check(
-        &command("0.2.0", store),
-        "the component imports wasi:keyvalue/store@0.2.0, which this runtime does not provide",
-    )
-    .await;
+
     let others = r#"
-        (import "wasi:cli/environment@0.2.0" (instance (export "fly" (func))))
+        (import "wasi:cli/environment@0.2.0" (instance (export "fly" (func))
+            (export "get-arguments" (func (result (list string))))))
         (import "wasi:cli/environment@0.9.0" (instance (export "get-arguments" (func (result (list string))))))
         (import "wasi:random/random@0.2.0" (instance (export "get-random-u64" (func (result u64)))))
         (import "acme:rockets/launch" (instance (export "rocket" (type (sub resource)))))
         (import "fire" (func))"#;
-    check(
-        &command("0.2.0", &format!("{store}{others}")),
-        "the component imports wasi:keyvalue/store@0.2.0, wasi:cli/environment@0.2.0#fly, wasi:cli/environment@0.9.0, \
-         acme:rockets/launch and fire, which this runtime does not provide",
-    )
-    .await;
+    let wasm = command("0.2.0", &format!("{store}{others}"));
+    let expected = "imports wasi:keyvalue/store@0.2.0, wasi:cli/environment@0.2.0#fly, wasi:cli/environment@0.9.0, \
+                    acme:rockets/launch and fire, which this runtime does not provide";
+    let missing = naru_wasi_shim::check(&wasm).unwrap().to_string();
+    assert!(missing.starts_with(expected), "{missing}");
+    let node = Node::new();
+    let (container, log) = node.start(node.load(&wasm).await.unwrap(), |_| {}).await;
+    assert_eq!(within(container.wait()).await.code, 0);
+    assert_eq!(log.text().matches("event MissingImports").count(), 1, "{}", log.text());
+}
+
+#[tokio::test]
+async fn calling_a_missing_import_is_a_trap_that_names_it() {
+    let text = r#"(module (import "env" "aim" (func)) (import "env" "aim" (func)) (func (export "_start") (call 1)))"#;
+    let (status, log) = Node::new().run(text, |_| {}).await;
+    assert_eq!(status.code, 134);
+    assert!(status.message.starts_with("the guest called env::aim, which"), "{}", status.message);
+    assert!(log.contains("imports env::aim, which"), "{log}");
 }
 
 #[tokio::test]
@@ -95,7 +100,7 @@ async fn a_release_candidate_is_linked_where_its_functions_are_those_of_the_fina
     assert_eq!(within(container.wait()).await.code, 0, "{}", log.text());
     check(
         &arguments("string"),
-        "the component imports wasi:cli/environment@0.2.0-rc-2023-12-05#get-arguments (of another type than here), which",
+        "the import wasi:cli/environment@0.2.0-rc-2023-12-05#get-arguments cannot be linked: it has another type",
     )
     .await;
 }
@@ -165,9 +170,12 @@ async fn a_damaged_cache_is_compiled_again() {
         fs::remove_file(&code).unwrap();
         fs::write(&code, damaged).unwrap();
         // A new engine, as after a restart of the runtime.
-        let engine =
-            Engine::new(EngineSettings { cache_dir: cache.clone(), max_instances: Some(4), harden: false })
-                .unwrap();
+        let engine = naru_wasi_shim::engine(EngineSettings {
+            cache_dir: cache.clone(),
+            max_instances: Some(4),
+            harden: false,
+        })
+        .unwrap();
         let module = engine.load(&wasm, "sha256:a", Reuse::Never).await.unwrap();
         let restarted = Node { engine, dir: tempfile::tempdir().unwrap() };
         let (container, _) = restarted.start(module, |_| {}).await;

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use naru_wasi_shim::Container;
+use naru_wasm_settings::AllowedHosts;
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::common::{Log, Node, Pod, get, within};
@@ -127,5 +128,34 @@ async fn outgoing_requests_go_through_the_pods_network() {
         assert_eq!(get(&container, "/get/echo").await.1, "200 echo of /from-a-guest", "{name}");
         let (_, refused) = get(&container, "/get/nobody").await;
         assert!(names(&refused, "connectionrefused"), "{name}: {refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_socket_reaches_an_allowed_name_by_its_address_and_nothing_else() {
+    let node = Node::new();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for name in SERVICES {
+        let mut pod = Pod::default();
+        for (host, address) in [("db", "127.4.0.7:80"), ("db", "127.4.0.7:81"), ("other", "127.4.0.8:80")] {
+            let address: SocketAddr = address.parse().unwrap();
+            pod.names.insert(host, address.ip());
+            pod.routes.insert(address, listener.local_addr().unwrap());
+        }
+        let (container, log) = node
+            .start(node.guest(name).await, |spec| {
+                spec.network = Arc::new(pod);
+                spec.settings.allowed_hosts = Some(AllowedHosts::parse(["tcp://db:80"]).unwrap());
+            })
+            .await;
+        assert!(get(&container, "/lookup/db").await.1.contains("127.4.0.7"), "{name}");
+        assert_eq!(get(&container, "/connect/127.4.0.7:80").await.1, "Ok(())", "{name}");
+        for path in
+            ["/lookup/other", "/connect/127.4.0.8:80", "/connect/127.4.0.7:81", "/datagram/127.4.0.7:80"]
+        {
+            let (_, response) = get(&container, path).await;
+            assert!(names(&response, "accessdenied"), "{name}: {path}: {response}");
+        }
+        assert!(log.text().contains("EgressDenied: a connection to tcp://127.4.0.8:80"), "{}", log.text());
     }
 }

@@ -155,7 +155,7 @@ async fn http_1_and_http_2_are_served_on_the_pods_address() {
     let mut second = spec(module, Log::default().into());
     second.http_ports = vec![8080];
     second.network = std::sync::Arc::new(crate::common::Pod { address, ..Default::default() });
-    let error = Container::start(&node.engine, second).await.err().unwrap();
+    let error = naru_wasi_shim::start(&node.engine, second).await.err().unwrap();
     assert_eq!(error, format!("cannot listen on {address}:8080: the port is already in use"));
 
     // Idle connections must not delay the container's exit.
@@ -330,4 +330,25 @@ async fn requests_beyond_the_pool_wait_for_an_instance() {
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
     let responses = futures::future::join_all((0..20).map(|_| get(&container, "/"))).await;
     assert!(responses.iter().all(|response| *response == (200, "hello".into())), "{responses:?}");
+}
+
+#[tokio::test]
+async fn a_shared_instance_that_computes_traps_or_is_not_read_holds_up_no_later_request() {
+    let node = Node::new();
+    let (container, _) =
+        node.start(node.guest("service03").await, |spec| spec.reuse = Reuse::ByVersion).await;
+    let responses = futures::future::join_all((0..200).map(|_| get(&container, "/late"))).await;
+    assert!(responses.iter().all(|response| *response == (200, "late".into())), "{responses:?}");
+
+    let large = Request::post("http://shop/echo").body(body(vec![0; 4 << 20])).unwrap();
+    let _unread = within(container.handle(large)).await.unwrap();
+    assert_eq!(get(&container, "/").await.0, 200);
+
+    let before = container.stats().cpu_usage;
+    give_up(&container, "/spin").await;
+    eventually("the guest computes", || container.stats().cpu_usage > before + Duration::from_millis(200))
+        .await;
+    assert_eq!(get(&container, "/").await.0, 200);
+    assert_eq!(get(&container, "/trap").await.0, 500);
+    assert_eq!(get(&container, "/").await.0, 200);
 }

@@ -32,8 +32,8 @@ pub use chain::{AuthorizationDecision, Decision};
 use naru_model::ApiError;
 use naru_store::Store;
 pub use tokens::{
-    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, Reference, StoredToken,
-    TokenIssuer, TokenReviewSettings, TokenSpec, TokenUse, TokenUses, bootstrap_expiration,
+    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, Reference, SignedToken,
+    StoredToken, TokenIssuer, TokenReviewSettings, TokenSpec, TokenUse, TokenUses, bootstrap_expiration,
     bootstrap_secret_key, bound_to_pod,
 };
 pub use user::{

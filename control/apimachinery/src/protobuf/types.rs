@@ -193,9 +193,8 @@ pub fn types() -> &'static HashMap<&'static str, Message> {
     })
 }
 
-/// Parses a line such as `13 ownerReferences []meta/v1.OwnerReference?` or `2 protocol s=SCTP
-/// TCP
-/// UDP? "TCP"`. After the type, `?` marks a field that is no pointer, and `!` one that Go always writes, too.
+/// Parses a line such as `13 ownerReferences []meta/v1.OwnerReference?` or `2 protocol s=SCTP|TCP|UDP? "TCP"`.
+/// After the type, `?` marks a field that is no pointer, and `!` one that Go always writes, too.
 fn parse_field(line: &'static str) -> Option<(u32, Field)> {
     let mut parts = line.splitn(4, ' ');
     let (number, name, code) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);

@@ -22,7 +22,7 @@ use super::{
     documents,
     encoding::{Encoding, compress},
     exchange::Exchange,
-    form, health, images, impersonation, members,
+    form, health, images, impersonation, key_value, members,
     metrics::{self, RequestKind},
     not_found, probes,
     query::Query,
@@ -192,6 +192,9 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             ));
         }
         ("api", Some(_), Some(_)) => return resources::handle(exchange).await,
+        ("apis", Some(naru_keyvalue::API_GROUP), Some(rest)) => {
+            return key_value::handle(exchange, rest).boxed().await;
+        }
         ("apis", Some(group), Some(rest)) => {
             let version = rest.split('/').next().unwrap_or_default();
             if let Some(remote) = exchange.state.aggregator.find(group, version) {

@@ -24,6 +24,7 @@ mod handler;
 mod health;
 mod images;
 mod impersonation;
+mod key_value; // The guests' key-value store.
 mod list;
 mod logs;
 mod managers; // Names of field managers.

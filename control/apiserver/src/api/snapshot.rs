@@ -7,9 +7,10 @@ use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Response, StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
 use naru_model::ApiError;
+use naru_store::Snapshot;
 use tokio::sync::mpsc;
 
-use super::{body::Body, exchange::Exchange, responses::json_response};
+use super::{body::Body, exchange::Exchange, key_value::api_error, responses::json_response};
 use crate::backup::Backup;
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -19,7 +20,12 @@ const QUEUE: usize = 4;
 pub async fn handle(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError> {
     exchange.get_only()?;
     let state = exchange.state;
-    let backup = Backup::collect(&state.backup, &state.images, Timestamp::now()).await;
+    // The values come first, so that the objects have their namespaces, and the record that starts their store.
+    let values = match &state.key_value {
+        Some(key_value) => key_value.snapshot_for_backup().await.map_err(api_error)?,
+        None => Snapshot::default(),
+    };
+    let backup = Backup::collect(&state.backup, &state.images, &values, Timestamp::now()).await;
     let backup = backup.map_err(ApiError::Internal)?;
     let size = backup.size();
     let (sender, mut receiver) = mpsc::channel(QUEUE);

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use naru_access::auth::{Authenticator, pki::RenewedIdentity};
+use naru_keyvalue::KeyValue;
 use naru_model::version::Build;
 use naru_tasks::Supervisor;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,7 @@ pub struct ServerState {
     pub(super) images: Arc<ImageLibrary>,
     /// The files that a cluster snapshot includes besides the objects.
     pub(super) backup: BackupSources,
+    pub(super) key_value: Option<KeyValue>,
     pub(super) nodes: NodeClient,
     pub(super) resource_metrics: Arc<ResourceMetrics>,
     pub(super) traffic: NodeTraffic,
@@ -66,6 +68,7 @@ impl ServerState {
             authenticator,
             images,
             backup: BackupSources::default(),
+            key_value: None,
             nodes,
             resource_metrics: Arc::new(resource_metrics),
             traffic,
@@ -93,6 +96,12 @@ impl ServerState {
     #[must_use]
     pub fn with_backup(self, backup: BackupSources) -> Self {
         Self { backup, ..self }
+    }
+
+    /// Serves the guests' key-value store, and includes it in snapshots.
+    #[must_use]
+    pub fn with_key_value(self, key_value: KeyValue) -> Self {
+        Self { key_value: Some(key_value), ..self }
     }
 
     /// Sets the process's flags and their values, for `/flagz`.

@@ -10,7 +10,7 @@ use std::{
 use naru_store::{Encryptor, Revision, StoreError};
 use sha2::{Digest as _, Sha256};
 
-use super::{ABOUT, About, CHECKSUM, ENCRYPTION, FILES, FORMAT, OBJECTS, TAIL_BYTES};
+use super::{ABOUT, About, CHECKSUM, ENCRYPTION, FILES, FORMAT, OBJECTS, TAIL_BYTES, VALUES};
 
 /// The staging directory below the data directory, in which everything is restored first.
 const DRAFT: &str = "restoring";
@@ -124,12 +124,21 @@ impl SnapshotFile {
                     return Err(damaged());
                 }
                 write(&draft.join(path), &mut member)?;
-            } else if name == Path::new(OBJECTS) {
+            } else if name == Path::new(OBJECTS) || name == Path::new(VALUES) {
                 let keys = draft.join(ENCRYPTION);
                 let encryptor = if keys.exists() { Encryptor::open(&keys) } else { Ok(Encryptor::default()) };
                 let encryptor = encryptor.map_err(RestoreError::Encryption)?;
                 let store = draft.join("server/store");
                 make_dir(&store)?;
+                if name == Path::new(VALUES) {
+                    naru_store::restore_secondary(
+                        &store,
+                        encryptor,
+                        Revision(self.about.values_revision),
+                        member,
+                    )?;
+                    continue;
+                }
                 naru_store::restore(&store, encryptor, Revision(self.about.revision), member)?;
                 has_objects = true;
             }

@@ -8,10 +8,13 @@ use std::{
 };
 
 use k8s_openapi::jiff::Timestamp;
-use naru_store::{Encryptor, Export};
+use naru_store::{Encryptor, Export, Snapshot};
 use sha2::{Digest as _, Sha256};
 
-use super::{ABOUT, About, BLOCK, CHECKSUM, ENCRYPTION, FILES, FORMAT, OBJECTS, TAIL_BYTES};
+use super::{
+    ABOUT, About, BLOCK, CHECKSUM, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_VALUES, OBJECTS, TAIL_BYTES,
+    VALUES,
+};
 use crate::images::{FrozenImages, ImageLibrary};
 
 /// The files that a snapshot has beside objects and images.
@@ -72,11 +75,14 @@ impl Backup {
     pub async fn collect(
         sources: &BackupSources,
         images: &ImageLibrary,
+        values: &Snapshot,
         created: Timestamp,
     ) -> Result<Self, String> {
         let created = Timestamp::from_second(created.as_second()).unwrap_or(created);
         let (view, images) = images.freeze().await;
-        let about = About { format: FORMAT, revision: view.revision().0, created };
+        let (values_revision, values) = (values.revision().0, Export::new(values));
+        let format = if values.size() > 0 { FORMAT } else { FORMAT_WITHOUT_VALUES };
+        let about = About { format, revision: view.revision().0, values_revision, created };
         let about = serde_json::to_vec_pretty(&about).expect("it serializes");
         let mut members = vec![Member::of_bytes(ABOUT.into(), about)];
         for path in &sources.paths {
@@ -97,6 +103,9 @@ impl Backup {
         }
         let objects = Export::new(&view);
         members.push(Member { name: OBJECTS.into(), size: objects.size(), content: Box::new(objects) });
+        if values.size() > 0 {
+            members.push(Member { name: VALUES.into(), size: values.size(), content: Box::new(values) });
+        }
         Ok(Self { members, created, _images: images })
     }
 

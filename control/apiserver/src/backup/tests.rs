@@ -37,7 +37,8 @@ impl Saved {
         images.import("web:v1", None, module, Timestamp::UNIX_EPOCH).await.unwrap();
         let sources =
             BackupSources { root, paths: vec!["network", "missing", "server/pki"], encryption: None };
-        let backup = Backup::collect(&sources, &images, Timestamp::UNIX_EPOCH).await.unwrap();
+        let backup =
+            Backup::collect(&sources, &images, &Default::default(), Timestamp::UNIX_EPOCH).await.unwrap();
         let (size, mut bytes) = (backup.size(), Vec::new());
         backup.write(&mut bytes).unwrap();
         assert_eq!(size, bytes.len() as u64);

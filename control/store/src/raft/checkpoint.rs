@@ -121,6 +121,11 @@ impl Checkpoint {
 
     /// Reads the state and its position; `None` if there is no file.
     pub fn load(&self) -> Result<Option<(Snapshot, Position)>, CheckpointError> {
+        self.load_sharing(&Snapshot::default())
+    }
+
+    /// As [`Checkpoint::load`], but takes no memory for the entries that `known` has at the same revision.
+    pub fn load_sharing(&self, known: &Snapshot) -> Result<Option<(Snapshot, Position)>, CheckpointError> {
         let _in_use = self.use_alone();
         if !fs::exists(&self.path).map_err(|error| self.io(error))? {
             return Ok(None);
@@ -135,7 +140,7 @@ impl Checkpoint {
                     row.ok_or_else(|| CheckpointFailure::Damage("it has no position".into()))?.value(),
                 )?
             };
-            let mut loading = Loading::new(&self.encryptor, record.position.revision);
+            let mut loading = Loading::new(&self.encryptor, known, record.position.revision);
             match record.format {
                 FORMAT_OF_ENTRIES => loading.take_entries(&transaction)?,
                 _ => loading.take_chunks(&transaction)?,
@@ -176,7 +181,8 @@ impl Checkpoint {
                 _ => None,
             };
             let Some(bytes) = bytes else { return self.create(view, position) };
-            let used: usize = view.entries().map(|entry| entry.json.len()).sum();
+            let used: usize =
+                view.entries().map(|entry| entry.json.len().max(entry.value_size() as usize)).sum();
             let is_needed = self.reserve.is_needed();
             let spare = if is_needed { used / 2 + SPARE_BYTES_IN_NEED } else { used + SPARE_BYTES };
             let replace = || self.guarded(|| self.create(view, position));
@@ -402,6 +408,7 @@ impl<'a> Chunks<'a> {
 /// Reads the rows of a file, starting with the latest.
 struct Loading<'a> {
     encryptor: &'a Encryptor,
+    known: &'a Snapshot,
     view: Snapshot,
     deleted: HashSet<Key>,
     count: u64,
@@ -409,9 +416,9 @@ struct Loading<'a> {
 }
 
 impl<'a> Loading<'a> {
-    fn new(encryptor: &'a Encryptor, revision: u64) -> Self {
+    fn new(encryptor: &'a Encryptor, known: &'a Snapshot, revision: u64) -> Self {
         let view = Snapshot { revision: Revision(revision), ..Snapshot::default() };
-        Self { encryptor, view, deleted: HashSet::new(), count: 0, sum: 0 }
+        Self { encryptor, known, view, deleted: HashSet::new(), count: 0, sum: 0 }
     }
 
     fn take_entries(&mut self, transaction: &ReadTransaction) -> Result<(), CheckpointFailure> {
@@ -448,7 +455,9 @@ impl<'a> Loading<'a> {
         if row.is_empty() {
             self.deleted.insert(key);
         } else {
-            self.view.put(Arc::new(decode_row(key, row, self.encryptor)?));
+            let entry = decode_row(key, row, self.encryptor)?;
+            let known = self.known.get(&entry.key).filter(|known| known.revision == entry.revision);
+            self.view.put(known.unwrap_or_else(|| Arc::new(entry)));
         }
         Ok(())
     }

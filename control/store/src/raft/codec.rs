@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Command, Reply};
 use crate::{
-    Change, Draft, Entry, Fingerprint, Key, Op, Precondition, Revision, Snapshot,
+    Change, Draft, Entry, Fingerprint, Key, Op, Precondition, Quota, Revision, Snapshot, ValueWrite,
     cache::Conflict,
     encryption::{DecryptionError, Encryptor},
 };
@@ -150,12 +150,29 @@ fn write_op(writer: &mut Writer, op: &Op, encryptor: Option<&Encryptor>) {
         Change::Put(draft) => {
             writer.u8(2);
             writer.u32(draft.revision_at as usize);
-            match encryptor {
-                Some(encryptor) => writer.bytes(&encryptor.encrypt(&op.key, &draft.json)),
-                None => writer.bytes(&draft.json),
-            }
+            write_encrypted(writer, &op.key, &draft.json, encryptor);
+        }
+        Change::Value(write) => {
+            writer.u8(3);
+            writer.u8(write.is_increment.into());
+            writer.u64(write.quota.namespace_bytes);
+            writer.u64(write.quota.total_bytes);
+            write_encrypted(writer, &op.key, &write.operand, encryptor);
         }
     }
+}
+
+fn write_encrypted(writer: &mut Writer, key: &Key, bytes: &[u8], encryptor: Option<&Encryptor>) {
+    match encryptor {
+        Some(encryptor) => writer.bytes(&encryptor.encrypt(key, bytes)),
+        None => writer.bytes(bytes),
+    }
+}
+
+fn read_encrypted(reader: &mut Reader, key: &Key, encryptor: Option<&Encryptor>) -> Result<Bytes, Malformed> {
+    let stored = reader.bytes()?;
+    let opened = encryptor.map_or(Ok(None), |encryptor| encryptor.decrypt(key, &stored))?;
+    Ok(opened.map_or(stored, Bytes::from))
 }
 
 fn read_op(reader: &mut Reader, encryptor: Option<&Encryptor>) -> Result<Op, Malformed> {
@@ -176,11 +193,15 @@ fn read_op(reader: &mut Reader, encryptor: Option<&Encryptor>) -> Result<Op, Mal
         1 => Change::Delete,
         2 => {
             let revision_at = reader.u32()? as u32;
-            let stored = reader.bytes()?;
-            let opened = encryptor.map_or(Ok(None), |encryptor| encryptor.decrypt(&key, &stored));
-            let json = opened.map_err(Malformed::from)?.map_or(stored, Bytes::from);
+            let json = read_encrypted(reader, &key, encryptor)?;
             Change::Put(Draft::stored(revision_at, json).map_err(|_| Malformed::default())?)
         }
+        3 => Change::Value(ValueWrite {
+            is_increment: reader.u8()? != 0,
+            quota: Quota { namespace_bytes: reader.u64()?, total_bytes: reader.u64()? },
+            // Copied, because a value lives long and would keep the whole buffer in memory.
+            operand: Bytes::copy_from_slice(&read_encrypted(reader, &key, encryptor)?),
+        }),
         _ => return Err(Malformed::default()),
     };
     Ok(Op { key, precondition, change })

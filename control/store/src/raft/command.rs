@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use super::codec::{self, Reader, Writer};
-use crate::{Op, Snapshot, cache::Outcome};
+use crate::{Op, Snapshot, VALUES, cache::Outcome};
 
 /// A batch of transactions, written as one log entry with one fsync. Cheap to clone, which openraft does
 /// often.
@@ -15,6 +15,10 @@ pub struct Command(Arc<Vec<Vec<Op>>>);
 impl Command {
     pub fn new(transactions: Vec<Vec<Op>>) -> Self {
         Self(Arc::new(transactions))
+    }
+
+    pub fn has_values(&self) -> bool {
+        self.0.iter().flatten().any(|op| op.key.resource() == VALUES)
     }
 
     pub fn transactions(&self) -> &[Vec<Op>] {

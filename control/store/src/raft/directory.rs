@@ -131,6 +131,20 @@ pub fn remove_accept_loss(dir: &Path) {
     }
 }
 
+/// The directory of the secondary store. As a subdirectory, it is moved, copied and replaced with the primary one.
+pub fn secondary_dir(dir: &Path) -> PathBuf {
+    dir.join("keyvalue")
+}
+
+/// The error for a member that has lost its data, and must not vote as if it had never had any.
+pub fn lost_among_others(dir: &Path) -> StoreError {
+    StoreError::Unusable(format!(
+        "the data of this member is gone from {}, but others have it: remove the member there with `naru member rm`, and \
+         join again with another --data-dir",
+        dir.display()
+    ))
+}
+
 pub fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }

@@ -65,10 +65,12 @@ pub fn leading(metrics: &Metrics) -> Option<Term> {
     metrics.last_applied.is_some_and(|id| id.leader_id.term == term.0).then_some(term)
 }
 
-/// Keeps `state` up to date, and promotes learners. Runs until it is dropped.
+/// Keeps `state` up to date, and promotes learners. Runs until it is dropped. In a secondary group, only voters of
+/// the `primary` one are promoted.
 pub async fn follow(
     raft: Raft<Types>,
     metrics: MetricsReceiver,
+    primary: Option<MetricsReceiver>,
     peers: Peers,
     mut installed: watch::Receiver<Installed>,
     state: watch::Sender<Option<Term>>,
@@ -81,7 +83,12 @@ pub async fn follow(
             let metrics = metrics.borrow();
             let current = leading(&metrics);
             let is_nearly = current.is_none() && metrics.state == ServerState::Leader;
-            (current, is_nearly, is_alone(&metrics), current.and_then(|_| promotion(&metrics, &peers)))
+            (
+                current,
+                is_nearly,
+                is_alone(&metrics),
+                current.and_then(|_| promotion(&metrics, &peers, primary.as_ref())),
+            )
         };
         // While a leader's snapshot is written, this member hears nothing, which is no reason for an election.
         let is_deaf = *installed.borrow_and_update() == Installed::InFlight;
@@ -117,7 +124,7 @@ fn is_alone(metrics: &Metrics) -> bool {
 
 /// The learners to promote now. The number of voters stays odd, as an even number raises the quorum without tolerating
 /// more failures. An empty set completes a membership change that an earlier leader left unfinished.
-fn promotion(metrics: &Metrics, peers: &Peers) -> Option<BTreeSet<u64>> {
+fn promotion(metrics: &Metrics, peers: &Peers, primary: Option<&MetricsReceiver>) -> Option<BTreeSet<u64>> {
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
         return Some(BTreeSet::new());
@@ -129,7 +136,10 @@ fn promotion(metrics: &Metrics, peers: &Peers) -> Option<BTreeSet<u64>> {
         matched.is_some_and(|matched| matched.index + MAX_LAG >= last)
             && peers.has_followed(*id, metrics.current_term, RECENTLY)
     };
-    let ready: Vec<u64> = membership.learner_ids().filter(has_caught_up).collect();
+    let may_vote = |id: &u64| {
+        primary.is_none_or(|primary| primary.borrow().membership_config.voter_ids().any(|voter| voter == *id))
+    };
+    let ready: Vec<u64> = membership.learner_ids().filter(may_vote).filter(has_caught_up).collect();
     let voters = membership.voter_ids().count();
     let most = ready.len().min(MAX_VOTERS.saturating_sub(voters));
     let count = (1..=most).rev().find(|count| (voters + count) % 2 == 1)?;

@@ -11,6 +11,7 @@ use super::{
     Command, Peer, SnapshotMeta, Types, Vote,
     codec::{self, Malformed, Reader, Writer},
     log,
+    snapshot_stream::ChunkPosition,
 };
 use crate::{Encryptor, Snapshot, StoreError, cache::Outcome};
 
@@ -23,7 +24,10 @@ pub enum Request {
         vote: Vote,
         meta: SnapshotMeta,
         state: Bytes,
+        position: ChunkPosition,
     },
+    /// Values of the snapshot that the next [`Request::Install`] completes.
+    Chunk(ChunkPosition, Bytes),
     /// Transactions forwarded to the leader.
     Write(Command),
     /// Queries the leader for the log entry that a member must have applied before it serves a read, or begins a write.
@@ -97,10 +101,18 @@ impl Request {
                 writer.u8(1);
                 write_json(&mut writer, request)?;
             }
-            Self::Install { vote, meta, state } => {
+            Self::Install { vote, meta, state, position } => {
                 writer.u8(2);
                 write_json(&mut writer, &(vote, meta))?;
                 writer.bytes(state);
+                writer.u64(position.transfer);
+                writer.u64(position.index);
+            }
+            Self::Chunk(position, chunk) => {
+                writer.u8(11);
+                writer.u64(position.transfer);
+                writer.u64(position.index);
+                writer.bytes(chunk);
             }
             Self::Write(command) => {
                 writer.u8(3);
@@ -140,7 +152,9 @@ impl Request {
             1 => Self::Vote(read_json(&mut reader)?),
             2 => {
                 let (vote, meta) = read_json(&mut reader)?;
-                Self::Install { vote, meta, state: reader.bytes()? }
+                let state = reader.bytes()?;
+                // Earlier versions send no chunks, and no position.
+                Self::Install { vote, meta, state, position: read_position(&mut reader).unwrap_or_default() }
             }
             3 => Self::Write(codec::read_command(&mut reader, None)?),
             4 => Self::ReadPoint { is_for_write: reader.u8()? != 0 },
@@ -150,10 +164,15 @@ impl Request {
             8 => Self::CheckSpace,
             9 => Self::Record,
             10 => Self::Reach(read_json(&mut reader)?),
+            11 => Self::Chunk(read_position(&mut reader)?, reader.bytes()?),
             _ => return Err(Malformed::default()),
         };
         Ok((envelope, request))
     }
+}
+
+fn read_position(reader: &mut Reader) -> Result<ChunkPosition, Malformed> {
+    Ok(ChunkPosition { transfer: reader.u64()?, index: reader.u64()? })
 }
 
 pub fn write_json(writer: &mut Writer, value: &impl Serialize) -> io::Result<()> {

@@ -30,6 +30,7 @@ mod proposer;
 mod reads;
 mod regularly_flushed_file;
 mod reserve;
+mod secondary;
 mod segments;
 mod service;
 mod snapshot_stream;
@@ -69,8 +70,9 @@ use self::{
     proposer::{InFlight, Proposal, Proposer},
     reads::Reads,
     reserve::Reserve,
+    secondary::Primary,
     segments::SegmentError,
-    snapshot_stream::SnapshotStream,
+    snapshot_stream::{ReceivedChunks, SnapshotStream},
     state_machine::StateMachine,
 };
 use super::{
@@ -83,9 +85,10 @@ use super::{
 pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
-    directory::set_introducer,
+    directory::{secondary_dir, set_introducer},
     messages::MembersChange,
     proposer::AllowedWriter,
+    secondary::InitialVoters,
 };
 
 openraft::declare_raft_types!(
@@ -181,6 +184,10 @@ pub struct Member {
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
+    dir: PathBuf,
+    /// See [`Member::secondary`].
+    secondary: OnceLock<Arc<Member>>,
+    received_chunks: Mutex<ReceivedChunks>,
     /// The tasks to stop and the lock to drop before the directory is released. Taken by `close`.
     running: Mutex<Option<Running>>,
 }
@@ -212,6 +219,7 @@ impl Member {
         dir: &Path,
         encryptor: Arc<Encryptor>,
         settings: Option<MemberSettings>,
+        primary: Option<Primary>,
     ) -> Result<(Self, Arc<Cache>), StoreError> {
         let opened = {
             let dir = dir.to_owned();
@@ -219,16 +227,17 @@ impl Member {
         };
         let Opened { directory, log, view, saved, checkpoint, reserve } =
             opened.map_err(|error| StoreError::Internal(error.into()))??;
-        let identity = directory::identity(dir)?;
-        let id = identity.id;
+        let (id, initial_voters, primary) = match primary {
+            Some(Primary { id, initial_voters, metrics }) => (id, initial_voters, Some(metrics)),
+            None => {
+                let Identity { id, begins } = directory::identity(dir)?;
+                (id, begins.then(|| (id, Peer::default())).into_iter().collect(), None)
+            }
+        };
         let has_others = settings.as_ref().is_some_and(|of| of.has_others);
         if has_others {
-            if identity.id == FIRST_MEMBER && log.range().1.is_none() && saved.is_none() {
-                return Err(StoreError::Unusable(format!(
-                    "the data of this member is gone from {}, but others have it: remove the member there with `naru member rm`, and \
-                     join again with another --data-dir",
-                    dir.display()
-                )));
+            if primary.is_none() && id == FIRST_MEMBER && log.range().1.is_none() && saved.is_none() {
+                return Err(directory::lost_among_others(dir));
             }
             // A leader that was away may have missed writes, so it must be elected again.
             log.forget_leadership();
@@ -242,7 +251,7 @@ impl Member {
         let raft = Raft::new(id, Arc::new(config()), peers.clone(), log.clone(), state_machine.clone())
             .await
             .map_err(|error| StoreError::Internal(error.into()))?;
-        lead_if_alone(&raft, identity, last).await?;
+        lead_if_alone(&raft, id, initial_voters, last).await?;
 
         let (proposals, queue) = mpsc::channel(proposer::QUEUE);
         let failure = FailureCell::default();
@@ -280,7 +289,8 @@ impl Member {
             tokio::join!(proposer.run(), checkpoints);
         };
         let installed = state_machine.installed();
-        let follow = leadership::follow(raft.clone(), metrics.clone(), peers.clone(), installed, leadership);
+        let follow =
+            leadership::follow(raft.clone(), metrics.clone(), primary, peers.clone(), installed, leadership);
         let replace = dead_leader::replace(handover.clone());
         let tasks = vec![tokio::spawn(work), tokio::spawn(follow), tokio::spawn(replace)];
         let member = Self {
@@ -301,6 +311,9 @@ impl Member {
             failure,
             log,
             mark: dir.join("sealed"),
+            dir: dir.into(),
+            secondary: OnceLock::new(),
+            received_chunks: Mutex::default(),
             running: Mutex::new(Some(Running { tasks, directory })),
         };
         Ok((member, cache))
@@ -433,7 +446,9 @@ impl Member {
     /// Rewrites all data on disk with the current encryption settings, then records `mark`.
     pub async fn rewrite(&self, mark: &str) -> Result<(), StoreError> {
         let internal = |error: anyhow::Error| StoreError::Internal(error);
-        replace_log(&self.raft, &self.log, &self.state_machine, StateMachine::rewrite).await?;
+        for member in self.secondary().into_iter().chain([self]) {
+            replace_log(&member.raft, &member.log, &member.state_machine, StateMachine::rewrite).await?;
+        }
         fs::write(&self.mark, mark).map_err(|error| internal(error.into()))
     }
 
@@ -466,6 +481,26 @@ pub fn join(dir: &Path, id: u64) -> io::Result<()> {
 pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Option<PathBuf>, StoreError> {
     let failed =
         |error: io::Error| StoreError::Unusable(format!("cannot write to {}: {error}", dir.display()));
+    let (mut view, members) = replay(dir, &encryptor).await?;
+    let secondary =
+        if secondary_dir(dir).exists() { Some(replay(&secondary_dir(dir), &encryptor).await?) } else { None };
+    if members <= 1 && secondary.as_ref().is_none_or(|(_, members)| *members <= 1) {
+        return Ok(None);
+    }
+    let (draft, old) = (dir.with_extension("new"), dir.with_extension(format!("before-{}", view.revision.0)));
+    let _ = fs::remove_dir_all(&draft);
+    if let Some((values, _)) = secondary {
+        create(&secondary_dir(&draft), &values, encryptor.clone())?;
+    }
+    // Clients may know revisions of writes that only the others had.
+    view.revision = beyond_all_known(view.revision)?;
+    create(&draft, &view, encryptor)?;
+    fs::rename(dir, &old).and_then(|()| fs::rename(&draft, dir)).map_err(failed)?;
+    Ok(Some(old))
+}
+
+/// The state of the stopped member in `dir` after all entries of its log, and the number of members.
+async fn replay(dir: &Path, encryptor: &Arc<Encryptor>) -> Result<(Snapshot, usize), StoreError> {
     let (mut log, view, saved) = {
         let (dir, encryptor) = (dir.to_owned(), encryptor.clone());
         let opened = spawn_blocking(move || Opened::open(&dir, encryptor)).await;
@@ -491,19 +526,7 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
             }
         }
     }
-    drop(log);
-    if members <= 1 {
-        return Ok(None);
-    }
-    let (draft, old) =
-        (dir.with_extension("new"), dir.with_extension(format!("before-{}", cache.revision().0)));
-    let _ = fs::remove_dir_all(&draft);
-    let mut view = cache.snapshot();
-    // Clients may know revisions of writes that only the others had.
-    view.revision = beyond_all_known(view.revision)?;
-    create(&draft, &view, encryptor)?;
-    fs::rename(dir, &old).and_then(|()| fs::rename(&draft, dir)).map_err(failed)?;
-    Ok(Some(old))
+    Ok((cache.snapshot(), members))
 }
 
 /// Creates a store in `dir` with the objects of `view`. Its member gets a new id, so that returning members of the old
@@ -597,8 +620,12 @@ fn config() -> Config {
 
 /// Makes this member the leader if it is the only voter, or bootstraps a cluster. Waits until it has applied the log up
 /// to `last`.
-async fn lead_if_alone(raft: &Raft<Types>, identity: Identity, last: u64) -> Result<(), StoreError> {
-    let id = identity.id;
+async fn lead_if_alone(
+    raft: &Raft<Types>,
+    id: u64,
+    initial_voters: BTreeMap<u64, Peer>,
+    last: u64,
+) -> Result<(), StoreError> {
     let internal = |error: anyhow::Error| StoreError::Internal(error);
     if raft.is_initialized().await.map_err(|error| internal(error.into()))? {
         let voters =
@@ -609,9 +636,12 @@ async fn lead_if_alone(raft: &Raft<Types>, identity: Identity, last: u64) -> Res
         if raft.current_leader().await != Some(id) {
             raft.trigger().elect().await.map_err(|error| internal(error.into()))?;
         }
-    } else if identity.begins {
-        let members = BTreeMap::from([(id, Peer::default())]);
-        raft.initialize(members).await.map_err(|error| internal(error.into()))?;
+    } else if initial_voters.contains_key(&id) {
+        let is_alone = initial_voters.len() == 1;
+        raft.initialize(initial_voters).await.map_err(|error| internal(error.into()))?;
+        if !is_alone {
+            return Ok(());
+        }
     } else {
         // The leader sends everything.
         return Ok(());

@@ -31,8 +31,9 @@ use super::{
     LogId, Peer, Types, Vote,
     codec::{Malformed, Reader},
     messages::{self, Envelope, Request},
+    snapshot_stream::{self, ChunkPosition},
 };
-use crate::{MemberStatus, MemberStream, Transport};
+use crate::{MemberStatus, MemberStream, Scope, Transport, VALUES};
 
 /// The timeout for connecting.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
@@ -267,6 +268,17 @@ impl Line {
         read(self.peers.call(self.target, &self.address, request).await)
     }
 
+    /// Sends the values of a snapshot in chunks. Returns the position after the last one.
+    async fn send_values(&self, view: crate::Snapshot) -> Result<ChunkPosition, NetworkError> {
+        let mut position = ChunkPosition { transfer: rand::random(), index: 0 };
+        let mut values = view.range(&Scope::all(VALUES), None);
+        while let Some(chunk) = snapshot_stream::next_chunk(&mut values) {
+            self.send_request::<()>(Request::Chunk(position, chunk)).await?;
+            position.index += 1;
+        }
+        Ok(position)
+    }
+
     /// Records that the member followed this one in `term` after `sent_at`. Returns an error if Raft must not see the
     /// response.
     fn record(
@@ -366,17 +378,23 @@ impl RaftNetwork<Types> for Line {
                 .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
             let (meta, stream) = (snapshot.meta, snapshot.snapshot);
             // A newer checkpoint may have replaced the snapshot. That is not corruption, and Raft retries.
-            let state =
-                tokio::task::spawn_blocking(move || stream.into_bytes()).await.map_err(io::Error::other);
-            let state =
-                state.flatten().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+            let loaded = tokio::task::spawn_blocking(move || {
+                let view = stream.into_view()?;
+                let objects =
+                    crate::Snapshot { resources: view.resources.without(VALUES), revision: view.revision };
+                Ok((snapshot_stream::encode(&objects), view))
+            });
+            let loaded = loaded.await.map_err(io::Error::other).flatten();
+            let (state, view) = loaded.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
             tracing::info!(
                 to = self.address,
-                bytes = state.len(),
+                bytes = state.len() as u64 + view.value_bytes(),
                 "sending the whole state to another member"
             );
-            let response =
-                self.send_request::<Vote>(Request::Install { vote, meta, state: state.into() }).await;
+            let position = self.send_values(view).await.map_err(StreamingError::Network)?;
+            let response = self
+                .send_request::<Vote>(Request::Install { vote, meta, state: state.into(), position })
+                .await;
             let checked = |theirs: Vote| {
                 if theirs == vote { Ok(theirs) } else { self.check_is_for_another(&theirs).map(|()| theirs) }
             };

@@ -375,7 +375,10 @@ impl Batch {
             }
             // The entry is not in this member's log, or was removed from it. With three voters, no other member can
             // have it then: that would have been a majority, which elects no leader without the entry.
-            Ok(Err(ClientWriteError::ForwardToLeader(_))) if self.voters <= 3 => {
+            // But a snapshot may also remove a committed entry. Values have no precondition that would stop a repetition.
+            Ok(Err(ClientWriteError::ForwardToLeader(_)))
+                if self.voters <= 3 && !self.command.has_values() =>
+            {
                 let queue = self.again.upgrade();
                 for proposal in join(&self.command, self.replies) {
                     let refused = match &queue {
@@ -420,7 +423,7 @@ pub fn frees_space(ops: &[Op]) -> bool {
     ops.iter().any(|op| match &op.change {
         Change::Delete => true,
         Change::Put(draft) => draft.is_of_deletion(),
-        Change::Check => false,
+        Change::Check | Change::Value(_) => false,
     })
 }
 
@@ -457,6 +460,7 @@ fn batch_size(batch: &[Proposal]) -> usize {
 fn size(ops: &[Op]) -> usize {
     let size = |op: &Op| match &op.change {
         Change::Put(draft) => draft.json.len() + op.key.as_str().len() + 160,
+        Change::Value(write) => write.operand.len() + op.key.as_str().len() + 160,
         Change::Delete | Change::Check => op.key.as_str().len() + 32,
     };
     ops.iter().map(size).sum::<usize>() + 64

@@ -107,9 +107,14 @@ impl Member {
                 messages::write_json(writer, &self.raft.append_entries(request).await?)?;
             }
             Request::Vote(request) => messages::write_json(writer, &self.raft.vote(request).await?)?,
-            Request::Install { vote, meta, state } => {
+            Request::Chunk(position, chunk) => {
+                self.received_chunks.lock().add(position, chunk)?;
+                messages::write_json(writer, &())?;
+            }
+            Request::Install { vote, meta, state, position } => {
+                let chunks = self.received_chunks.lock().take(position)?;
                 let snapshot =
-                    RaftSnapshot { meta, snapshot: Box::new(SnapshotStream::received(state.into())) };
+                    RaftSnapshot { meta, snapshot: Box::new(SnapshotStream::received(state.into(), chunks)) };
                 messages::write_json(writer, &self.raft.install_full_snapshot(vote, snapshot).await?.vote)?;
             }
             Request::Write(command) => {
@@ -401,7 +406,7 @@ impl Member {
         self.change_membership(ChangeMembers::SetNodes([(id, peer)].into())).await
     }
 
-    async fn change_membership(&self, change: ChangeMembers<u64, Peer>) -> Result<(), StoreError> {
+    pub(super) async fn change_membership(&self, change: ChangeMembers<u64, Peer>) -> Result<(), StoreError> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {
             let changed: Result<ClientWriteResponse<Types>, _> =

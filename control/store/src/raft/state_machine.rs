@@ -12,7 +12,6 @@ use tokio::sync::{oneshot, watch};
 use super::{
     LogId, Reply, SnapshotMeta, SnapshotStream, StoredMembership, Types,
     checkpoint::{Checkpoint, CheckpointError, Position},
-    snapshot_stream,
 };
 use crate::{Change, Key, Snapshot, cache::Cache};
 
@@ -140,7 +139,11 @@ impl StateMachine {
     /// The checkpoint on disk as an openraft snapshot; `None` if there is none.
     fn snapshot(&self) -> Option<openraft::Snapshot<Types>> {
         let position = self.shared.saved().position.clone()?;
-        let snapshot = Box::new(SnapshotStream::of(self.shared.checkpoint.clone(), position.clone()));
+        let snapshot = Box::new(SnapshotStream::of(
+            self.shared.checkpoint.clone(),
+            position.clone(),
+            self.shared.cache.clone(),
+        ));
         Some(openraft::Snapshot { meta: meta(&position), snapshot })
     }
 
@@ -166,8 +169,7 @@ impl StateMachine {
 
     /// Replaces the whole state by a snapshot from the leader.
     fn install(&self, meta: &SnapshotMeta, snapshot_stream: SnapshotStream) -> Result<(), AnyError> {
-        let bytes = snapshot_stream.into_bytes().map_err(|error| AnyError::new(&error))?;
-        let view = snapshot_stream::decode(bytes).map_err(|error| AnyError::new(&error))?;
+        let view = snapshot_stream.into_view().map_err(|error| AnyError::new(&error))?;
         let position = Position {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
@@ -233,7 +235,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotStream>, StorageError<u64>> {
-        Ok(Box::new(SnapshotStream::empty()))
+        Ok(Box::default())
     }
 
     async fn install_snapshot(

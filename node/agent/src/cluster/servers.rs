@@ -71,6 +71,11 @@ impl ApiServers {
         self.0.addresses.lock()
     }
 
+    /// The addresses as `host:port`. The server that responded last comes first.
+    pub fn list(&self) -> Vec<String> {
+        self.addresses().iter().map(SocketAddr::to_string).collect()
+    }
+
     /// Connects to the first server that responds.
     pub async fn connect(&self) -> io::Result<TcpStream> {
         let addresses = self.addresses().clone();

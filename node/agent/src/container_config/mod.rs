@@ -16,7 +16,7 @@ use std::{collections::HashMap, path::Path};
 use dns::PodDns;
 use k8s_cri::v1::{self as cri, security_profile::ProfileType};
 use k8s_openapi::api::core::v1::{Container, SeccompProfile, SecurityContext};
-use naru_protocol::{STRICT_GROUPS, USES_NODE_DNS};
+use naru_protocol::{STRICT_GROUPS, USES_NODE_DNS, WASM_OPTIONS, WasmOptions};
 use serde_json::json;
 
 use crate::{
@@ -210,6 +210,12 @@ impl ContainerInput<'_> {
         let mut labels = pod_labels(self.pod);
         labels.insert(LABEL_CONTAINER_NAME.into(), container.name.clone());
         let image = container.image.clone().unwrap_or_default();
+        let mut annotations = annotations(self.pod, container, self.restart_count);
+        let of_pod = self.pod.pod().metadata.annotations.iter().flatten();
+        let options = WasmOptions::from_annotations(of_pod, &container.name)?;
+        if options != WasmOptions::default() {
+            annotations.insert(WASM_OPTIONS.into(), json!(options).to_string());
+        }
         Ok(cri::ContainerConfig {
             metadata: Some(cri::ContainerMetadata {
                 name: container.name.clone(),
@@ -225,7 +231,7 @@ impl ContainerInput<'_> {
             working_dir: container.working_dir.clone().unwrap_or_default(),
             envs: self.environment.to_cri(),
             labels,
-            annotations: annotations(self.pod, container, self.restart_count),
+            annotations,
             log_path: log_path(&container.name, self.restart_count),
             stdin: container.stdin.unwrap_or(false),
             stdin_once: container.stdin_once.unwrap_or(false),
@@ -263,11 +269,7 @@ fn annotations(pod: &PodView, container: &Container, restart_count: u32) -> Hash
     if let Some(ports) = container.ports.as_ref().filter(|ports| !ports.is_empty()) {
         annotations.insert(ANNOTATION_PORTS.into(), json!(ports).to_string());
     }
-    // The pod's annotations for the runtime, such as those for instance reuse, apply to its containers.
-    let of_pod = pod.pod().metadata.annotations.iter().flatten();
-    let ours =
-        of_pod.filter(|(key, _)| key.split('/').next().is_some_and(|domain| domain.ends_with("naru.dev")));
-    annotations.extend(ours.map(|(key, value)| (key.clone(), value.clone())));
+
     let context = pod.spec().security_context.as_ref();
     if context.and_then(|context| context.supplemental_groups_policy.as_deref()) == Some("Strict") {
         annotations.insert(STRICT_GROUPS.into(), "true".into());

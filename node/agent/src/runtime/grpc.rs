@@ -289,6 +289,19 @@ impl Runtime for GrpcRuntime {
         Ok(stream.map_err(RuntimeError::from).boxed())
     }
 
+    async fn warnings(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::PodWarning>>> {
+        let stream = self.data_plane.clone().warnings(dataplane::WarningsRequest {}).await?.into_inner();
+        Ok(stream.map_err(RuntimeError::from).boxed())
+    }
+
+    async fn key_value_requests(
+        &self,
+        grants: mpsc::Receiver<dataplane::KeyValueGrant>,
+    ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::KeyValueRequest>>> {
+        let stream = self.data_plane.clone().key_value(ReceiverStream::new(grants)).await?.into_inner();
+        Ok(stream.map_err(RuntimeError::from).boxed())
+    }
+
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse> {
         Ok(self.data_plane.clone().traffic(dataplane::TrafficRequest {}).await?.into_inner())
     }

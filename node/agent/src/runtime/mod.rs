@@ -124,6 +124,13 @@ pub trait Runtime: Send + Sync + 'static {
     async fn connect_nodes(&self, request: dataplane::ConnectNodesRequest) -> RuntimeResult<()>;
     /// Streams the sleeping Services that have waiting connections: the full set, at once and after each change.
     async fn wanted(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::WantedResponse>>>;
+    /// Streams warnings about pods.
+    async fn warnings(&self) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::PodWarning>>>;
+    /// Streams requests for access to the key-value store. `grants` has the responses.
+    async fn key_value_requests(
+        &self,
+        grants: mpsc::Receiver<dataplane::KeyValueGrant>,
+    ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::KeyValueRequest>>>;
     /// The request counts of pods, Services and routes.
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse>;
     /// Streams route updates to the gateways until the stream breaks or `updates` is closed.

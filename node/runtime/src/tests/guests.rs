@@ -43,7 +43,9 @@ pub fn spins() -> Vec<u8> {
 
 /// A command with an import that the runtime does not provide.
 pub fn wants_too_much() -> Vec<u8> {
-    wasm(r#"(module (import "moon" "land" (func)) (memory (export "memory") 1) (func (export "_start")))"#)
+    wasm(
+        r#"(module (import "moon" "land" (global i32)) (memory (export "memory") 1) (func (export "_start")))"#,
+    )
 }
 
 /// A wasi:http 0.2 component that responds to every request with this status.

@@ -9,7 +9,7 @@ use naru_protocol::dataplane::{
     Endpoint, EndpointPort, EndpointSlice, Reset, Service, ServiceKey, ServicePort, SliceKey, Synced,
     TrafficRequest, UpdateRequest, update_request::Update,
 };
-use naru_wasi_shim::{Engine, EngineSettings, HttpBody, NetworkError, PodNetwork};
+use naru_wasi_shim::{EngineSettings, HttpBody, NetworkError, PodNetwork};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
@@ -111,7 +111,7 @@ pub struct Runtime {
 }
 
 pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
-    let engine = Engine::new(EngineSettings {
+    let engine = naru_wasi_shim::engine(EngineSettings {
         cache_dir: dir.path().join("modules"),
         max_instances: Some(16),
         harden: false,

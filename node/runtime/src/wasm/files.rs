@@ -3,6 +3,7 @@
 //!
 //! Programs expect to be able to write to `/tmp` and to their working directory. In Kubernetes they can, and the files
 //! last as long as the container runs. So a command gets a directory at `/`, with the other mounts over it.
+//! So does a service whose image has files. They are copied there, or linked if the root directory is read-only.
 //!
 //! WASI only opens directories. So a mounted file is hard-linked into a directory that the guest has:
 //! - the root directory, if both are writable, as for most termination messages;
@@ -16,6 +17,7 @@ use std::{
 };
 
 use naru_files::guest_files;
+use naru_oci_fallback::{FileEntry, FileTree, ImageFiles};
 use naru_wasi_shim::{HostDir, Mount};
 
 use crate::mounts::{Mounted, Source};
@@ -25,7 +27,6 @@ pub struct ContainerFiles {
     dir: PathBuf,
     /// The number of directories beside the root.
     made: usize,
-    is_made: bool,
 }
 
 /// The description of the root directory.
@@ -35,11 +36,13 @@ pub struct Root<'a> {
     pub working_dir: Option<&'a str>,
     /// Files to copy into the root directory.
     pub files: &'a [Mounted],
+    /// The image's files, with the digest of its program, which is left out.
+    pub image: Option<(&'a ImageFiles, &'a str)>,
 }
 
 impl ContainerFiles {
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, made: 0, is_made: false }
+        Self { dir, made: 0 }
     }
 
     /// The mounts of a WASI program. They include the root directory, unless something else is mounted there.
@@ -53,8 +56,9 @@ impl ContainerFiles {
         let root = root.filter(|_| !is_mounted(Path::new("/")));
         let is_used = |path: &Path| {
             let working_dir = root.and_then(|root| root.working_dir);
-            root.is_some()
-                && ["/tmp"].into_iter().chain(working_dir).any(|used| Path::new(used).starts_with(path))
+            root.is_some_and(|root| root.image.is_some())
+                || root.is_some()
+                    && ["/tmp"].into_iter().chain(working_dir).any(|used| Path::new(used).starts_with(path))
         };
         let (mut together, mut alone, mut writable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
         for file in files {
@@ -69,7 +73,7 @@ impl ContainerFiles {
         }
         let root_dir = self.dir.join("root");
         if let Some(root) = root {
-            self.make_root(&root_dir, root)
+            Self::make_root(&root_dir, root)
                 .map_err(|error| format!("cannot make the container's root directory: {error}"))?;
             // Programs that are given no working directory use the first mount.
             mounts.insert(0, mount(root_dir.clone(), "/", root.read_only));
@@ -99,11 +103,21 @@ impl ContainerFiles {
             file.link_to(&dir.join(&name)).map_err(|error| failed(&file, &error))?;
             mounts.push(Mount { file: Some(name), ..mount(dir, &file.container_path, file.read_only) });
         }
+        // Last, because the image may have links, which the steps above would follow.
+        if let Some(Root { image: Some((image, program)), read_only, .. }) = root {
+            let program = FileEntry::File((*program).to_owned());
+            let write = |tree: FileTree| {
+                image.write(tree.entries().filter(|(_, entry)| **entry != program), &root_dir, !read_only)
+            };
+            image
+                .root()
+                .and_then(write)
+                .map_err(|error| format!("cannot give the container its image's files: {error}"))?;
+        }
         Ok(mounts)
     }
 
-    fn make_root(&mut self, dir: &Path, root: &Root<'_>) -> io::Result<()> {
-        self.is_made = true;
+    fn make_root(dir: &Path, root: &Root<'_>) -> io::Result<()> {
         for path in ["/tmp"].into_iter().chain(root.working_dir) {
             fs::create_dir_all(below(dir, path)?)?;
         }
@@ -116,7 +130,6 @@ impl ContainerFiles {
     }
 
     fn next_dir(&mut self) -> PathBuf {
-        self.is_made = true;
         self.made += 1;
         self.dir.join(self.made.to_string())
     }
@@ -157,7 +170,7 @@ fn below(dir: &Path, path: &str) -> io::Result<PathBuf> {
 
 impl Drop for ContainerFiles {
     fn drop(&mut self) {
-        if !self.is_made {
+        if !self.dir.exists() {
             return;
         }
         let dir = std::mem::take(&mut self.dir);
@@ -193,6 +206,7 @@ mod tests {
         let dir = files();
         let mounted = |name: &str, path: &str, read_only| Mounted::at(dir.path().join(name), path, read_only);
         let root = Root {
+            image: None,
             read_only: false,
             working_dir: Some("/srv/app"),
             files: &[mounted("f", "/etc/hosts", false)],
@@ -234,7 +248,7 @@ mod tests {
                 Mounted::at(dir.path().join("b"), "/etc/app/one", true),
                 Mounted::at(dir.path().join("c"), "/etc/app/two", false),
             ];
-            let root = root.map(|read_only| Root { read_only, working_dir: None, files: &[] });
+            let root = root.map(|read_only| Root { image: None, read_only, working_dir: None, files: &[] });
             let mounts = ContainerFiles::new(dir.path().join("own")).arrange(wanted, root.as_ref()).unwrap();
             assert_eq!(guest_paths(&mounts), expected);
         };
@@ -248,7 +262,8 @@ mod tests {
     #[test]
     fn nothing_is_made_outside_of_the_root_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let root = Root { read_only: false, working_dir: Some("/srv/../../../outside"), files: &[] };
+        let root =
+            Root { image: None, read_only: false, working_dir: Some("/srv/../../../outside"), files: &[] };
         let error = ContainerFiles::new(dir.path().join("own")).arrange(vec![], Some(&root)).unwrap_err();
         assert!(error.starts_with("cannot make the container's root directory"), "{error}");
     }

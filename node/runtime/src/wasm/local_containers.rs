@@ -10,7 +10,7 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
 use naru_network::{Network, ServesConnections, Traffic};
-use naru_wasi_shim::{Container, NetworkError, RequestEvent, RequestObserver};
+use naru_wasi_shim::{Caller, Container, NetworkError, RequestEvent, RequestObserver};
 use parking_lot::RwLock;
 use tokio::net::TcpStream;
 
@@ -56,9 +56,9 @@ impl LocalServices for LocalContainers {
             body.map_err(|error| NetworkError::Other(format!("the request was cut off: {error}")))
                 .boxed_unsync()
         });
-        let observer = count_for(service);
+        let caller = Caller { observer: Some(count_for(service)), ..Caller::default() };
         Ok(Box::pin(async move {
-            match container.handle_observed(request, Some(observer)).await {
+            match container.handle_from(caller, request).await {
                 Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
                 Err(error) => Err(NoResponse {
                     is_refused: matches!(error, NetworkError::Refused(_)),

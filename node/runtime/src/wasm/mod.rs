@@ -1,24 +1,30 @@
 //! WebAssembly containers: translates CRI requests for the shim.
 
+mod backends; // Settings of stores and databases.
 mod environment; // The environment, limited to what programs can hold.
 mod files; // A container's own files on disk.
 mod local_containers; // Containers that requests reach by a function call.
 mod log; // Log files in CRI's format.
 mod name_servers; // DNS queries of guests.
 mod outgoing; // HTTP requests of guests.
+mod pod_host; // The shim's view of the agent.
 mod pod_network; // The shim's view of a pod's network.
+mod ports; // Declared and default ports.
 mod session; // The streams of programs.
+
+mod spin; // Spin applications.
 
 use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use backends::BackendMounts;
 use files::{ContainerFiles, Root};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use local_containers::LocalContainers;
@@ -27,11 +33,16 @@ use name_servers::NameServers;
 use naru_files::DiskUsage;
 use naru_model::image_name::ImageName;
 use naru_network::Network;
-use naru_oci_fallback::{Image, ImageKind, ImageStore};
-use naru_wasi_shim::{Container, ContainerSpec, Engine, Limits, ModuleKind, Reuse};
+use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
+use naru_protocol::{WASM_OPTIONS, WasmOptions};
+use naru_wasi_shim::{ComponentSpec, Container, ContainerSpec, Engine, Limits, Module, Program, Reuse};
+use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
 use outgoing::Outgoing;
+use parking_lot::Mutex;
+use pod_host::ContainerHost;
 use pod_network::PodNet;
-use serde::Deserialize;
+use spin::SpinComponent;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -41,17 +52,14 @@ use super::{
     },
     container::{Container as Record, image_name},
     error::PodError,
+    key_value::KeyValueBroker,
     mounts::{Mounted, make_message_file},
     sandbox::Sandbox,
+    warnings::Warnings,
 };
 
-/// The annotation in which kubelet lists the container's ports.
-const PORTS: &str = "io.kubernetes.container.ports";
-/// The pod annotation for how many requests a wasi:http instance serves before it is replaced. It applies to all
-/// containers, or to one with the suffix `.NAME`. By default, each request gets a new instance.
-const REUSE: &str = "wasm.naru.dev/max-requests-per-instance";
-/// The port of a wasi:http container that declares none.
-const DEFAULT_PORT: u16 = 8080;
+/// The number of manifests that are parsed at a time. A hostile one can take 100 MB.
+const MAX_PARSERS: usize = 4;
 const HOSTS: &str = "/etc/hosts";
 /// The maximum number of bytes read from a hosts file.
 const MAX_HOSTS: u64 = 1 << 20;
@@ -68,6 +76,11 @@ pub struct Wasm {
     network: Network,
     pub local_containers: Arc<LocalContainers>,
     outgoing: Arc<Outgoing>,
+    /// The digests of the Spin images whose components are being loaded.
+    loading: Mutex<Vec<Weak<str>>>,
+    parsers: Arc<Semaphore>,
+    pub warnings: Warnings,
+    pub key_value: KeyValueBroker,
     /// The parent of the per-container directories.
     dir: PathBuf,
 }
@@ -76,7 +89,19 @@ impl Wasm {
     pub fn new(engine: Engine, images: ImageStore, network: Network, dir: PathBuf) -> Self {
         let local_containers = Arc::new(LocalContainers::new(network.clone()));
         let outgoing = Arc::new(Outgoing::new(Arc::clone(&local_containers)));
-        Self { engine, images, network, local_containers, outgoing, dir }
+        let (warnings, key_value) = (Warnings::default(), KeyValueBroker::default());
+        Self {
+            engine,
+            images,
+            network,
+            local_containers,
+            outgoing,
+            loading: Mutex::default(),
+            parsers: Arc::new(Semaphore::new(MAX_PARSERS)),
+            warnings,
+            key_value,
+            dir,
+        }
     }
 
     /// The network of the sandbox's containers.
@@ -94,15 +119,130 @@ impl Wasm {
             senders: Arc::default(),
         }
     }
+
+    /// Runs `work`, which reads and parses a container's files, when it has its turn.
+    async fn parse<T: Send + 'static, E: ToString>(
+        &self,
+        work: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<T, String> {
+        let turn = Arc::clone(&self.parsers).acquire_owned().await;
+        blocking(move || {
+            let _turn = turn;
+            work()
+        })
+        .await
+    }
+
+    /// Compiles the components of a container's image, and gives them their files.
+    async fn load(&self, request: CreateRequest<'_>, reuse: Reuse) -> Result<Loaded, PodError> {
+        let CreateRequest { id, image, config, .. } = request;
+        let failed =
+            |message: String| PodError::Load { image: name_of(config), message: format!("{message:.2000}") };
+        let ImageKind::Wasm { file, layout } = image.kind.clone() else {
+            return Err(failed("it is no WebAssembly".into()));
+        };
+        let mut image_files = None;
+        if layout != WasmLayout::Program {
+            let (images, image) = (self.images.clone(), image.clone());
+            image_files = Some(Arc::new(blocking(move || images.files(&image)).await.map_err(failed)?));
+        }
+        let files = ContainerFiles::new(self.dir.join(id));
+        let Some(of_spin) = image_files.clone().filter(|_| layout != WasmLayout::ProgramWithFiles) else {
+            let module = self
+                .engine
+                .load(&file, &image.content_digest, reuse)
+                .await
+                .map_err(|error| failed(error.to_string()))?;
+            return Loaded::plain(request, module, files, image_files).await.map_err(PodError::Start);
+        };
+        let env = request.env();
+        let application =
+            self.parse(move || spin::read(&of_spin, &file, layout, &env)).await.map_err(failed)?;
+        let loading = Arc::from(image.digest.as_str());
+        self.loading.lock().retain(|digest| digest.strong_count() > 0);
+        self.loading.lock().push(Arc::downgrade(&loading));
+        let mut components = Vec::new();
+        for SpinComponent { file, digest, mut program } in application.components {
+            let module = self.engine.load(&file, &digest, reuse).await;
+            let module =
+                module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
+            if application.triggers.is_none() {
+                program.args.extend_from_slice(&config.args);
+            }
+            components.push(ComponentSpec { module, program });
+        }
+        Ok(Loaded {
+            application: Some(application.name),
+            components,
+            triggers: application.triggers,
+            files,
+            image_files,
+        })
+    }
+}
+
+/// The components of a container.
+struct Loaded {
+    /// The name of a Spin application.
+    application: Option<String>,
+    components: Vec<ComponentSpec>,
+    triggers: Option<Triggers>,
+    files: ContainerFiles,
+    image_files: Option<Arc<ImageFiles>>,
+}
+
+impl Loaded {
+    fn is_http(&self) -> bool {
+        match &self.triggers {
+            Some(triggers) => !triggers.http.is_empty(),
+            None => self.components.iter().any(|component| component.module.kind().is_http()),
+        }
+    }
+
+    /// A single module without a manifest, which gets the container's arguments, environment and mounts.
+    async fn plain(
+        request: CreateRequest<'_>,
+        module: Arc<Module>,
+        mut files: ContainerFiles,
+        image_files: Option<Arc<ImageFiles>>,
+    ) -> Result<Self, String> {
+        let CreateRequest { image, config, .. } = request;
+        let is_http = module.kind().is_http();
+        let (mounts, hosts) = mounts(config, is_http)?;
+        let mut program = Program {
+            args: args(image, &name_of(config), config.command.clone(), config.args.clone()),
+            env: environment::limited(request.env()),
+            working_dir: Some(config.working_dir.clone())
+                .filter(|dir| !dir.is_empty())
+                .or_else(|| image.working_dir.clone()),
+            ..Program::default()
+        };
+        let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
+        let read_only = security.is_some_and(|security| security.readonly_rootfs);
+        // Components from Spin's SDKs expect its headers, also without a manifest.
+        let is_spin = |name: &String| name.starts_with("fermyon:spin/") || name.starts_with("spin:");
+        let triggers = (is_http && module.imports().iter().any(is_spin)).then(|| {
+            let all =
+                HttpTrigger { route: Some("/...".into()), target: HttpTarget::Component(String::new()) };
+            Triggers { info: "{}".into(), http: vec![all], messages: Vec::new() }
+        });
+        blocking(move || {
+            let image = image_files.as_deref().map(|files| (files, module.digest()));
+            let root = Root { read_only, working_dir: program.working_dir.as_deref(), files: &hosts, image };
+            // A service has a root directory only for its image's files, as each mount adds to the cost of every request.
+            program.mounts = files.arrange(mounts, (!is_http || image.is_some()).then_some(&root))?;
+            let components = vec![ComponentSpec { module, program }];
+            Ok::<_, String>(Self { application: None, components, triggers, files, image_files })
+        })
+        .await
+    }
 }
 
 #[async_trait]
 impl Backend for Wasm {
     async fn create(&self, request: CreateRequest<'_>) -> Result<Box<dyn CreatedContainer>, PodError> {
         let CreateRequest { id, image, config, sandbox, log_path } = request;
-        let ImageKind::Wasm { file } = &image.kind else {
-            return Err(PodError::Invalid(format!("image \"{}\" is no WebAssembly", image.digest)));
-        };
+
         if let Some(device) = config.devices.first() {
             let path = &device.container_path;
             return Err(PodError::Invalid(format!(
@@ -117,35 +257,48 @@ impl Backend for Wasm {
         };
         verify(image, &self.images).await?;
         let container = config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default();
-        let reuse = reuse(&sandbox.config, container)?;
-        let module = self
-            .engine
-            .load(file, &image.content_digest, reuse)
-            .await
-            .map_err(|error| PodError::Load { image: name_of(config), message: error.to_string() })?;
-        let is_http = matches!(module.kind(), ModuleKind::Http02 | ModuleKind::Http03);
-        let (mounts, hosts) = mounts(config, is_http).map_err(PodError::Start)?;
-        let working_dir = Some(config.working_dir.clone())
-            .filter(|dir| !dir.is_empty())
-            .or_else(|| image.working_dir.clone());
-        let mut files = ContainerFiles::new(self.dir.join(id));
-        // The root directory of a command. A service has none, as each mount adds to the cost of every request.
-        let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
-        let read_only = security.is_some_and(|security| security.readonly_rootfs);
-        let root = Root { read_only, working_dir: working_dir.as_deref(), files: &hosts };
-        let mounts = files.arrange(mounts, (!is_http).then_some(&root)).map_err(PodError::Start)?;
+        let options = options(config, &sandbox.config, container).map_err(PodError::Invalid)?;
+        let reuse = match options.max_requests_per_instance {
+            None => Reuse::ByVersion,
+            Some(0 | 1) => Reuse::Never,
+            Some(max_requests) => Reuse::Instances { max_requests },
+        };
+        let loaded = self.load(request, reuse).await?;
+        let http_ports = if loaded.is_http() {
+            ports::http_ports(config, &request.env(), loaded.application.is_some())?
+        } else {
+            Vec::new()
+        };
+        let Loaded { application, components, triggers, files, image_files } = loaded;
+        let host = Arc::new(ContainerHost {
+            pod: sandbox.metadata(),
+            container: container.to_owned(),
+            warnings: self.warnings.clone(),
+            key_value: self.key_value.clone(),
+            credentials: Default::default(),
+            recent: Default::default(),
+        });
+        let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;
+        let (own_dir, events) = (self.dir.join(id), Arc::clone(&host));
+        let read = self.parse(move || {
+            let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
+            settings.map(|settings| (settings, backend_mounts))
+        });
+        let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
+        for component in &components {
+            backends::check_grants(&component.program.settings, &settings).map_err(PodError::Invalid)?;
+        }
         let spec = ContainerSpec {
             name: match &sandbox.config.metadata {
                 Some(pod) => format!("{}/{}/{container}", pod.namespace, pod.name),
                 None => container.to_owned(),
             },
-            module,
-            http_ports: if is_http { http_ports(config)? } else { Vec::new() },
+            components,
+            triggers,
+            settings,
+            host,
+            http_ports,
             reuse,
-            args: args(image, &name_of(config), config.command.clone(), config.args.clone()),
-            env: environment::limited(request.env()),
-            working_dir,
-            mounts,
             limits: Limits::default(),
             network: Arc::new(network),
             log: log.clone(),
@@ -155,8 +308,8 @@ impl Backend for Wasm {
             engine: self.engine.clone(),
             local_containers: Arc::clone(&self.local_containers),
             spec,
-            declared_ports: declared_ports(config)?,
-            files,
+            declared_ports: ports::declared_ports(config)?,
+            files: (files, image_files, backend_mounts),
             log,
             stdin_once: config.stdin_once,
         }))
@@ -173,7 +326,11 @@ impl Backend for Wasm {
     }
 
     async fn prepare(&self, image: &Image) {
-        let ImageKind::Wasm { file } = &image.kind else { return };
+        let ImageKind::Wasm { file, layout: WasmLayout::Program | WasmLayout::ProgramWithFiles } =
+            &image.kind
+        else {
+            return;
+        };
         if verify(image, &self.images).await.is_ok()
             && let Err(error) = self.engine.prepare(file, &image.content_digest).await
         {
@@ -183,6 +340,7 @@ impl Backend for Wasm {
 
     fn is_compiling(&self, image: &Image) -> bool {
         self.engine.is_loading(&image.content_digest)
+            || self.loading.lock().iter().filter_map(Weak::upgrade).any(|digest| *digest == image.digest)
     }
 
     fn outlives_runtime(&self) -> bool {
@@ -190,12 +348,15 @@ impl Backend for Wasm {
     }
 }
 
+/// The files and mounts that must exist while a container runs.
+type HeldFiles = (ContainerFiles, Option<Arc<ImageFiles>>, BackendMounts);
+
 struct CreatedWasm {
     engine: Engine,
     local_containers: Arc<LocalContainers>,
     spec: ContainerSpec,
     declared_ports: Vec<u16>,
-    files: ContainerFiles,
+    files: HeldFiles,
     log: Arc<LogFile>,
     stdin_once: bool,
 }
@@ -215,7 +376,7 @@ impl CreatedContainer for CreatedWasm {
         let own = [Some(self.spec.network.address()), second];
         let ports = self.spec.http_ports.clone();
         let has_stdin = self.spec.stdin;
-        let container = Container::start(&self.engine, self.spec).await?;
+        let container = naru_wasi_shim::start(&self.engine, self.spec).await?;
         let addresses: Vec<_> = if container.is_http() {
             let on = |address| ports.iter().map(move |port| SocketAddr::new(address, *port));
             own.into_iter().flatten().flat_map(on).collect()
@@ -244,7 +405,7 @@ struct RunningWasm {
     log: Arc<LogFile>,
     /// Whether stdin closes when the first attached client disconnects. `None` without stdin.
     stdin_once: Option<bool>,
-    _files: ContainerFiles,
+    _files: HeldFiles,
 }
 
 #[async_trait]
@@ -385,8 +546,8 @@ fn mounts(config: &ContainerConfig, is_http: bool) -> Result<(Vec<Mounted>, Vec<
     for (index, mount) in config.mounts.iter().enumerate() {
         let path = mount.container_path.as_str();
         let is_covered = config.mounts[index + 1..].iter().any(|later| later.container_path == path);
-        if is_covered {
-            // A later mount shadows this one.
+        if is_covered || backends::is_for_backends(mount) {
+            // Guests do not see it.
         } else if path == HOSTS && !is_http {
             hosts.push(Mounted::resolve(mount)?);
         } else if !(NOT_FOR_WASM.contains(&path) || is_http && path == NOT_FOR_SERVICES) {
@@ -408,42 +569,25 @@ fn limits(resources: Option<&LinuxContainerResources>) -> Limits {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Port {
-    container_port: u16,
-    #[serde(default)]
-    protocol: String,
-}
-
-fn http_ports(config: &ContainerConfig) -> Result<Vec<u16>, PodError> {
-    let declared = declared_ports(config)?;
-    Ok(if declared.is_empty() { vec![DEFAULT_PORT] } else { declared })
-}
-
-/// The container's TCP ports, each once.
-fn declared_ports(config: &ContainerConfig) -> Result<Vec<u16>, PodError> {
-    let Some(text) = config.annotations.get(PORTS) else { return Ok(Vec::new()) };
-    let ports: Option<Vec<Port>> = serde_json::from_str(text)
-        .map_err(|error| PodError::Invalid(format!("annotation {PORTS} is not a list of ports: {error}")))?;
-    let tcp =
-        ports.unwrap_or_default().into_iter().filter(|port| matches!(port.protocol.as_str(), "" | "TCP"));
-    let mut tcp: Vec<_> = tcp.map(|port| port.container_port).collect();
-    tcp.sort_unstable();
-    tcp.dedup();
-    Ok(tcp)
-}
-
-fn reuse(sandbox: &PodSandboxConfig, container: &str) -> Result<Reuse, PodError> {
-    let own = sandbox.annotations.get(&format!("{REUSE}.{container}"));
-    let Some(text) = own.or_else(|| sandbox.annotations.get(REUSE)) else { return Ok(Reuse::Never) };
-    match text.parse() {
-        Ok(0 | 1) => Ok(Reuse::Never),
-        Ok(max_requests) => Ok(Reuse::Instances { max_requests }),
-        Err(_) => {
-            Err(PodError::Invalid(format!("annotation {REUSE}: \"{text}\" is not a number of requests")))
+/// The options from the agent. A kubelet passes only the pod's annotations.
+fn options(
+    config: &ContainerConfig,
+    sandbox: &PodSandboxConfig,
+    container: &str,
+) -> Result<WasmOptions, String> {
+    match config.annotations.get(WASM_OPTIONS) {
+        Some(json) => {
+            serde_json::from_str(json).map_err(|error| format!("annotation {WASM_OPTIONS}: {error}"))
         }
+        None => WasmOptions::from_annotations(&sandbox.annotations, container),
     }
+}
+
+async fn blocking<T: Send + 'static, E: ToString>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(move || work().map_err(|error| error.to_string()));
+    done.await.unwrap_or_else(|panic| Err(panic.to_string()))
 }
 
 #[cfg(test)]
@@ -460,7 +604,7 @@ mod tests {
             names: vec!["example.com/shop/hello:v1".to_owned()],
             repo_digests: Vec::new(),
             size: 0,
-            kind: ImageKind::Wasm { file: PathBuf::new() },
+            kind: ImageKind::Wasm { file: PathBuf::new(), layout: WasmLayout::Program },
             entrypoint: strings(entrypoint),
             cmd: strings(cmd),
             env: Vec::new(),
@@ -489,26 +633,6 @@ mod tests {
     }
 
     #[test]
-    fn http_is_served_on_the_declared_tcp_ports() {
-        #[track_caller]
-        fn check(annotation: Option<&str>, expected: &[u16]) {
-            let mut config = ContainerConfig::default();
-            config.annotations.extend(annotation.map(|text| (PORTS.to_owned(), text.to_owned())));
-            assert_eq!(http_ports(&config).unwrap(), expected);
-        }
-        check(None, &[8080]);
-        check(Some("[]"), &[8080]);
-        check(Some("null"), &[8080]);
-        check(
-            Some(
-                r#"[{"name":"http","containerPort":80,"protocol":"TCP"},{"containerPort":53,"protocol":"UDP"}]"#,
-            ),
-            &[80],
-        );
-        check(Some(r#"[{"containerPort":9000},{"containerPort":80}]"#), &[80, 9000]);
-    }
-
-    #[test]
     fn limits_come_from_the_cgroup_numbers() {
         let limits = limits(Some(&LinuxContainerResources {
             cpu_period: 100_000,
@@ -526,17 +650,5 @@ mod tests {
             ..LinuxContainerResources::default()
         }));
         assert_eq!((none.cpu_limit_millis, none.cpu_shares, none.memory_bytes), (None, 2, None));
-    }
-
-    #[test]
-    fn reuse_is_requested_by_annotation_per_pod_or_per_container() {
-        let mut sandbox = PodSandboxConfig::default();
-        assert_eq!(reuse(&sandbox, "web").unwrap(), Reuse::Never);
-        sandbox.annotations.insert(REUSE.to_owned(), "100".to_owned());
-        sandbox.annotations.insert(format!("{REUSE}.web"), "1".to_owned());
-        assert_eq!(reuse(&sandbox, "web").unwrap(), Reuse::Never);
-        assert_eq!(reuse(&sandbox, "side").unwrap(), Reuse::Instances { max_requests: 100 });
-        sandbox.annotations.insert(REUSE.to_owned(), "many".to_owned());
-        assert!(reuse(&sandbox, "side").is_err());
     }
 }

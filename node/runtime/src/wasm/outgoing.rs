@@ -22,11 +22,11 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioIo,
 };
-use naru_connections::BodyWith;
+use naru_connections::{BodyWith, real_address};
 use naru_host_network::Namespace;
 use naru_model::loopback;
 use naru_network::{ActiveRequest, Traffic};
-use naru_wasi_shim::{HttpBody, NetworkError, PodNetwork as _};
+use naru_wasi_shim::{Caller, HttpBody, NetworkError, PodNetwork as _};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::{TcpSocket, TcpStream};
@@ -141,9 +141,12 @@ impl Outgoing {
         let is_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| !is_tls) {
             // The container counts its pod's requests itself.
-            return container.handle_observed(request, service.as_ref().map(count_for)).await;
+            let address = Some(SocketAddr::new(pod.address, 0));
+            let caller = Caller { address, observer: service.as_ref().map(count_for), is_guest: true };
+            return container.handle_from(caller, request).await;
         }
         let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));
+        let endpoint = real_address(endpoint);
         let response = if is_tls {
             let settings = self.tls_settings(api_ca_certs).map_err(NetworkError::Other)?;
             send_tls(settings, authority, endpoint, source, request).await?

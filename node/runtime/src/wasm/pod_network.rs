@@ -9,6 +9,7 @@ use std::{
 };
 
 use http::{Request, Response};
+use naru_connections::real_address;
 use naru_host_network::Namespace;
 use naru_network::{DnsView, Frontend, Listen, Network, Protocol, ResolveError, Route, Traffic};
 use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, RequestEvent};
@@ -135,7 +136,7 @@ impl PodNetwork for PodNet {
             naru_wasi_shim::Protocol::Tcp => Protocol::Tcp,
             naru_wasi_shim::Protocol::Udp => Protocol::Udp,
         };
-        match self.network.route(self.address, protocol, address) {
+        let endpoint = match self.network.route(self.address, protocol, address) {
             Route::To(endpoint) => self.check(protocol, endpoint),
             Route::ToService(frontend)
                 if self.network.must_count(&frontend, Listen { address, protocol }) =>
@@ -144,7 +145,8 @@ impl PodNetwork for PodNet {
             }
             Route::ToService(frontend) => self.choose(protocol, &frontend, address, &[]).await,
             Route::Denied => Err(NetworkError::Denied(address)),
-        }
+        }?;
+        Ok(if protocol == Protocol::Tcp { real_address(endpoint) } else { endpoint })
     }
 
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {

@@ -34,7 +34,7 @@ pub(super) fn save_or_remove(dirs: &StoreDirs, index: &mut Index, digest: &str) 
     for layer in layers {
         discard(&dirs.layer(layer), dirs, &mut index.trash)?;
     }
-    Ok(())
+    Ok(discard(&dirs.files(digest), dirs, &mut index.trash)?)
 }
 
 /// Removes images that lost their names while a container used them, and are now unused.

@@ -131,7 +131,7 @@ pub fn is_able_to_unpack(store: &ImageStore) -> bool {
 
 pub fn wasm_of(image: &Image) -> Vec<u8> {
     match &image.kind {
-        ImageKind::Wasm { file } => fs::read(file).unwrap(),
+        ImageKind::Wasm { file, .. } => fs::read(file).unwrap(),
         ImageKind::Linux(_) => panic!("not wasm"),
     }
 }

@@ -129,6 +129,9 @@ pub struct AuthenticatedToken {
     pub audiences: Vec<String>,
 }
 
+/// A token with the cluster's signature. Its claims are not checked yet.
+pub struct SignedToken(String);
+
 /// A request to issue a token.
 pub struct TokenSpec<'a> {
     pub account: &'a ServiceAccount,
@@ -257,6 +260,32 @@ impl TokenIssuer {
             Some(claims) => self.authenticate_bound(claims, view, now),
             None => self.authenticate_legacy(token, text, view, now),
         }
+    }
+
+    /// Checks the signature of a token whose claims will be checked many times.
+    pub fn verify(&self, text: String) -> Option<SignedToken> {
+        self.has_signed(&Token::parse(&text)?).then_some(SignedToken(text))
+    }
+
+    /// The namespace of a valid token that is bound to a pod and meant for `audience`.
+    ///
+    /// # Errors
+    /// Why the token is rejected.
+    pub fn pod_namespace(
+        &self,
+        token: &SignedToken,
+        audience: &str,
+        view: &Snapshot,
+        now: Timestamp,
+    ) -> Result<String, String> {
+        let claims = Token::parse(&token.0).and_then(|token| token.claims::<Claims>());
+        let claims = claims.filter(|claims| claims.kubernetes.binding.pod.is_some());
+        let claims = claims.ok_or("the token is not bound to a pod")?;
+        if !claims.aud.as_slice().iter().any(|of| of == audience) {
+            return Err(format!("the token is not for the audience {audience}"));
+        }
+        let namespace = claims.kubernetes.namespace.clone();
+        self.authenticate_bound(claims, view, now).map(|_| namespace)
     }
 
     fn authenticate_bound(

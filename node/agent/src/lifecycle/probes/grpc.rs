@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use jiff::SignedDuration;
+use naru_connections::real_address;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Request, Status, client::Grpc, transport::Endpoint};
 use tonic_prost::ProstCodec;
@@ -37,7 +38,9 @@ pub async fn check(address: &str, service: &str, timeout: Duration) -> Result<()
     let failed = |error: tonic::transport::Error| {
         format!("error: failed to connect service at {address:?}: {}", with_sources(&error))
     };
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
+    let real =
+        address.parse().map_or_else(|_| address.to_owned(), |address| real_address(address).to_string());
+    let endpoint = Endpoint::from_shared(format!("http://{real}")).map_err(failed)?;
     let endpoint = endpoint.user_agent(USER_AGENT).map_err(failed)?;
     let connected = timeout_at(deadline, endpoint.connect()).await;
     let channel = connected

@@ -2,6 +2,7 @@
 
 use std::{error::Error as _, io, sync::LazyLock, time::Duration};
 
+use naru_connections::real_port;
 use reqwest::{
     Client,
     header::{self, HeaderMap, HeaderName, HeaderValue},
@@ -67,7 +68,8 @@ impl HttpTarget {
     }
 
     async fn exchange(&self, user_agent: &str) -> Result<(u16, String), String> {
-        let request = CLIENT.get(self.url()).headers(self.headers(user_agent)?);
+        let real = Self { port: real_port(&self.host, self.port), ..self.clone() };
+        let request = CLIENT.get(real.url()).headers(self.headers(user_agent)?);
         let mut response = request.send().await.map_err(|error| self.reason(&error))?;
         let code = response.status().as_u16();
         let mut body = Vec::new();
@@ -118,7 +120,7 @@ impl HttpTarget {
 /// Opens a TCP connection, failing as Go does: `dial tcp 127.5.0.2:80: connect: connection refused`.
 pub async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let address = join_host_port(host, port.into());
-    TcpStream::connect(&address).await.map_err(|error| dial_error(&address, &error))
+    TcpStream::connect((host, real_port(host, port))).await.map_err(|error| dial_error(&address, &error))
 }
 
 fn dial_error(address: &str, error: &io::Error) -> String {

@@ -1,0 +1,116 @@
+//! `naru kv`: reads and writes the cluster's key-value store.
+
+use std::io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _};
+
+use anyhow::{Context as _, bail, ensure};
+use http::Request;
+use naru_keyvalue::{API_GROUP, StoreList};
+use naru_keyvalue_client::{MAX_VALUE_BYTES, check_store_name};
+use serde::Deserialize;
+
+use crate::{
+    args::{KeyValueArgs, KeyValueCommand},
+    cluster::{self, Cluster},
+    output,
+    progress::human_size,
+};
+
+#[derive(Deserialize)]
+struct KeyList {
+    keys: Vec<String>,
+    #[serde(rename = "continue")]
+    cursor: Option<String>,
+}
+
+pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
+    check_store_name(&args.store)?;
+    let Cluster { client, config } = cluster::running(args.kubeconfig.as_deref()).await?.without_retries()?;
+    let namespace = args.namespace.unwrap_or(config.default_namespace);
+    let stores = format!("/apis/{API_GROUP}/v1/namespaces/{namespace}/stores");
+    let url = |key: &str| format!("{stores}/{}/values?key={}", args.store, encoded(key));
+    match args.command {
+        KeyValueCommand::Ls { stores: true } => {
+            output::say(table(&client.request(Request::get(&stores).body(Vec::new())?).await?))
+        }
+        KeyValueCommand::Ls { stores: false } => {
+            list_keys(&client, &format!("{stores}/{}/keys", args.store)).await
+        }
+        KeyValueCommand::Get { key } => get(&client, url(&key)).await,
+        KeyValueCommand::Put { key, value } => {
+            let value = value.map_or_else(read_stdin, |value| Ok(value.into_encoded_bytes()))?;
+            client.request_text(Request::put(url(&key)).body(value)?).await?;
+            Ok(())
+        }
+        KeyValueCommand::Rm { keys } => {
+            for key in keys {
+                client.request_text(Request::delete(url(&key)).body(Vec::new())?).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn list_keys(client: &kube::Client, path: &str) -> anyhow::Result<()> {
+    let mut next = Some(path.to_owned());
+    while let Some(url) = next {
+        let page: KeyList = client.request(Request::get(url).body(Vec::new())?).await?;
+        page.keys.iter().try_for_each(|key| output::say(printable(key, &[])))?;
+        next = page.cursor.map(|cursor| format!("{path}?continue={}", encoded(&cursor)));
+    }
+    Ok(())
+}
+
+async fn get(client: &kube::Client, url: String) -> anyhow::Result<()> {
+    let (head, body) = client.send(Request::get(url).body(kube::client::Body::empty())?).await?.into_parts();
+    let value = body.collect_bytes().await?;
+    if !head.status.is_success() {
+        let status: serde_json::Value = serde_json::from_slice(&value).unwrap_or_default();
+        bail!(status["message"].as_str().map_or_else(|| head.status.to_string(), str::to_owned));
+    }
+    let mut stdout = io::stdout();
+    if stdout.is_terminal() {
+        return output::say(printable(&String::from_utf8_lossy(&value), &['\n', '\t']));
+    }
+    match stdout.write_all(&value).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("cannot write to standard output"),
+    }
+}
+
+fn read_stdin() -> anyhow::Result<Vec<u8>> {
+    let mut value = Vec::new();
+    io::stdin()
+        .take(MAX_VALUE_BYTES as u64 + 1)
+        .read_to_end(&mut value)
+        .context("cannot read standard input")?;
+    ensure!(value.len() <= MAX_VALUE_BYTES, "the value exceeds the limit of {MAX_VALUE_BYTES} bytes");
+    Ok(value)
+}
+
+fn table(list: &StoreList) -> String {
+    let row = |name: &str, keys: &str, size: &str| format!("{name:32}  {keys:8}  {size}");
+    let mut lines = vec![row("STORE", "KEYS", "SIZE")];
+    lines.extend(
+        list.stores.iter().map(|(name, usage)| row(name, &usage.keys.to_string(), &human_size(usage.bytes))),
+    );
+    let used = human_size(list.stores.values().map(|usage| usage.bytes).sum());
+    lines.push(format!("the namespace uses {used} of {}", human_size(list.quota_bytes)));
+    lines.join("\n")
+}
+
+/// Escapes control characters other than `kept`, so that a guest's text cannot control the terminal.
+fn printable(text: &str, kept: &[char]) -> String {
+    let mut shown = String::new();
+    for character in text.chars() {
+        if character.is_control() && !kept.contains(&character) {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+fn encoded(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}

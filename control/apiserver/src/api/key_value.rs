@@ -1,0 +1,114 @@
+//! The key-value store over HTTP: `/apis/keyvalue.naru.dev/v1/namespaces/NAMESPACE/stores[/STORE/keys|values]`.
+//!
+//! The paths have the form of resources, so that RBAC and audit policies can name them. A key can be any text, so it is a query
+//! parameter. Values never reach the audit log. docs/key-value-store.md lists the requests.
+
+use bytes::Bytes;
+use futures::stream;
+use http::{HeaderValue, Method, Response, StatusCode};
+use k8s_openapi::ByteString;
+use naru_keyvalue_client::{self as protocol, Error, Operation, Request};
+use naru_model::ApiError;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    aggregated,
+    body::Body,
+    exchange::Exchange,
+    form,
+    responses::{encoded_response, json_response, success},
+};
+
+/// The body of a PATCH request.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+enum AtomicUpdate {
+    Increment(i64),
+    CompareAndSwap { expected: Option<ByteString>, value: ByteString },
+}
+
+/// Handles a request. `path` is what follows the API group.
+pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<Body>, ApiError> {
+    aggregated::enter(&mut exchange).await?;
+    let key_value = exchange.state.key_value.as_ref().ok_or(ApiError::NoSuchPath)?;
+    let (namespace, store, subresource) = match path.split('/').collect::<Vec<_>>()[..] {
+        ["v1", "namespaces", namespace, "stores"] => (namespace, "", ""),
+        ["v1", "namespaces", namespace, "stores", store, subresource @ ("keys" | "values")] => {
+            (namespace, store, subresource)
+        }
+        _ => return Err(ApiError::NoSuchPath),
+    };
+    // A watch was authorized with another verb than a read.
+    if exchange.query.flag("watch") || exchange.query.has("dryRun") {
+        return Err(ApiError::BadRequest("the key-value store has neither watches nor dry runs".into()));
+    }
+    let tenant = key_value.latest_tenant(namespace).await.map_err(api_error)?;
+    let tenant =
+        tenant.ok_or_else(|| ApiError::NotFound { resource: "namespaces".into(), name: namespace.into() })?;
+    if subresource.is_empty() {
+        exchange.get_only()?;
+        let stores = key_value.stores(&tenant).await.map_err(api_error)?;
+        return Ok(json_response(StatusCode::OK, form::to_bytes(&stores)));
+    }
+    let name = exchange.query.text("key").to_owned();
+    let request = Request { store: store.into(), operation: operation(exchange, subresource).await? };
+    let body = match key_value.execute(&tenant, &request).await.map_err(api_error)? {
+        protocol::Response::Values(mut values) => {
+            let value =
+                values.pop().flatten().ok_or_else(|| ApiError::NotFound { resource: "key".into(), name })?;
+            return Ok(unaudited("application/octet-stream", value));
+        }
+        protocol::Response::Done => success(json!({ "name": name })),
+        protocol::Response::Flag(is_swapped) => form::to_bytes(&json!({ "swapped": is_swapped })),
+        protocol::Response::Keys(page) => {
+            form::to_bytes(&json!({ "keys": page.keys, "continue": page.cursor }))
+        }
+        protocol::Response::Counter(value) => form::to_bytes(&json!({ "value": value })),
+    };
+    Ok(unaudited("application/json", body))
+}
+
+async fn operation(exchange: Exchange<'_>, subresource: &str) -> Result<Operation, ApiError> {
+    let parameter = |name| exchange.query.all(name).next().map(str::to_owned);
+    if subresource == "keys" {
+        exchange.get_only()?;
+        return Ok(Operation::List(parameter("continue")));
+    }
+    let key =
+        parameter("key").ok_or_else(|| ApiError::BadRequest("the parameter \"key\" is missing".into()))?;
+    Ok(match exchange.parts.method {
+        Method::GET => Operation::Get(vec![key]),
+        Method::PUT => Operation::Set(vec![(key, exchange.body.read().await?)]),
+        Method::DELETE => Operation::Delete(vec![key]),
+        Method::PATCH => match serde_json::from_slice(&exchange.body.read().await?) {
+            Ok(AtomicUpdate::Increment(delta)) => Operation::Increment { key, delta },
+            Ok(AtomicUpdate::CompareAndSwap { expected, value }) => Operation::CompareAndSwap {
+                key,
+                expected: expected.map(|bytes| bytes.0.into()),
+                value: value.0.into(),
+            },
+            // The parser's message could quote a value.
+            Err(_) => {
+                return Err(ApiError::BadRequest(
+                    r#"the body must be {"increment": NUMBER} or {"compareAndSwap": {"expected": BASE64, "value": BASE64}}"#.into(),
+                ));
+            }
+        },
+        _ => return Err(ApiError::MethodNotAllowed),
+    })
+}
+
+/// A response whose body the audit log skips, because it is streamed.
+fn unaudited(content_type: &'static str, body: Bytes) -> Response<Body> {
+    encoded_response(HeaderValue::from_static(content_type), Body::stream(stream::iter([body])))
+}
+
+pub fn api_error(error: Error) -> ApiError {
+    match error {
+        Error::Invalid(_) | Error::NotACounter => ApiError::BadRequest(error.to_string()),
+        Error::QuotaExceeded(_) | Error::Unauthorized(_) => ApiError::Forbidden(error.to_string()),
+        Error::Unavailable(_) => ApiError::Unavailable(error.to_string()),
+        Error::OutcomeUnknown => ApiError::OutcomeUnknown,
+    }
+}

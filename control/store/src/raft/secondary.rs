@@ -1,0 +1,156 @@
+//! A second Raft group on the members of the primary one, with the same ids and a log of its own.
+//!
+//! Its leader copies the primary group's list of members. **Invariant:** only voters of the primary group become voters
+//! here, and they leave this group first, while they still run.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    sync::Arc,
+    time::Duration,
+};
+
+use openraft::{ChangeMembers, Membership};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::{Member, MembersChange, MetricsReceiver, Peer, START_TIMEOUT, StateMachine, directory};
+use crate::{Encryptor, MemberSettings, MemberStatus, Role, StoreError, Transport, cache::Cache};
+
+/// The file in the primary directory that records that this member may have voted in the secondary group.
+const JOINED_FILE: &str = "keyvalue-joined";
+/// The delay after a failed change of the members.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The first voters of a secondary group. All members must use the same ones.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct InitialVoters {
+    voters: BTreeMap<u64, Peer>,
+}
+
+/// What a member of the secondary group takes from the primary one.
+pub struct Primary {
+    pub id: u64,
+    pub initial_voters: BTreeMap<u64, Peer>,
+    pub metrics: MetricsReceiver,
+}
+
+impl Member {
+    /// See [`crate::Store::voters`].
+    pub fn voters(&self) -> InitialVoters {
+        let membership = self.membership();
+        let voters = membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone())));
+        InitialVoters { voters: voters.collect() }
+    }
+
+    /// See [`crate::Store::open_secondary`].
+    pub async fn open_secondary(
+        &self,
+        initial: InitialVoters,
+        encryptor: Arc<Encryptor>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Arc<Self>, Arc<Cache>), StoreError> {
+        let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(JOINED_FILE));
+        let has_others = self.membership().nodes().any(|(id, _)| *id != self.id);
+        if has_others && joined.exists() && !directory::log_dir(&dir).exists() {
+            return Err(directory::lost_among_others(&dir));
+        }
+        // After a restore, the initial voters are those of a cluster that no longer exists.
+        let initial_voters = if has_others { initial.voters } else { self.voters().voters };
+        let primary = Primary { id: self.id, initial_voters, metrics: self.metrics.clone() };
+        let settings = MemberSettings { name: self.name.clone(), transport, has_others };
+        let (member, cache) = Self::open(&dir, encryptor, Some(settings), Some(primary)).await?;
+        // The flush of the directory also makes the new subdirectory durable.
+        if let Err(error) = fs::write(&joined, "").and_then(|()| fs::File::open(&self.dir)?.sync_all()) {
+            member.close().await;
+            return Err(StoreError::Unusable(format!("cannot write {}: {error}", joined.display())));
+        }
+        Ok((self.secondary.get_or_init(|| Arc::new(member)).clone(), cache))
+    }
+
+    /// This host's member of the secondary group, once it is open.
+    pub fn secondary(&self) -> Option<&Self> {
+        self.secondary.get().map(Arc::as_ref)
+    }
+
+    /// Shows the voters among `members` as learners until they vote in the secondary group, too. Before that, the loss of
+    /// another member could stop that group.
+    pub fn adjust_roles(&self, members: &mut [MemberStatus]) {
+        let Some(membership) = self.secondary().map(Self::membership) else { return };
+        for member in members.iter_mut().filter(|member| member.role == Role::Voter) {
+            let is_it = |id: &u64| membership.get_node(id).is_some_and(|peer| peer.name == member.name);
+            if !membership.get_joint_config().iter().all(|voters| voters.iter().any(is_it)) {
+                member.role = Role::Learner;
+            }
+        }
+    }
+
+    /// Removes a member from the secondary group, if it is in there.
+    pub async fn remove_from_secondary(&self, name: &str) -> Result<(), StoreError> {
+        let Some(secondary) = self.secondary() else { return Ok(()) };
+        secondary.read_index().await?;
+        if secondary.members().iter().any(|member| member.name == name) {
+            secondary.change(MembersChange::Remove(name.into())).await?;
+        }
+        Ok(())
+    }
+
+    /// See [`crate::Store::follow_members`].
+    pub async fn follow_members(&self, primary: &Self) {
+        let (mut theirs, mut ours) = (primary.raft.server_metrics(), self.raft.server_metrics());
+        loop {
+            if next_change(&self.membership(), &primary.membership()).is_some() {
+                let copied = timeout(START_TIMEOUT, self.copy_change(primary)).await;
+                if let Err(error) = copied.unwrap_or(Err(StoreError::OutcomeUnknown)) {
+                    tracing::warn!(%error, "cannot update the members of the key-value store; will retry");
+                    sleep(RETRY).await;
+                }
+                continue;
+            }
+            tokio::select! {
+                Ok(()) = theirs.changed() => (),
+                Ok(()) = ours.changed() => (),
+                else => std::future::pending().await, // Both stores are closed.
+            }
+            // A member that is being removed has left this group, and is about to leave the primary one.
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn copy_change(&self, primary: &Self) -> Result<(), StoreError> {
+        primary.read_index().await?;
+        let _one_at_a_time = self.changing.lock().await;
+        let Some(change) = next_change(&self.membership(), &primary.membership()) else { return Ok(()) };
+        if matches!(change, ChangeMembers::AddNodes(_)) {
+            // Restored values are in no log entry, so a new member must get a checkpoint.
+            super::replace_log(&self.raft, &self.log, &self.state_machine, StateMachine::checkpoint).await?;
+        }
+        self.change_membership(change).await
+    }
+
+    fn membership(&self) -> Membership<u64, Peer> {
+        self.metrics.borrow().membership_config.membership().clone()
+    }
+}
+
+/// The next step from the `current` members to the `wanted` ones. Promotions are left to `leadership`.
+fn next_change(
+    current: &Membership<u64, Peer>,
+    wanted: &Membership<u64, Peer>,
+) -> Option<ChangeMembers<u64, Peer>> {
+    let differing = wanted.nodes().filter(|(id, peer)| current.get_node(id) != Some(peer));
+    let (moved, new): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        differing.map(|(id, peer)| (*id, peer.clone())).partition(|(id, _)| current.get_node(id).is_some());
+    let is_removed = |id: &u64| wanted.get_node(id).is_none();
+    let removed_voters: BTreeSet<_> = current.voter_ids().filter(is_removed).collect();
+    let removed_learners: BTreeSet<_> = current.learner_ids().filter(is_removed).collect();
+    if !moved.is_empty() {
+        Some(ChangeMembers::SetNodes(moved))
+    } else if !new.is_empty() {
+        Some(ChangeMembers::AddNodes(new))
+    } else if !removed_voters.is_empty() {
+        Some(ChangeMembers::RemoveVoters(removed_voters))
+    } else {
+        (!removed_learners.is_empty()).then_some(ChangeMembers::RemoveNodes(removed_learners))
+    }
+}

@@ -1,0 +1,174 @@
+//! The settings of a container's stores and databases, from its options and from mounts that guests never see.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use k8s_cri::v1 as cri;
+use naru_protocol::WasmOptions;
+use naru_wasi_shim::PodHost;
+use naru_wasm_settings::{
+    BlobStore, ComponentSettings, ContainerSettings, DEFAULT_LABEL, DataDir, Grant, KeyValueStore, Migration,
+    SqliteSettings,
+};
+use naru_wasm_spin::RuntimeConfig;
+
+use crate::mounts::Mounted;
+
+const RUNTIME_CONFIG: &str = "/runtime-config.toml";
+/// The parent of the other mounts.
+const PARENT: &str = "/.naru/";
+/// The size limit of the runtime configuration, and of all migrations together, in bytes.
+const MAX_TEXT: u64 = 4 << 20;
+const MAX_MIGRATIONS: usize = 1000;
+
+/// The mounts of a container that are for its backends. The paths in its settings are valid while this exists.
+pub struct BackendMounts(Vec<Mounted>);
+
+pub fn is_for_backends(mount: &cri::Mount) -> bool {
+    mount.container_path == RUNTIME_CONFIG || mount.container_path.starts_with(PARENT)
+}
+
+impl BackendMounts {
+    /// # Errors
+    /// A user-facing message, also if guests could open the files of a database.
+    pub fn resolve(all: &[cri::Mount]) -> Result<Self, String> {
+        let overlap =
+            |one: &str, other: &str| Path::new(one).starts_with(other) || Path::new(other).starts_with(one);
+        if let Some(sqlite) =
+            all.iter().find(|mount| Path::new(&mount.container_path) == Path::new("/.naru/sqlite"))
+            && let Some(other) =
+                all.iter().find(|other| *other != sqlite && overlap(&other.host_path, &sqlite.host_path))
+        {
+            let path = &other.container_path;
+            return Err(format!(
+                "the mount {path} has the files of /.naru/sqlite, too: give each its own subPath"
+            ));
+        }
+        all.iter()
+            .filter(|mount| is_for_backends(mount))
+            .map(Mounted::resolve)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    /// `application` is the name of a Spin application, and `own_dir` is removed with the container. Reads files.
+    ///
+    /// # Errors
+    /// A user-facing message.
+    pub fn settings(
+        &self,
+        options: WasmOptions,
+        application: Option<&str>,
+        own_dir: &Path,
+        host: &dyn PodHost,
+    ) -> Result<ContainerSettings, String> {
+        let default_store =
+            options.key_value_store.unwrap_or_else(|| store_name(application.unwrap_or_default()));
+        let named = options.key_value_stores.into_iter().map(|name| (name.clone(), name));
+        let stores = named.chain([(DEFAULT_LABEL.to_owned(), default_store.clone())]);
+        let temporary = |name| DataDir { path: own_dir.join(name), is_temporary: true };
+        let mut settings = ContainerSettings {
+            allowed_hosts: options.allowed_outbound_hosts,
+            key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
+            blob_store: BlobStore::Directory(temporary("blobs")),
+            sqlite: SqliteSettings {
+                dir: temporary("sqlite"),
+                labels: vec![DEFAULT_LABEL.into()],
+                migrations: Vec::new(),
+            },
+        };
+        let mut config = RuntimeConfig::default();
+        for mount in &self.0 {
+            let names: Vec<_> = mount.container_path.split('/').filter(|name| !name.is_empty()).collect();
+            match names[..] {
+                ["runtime-config.toml"] => config = RuntimeConfig::parse(&read(mount, MAX_TEXT)?)?,
+                [_, "sqlite"] => settings.sqlite.dir = data_dir(mount)?,
+                [_, "blobs"] => settings.blob_store = BlobStore::Directory(data_dir(mount)?),
+                [_, "migrations"] => add_migrations(mount, DEFAULT_LABEL, &mut settings.sqlite.migrations)?,
+                [_, "migrations", label] => add_migrations(mount, label, &mut settings.sqlite.migrations)?,
+                _ => {
+                    return Err(format!(
+                        "the mount {} is unknown: {PARENT} has sqlite, migrations and blobs",
+                        mount.container_path
+                    ));
+                }
+            }
+        }
+        let ignored = config.apply(&mut settings, &default_store)?;
+        if !ignored.is_empty() {
+            host.warn(
+                "SettingsIgnored",
+                format!("these keys of {RUNTIME_CONFIG} have no effect here: {}", ignored.join(", ")),
+            );
+        }
+        Ok(settings)
+    }
+}
+
+/// Checks that the stores and databases in a component's manifest exist, as Spin does at its start.
+pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings) -> Result<(), String> {
+    let check = |grant: &Grant, table: &str, exists: &dyn Fn(&String) -> bool| {
+        let Grant::Only(labels) = grant else { return Ok(()) };
+        labels.iter().find(|label| !exists(label)).map_or(Ok(()), |label| {
+            Err(format!("component \"{}\" uses \"{label}\", which is not defined: add [{table}.{label}] to {RUNTIME_CONFIG}", component.id))
+        })
+    };
+    check(&component.key_value_stores, "key_value_store", &|label| {
+        settings.key_value_stores.contains_key(label)
+    })?;
+    check(&component.databases, "sqlite_database", &|label| settings.sqlite.labels.contains(label))
+}
+
+/// The name of an application's own store. A name that is not valid for a store is changed, and gets a checksum so that it
+/// stays distinct.
+fn store_name(application: &str) -> String {
+    const MAX_LENGTH: usize = 63;
+    let is_valid = |character: &char| character.is_ascii_alphanumeric() || "-_.".contains(*character);
+    match application.chars().filter(is_valid).take(MAX_LENGTH).collect::<String>() {
+        _ if application.is_empty() => DEFAULT_LABEL.into(),
+        name if name == application => name,
+        name => format!("{name}-{:08x}", crc32fast::hash(application.as_bytes())),
+    }
+}
+
+fn data_dir(mount: &Mounted) -> Result<DataDir, String> {
+    if mount.read_only || mount.is_file {
+        return Err(format!("the mount {} must be a writable directory", mount.container_path));
+    }
+    Ok(DataDir { path: mount.path(), is_temporary: false })
+}
+
+/// Adds the files of a directory in the order of their names.
+fn add_migrations(mount: &Mounted, database: &str, all: &mut Vec<Migration>) -> Result<(), String> {
+    let failed = |error| format!("cannot read the migrations in {}: {error}", mount.container_path);
+    let entries = fs::read_dir(mount.path()).map_err(failed)?.take(MAX_MIGRATIONS + 1);
+    let mut names = entries
+        .map(|entry| Ok(PathBuf::from(entry?.file_name())))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(failed)?;
+    if all.len() + names.len() > MAX_MIGRATIONS {
+        return Err(format!("there are more than {MAX_MIGRATIONS} migrations"));
+    }
+    names.sort();
+    for name in names {
+        let file = mount.below(&name).map_err(failed)?;
+        if file.is_file {
+            let used: usize = all.iter().map(|migration| migration.sql.len()).sum();
+            let sql = read(&file, MAX_TEXT - used as u64)?;
+            all.push(Migration { database: database.into(), name: name.display().to_string(), sql });
+        }
+    }
+    Ok(())
+}
+
+fn read(file: &Mounted, max: u64) -> Result<String, String> {
+    let path = &file.container_path;
+    let text = file.read(max + 1).map_err(|error| format!("cannot read {path}: {error}"))?;
+    if text.len() as u64 > max {
+        Err(format!("{path} exceeds the limit of {MAX_TEXT} bytes"))
+    } else {
+        Ok(text)
+    }
+}

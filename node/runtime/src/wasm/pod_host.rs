@@ -1,0 +1,48 @@
+//! The shim's interface to the agent: events of a pod, and its credentials.
+
+use std::time::{Duration, Instant};
+
+use k8s_cri::v1::PodSandboxMetadata;
+use naru_wasi_shim::PodHost;
+use naru_wasm_settings::KeyValueAccess;
+use parking_lot::Mutex;
+
+use crate::{
+    key_value::{CachedCredentials, KeyValueBroker},
+    warnings::Warnings,
+};
+
+/// The period in which a warning is not repeated.
+const PERIOD: Duration = Duration::from_mins(5);
+/// The most warnings of a container with one reason in a period.
+const MAX_PER_REASON: usize = 10;
+/// The length at which a message is cut off, in characters.
+const MAX_MESSAGE: usize = 2048;
+
+pub struct ContainerHost {
+    pub pod: PodSandboxMetadata,
+    pub container: String,
+    pub warnings: Warnings,
+    pub key_value: KeyValueBroker,
+    pub credentials: CachedCredentials,
+    /// The warnings of the last period: time, reason and message.
+    pub recent: Mutex<Vec<(Instant, &'static str, String)>>,
+}
+
+#[async_trait::async_trait]
+impl PodHost for ContainerHost {
+    fn warn(&self, reason: &'static str, message: String) {
+        let message = format!("{message:.MAX_MESSAGE$}");
+        let mut recent = self.recent.lock();
+        recent.retain(|(at, ..)| at.elapsed() < PERIOD);
+        let mut alike = recent.iter().filter(|(_, earlier, _)| *earlier == reason);
+        if alike.clone().count() < MAX_PER_REASON && alike.all(|(.., earlier)| *earlier != message) {
+            recent.push((Instant::now(), reason, message.clone()));
+            self.warnings.send(&self.pod, &self.container, reason, message);
+        }
+    }
+
+    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
+        self.key_value.access(&self.pod, &self.credentials).await
+    }
+}

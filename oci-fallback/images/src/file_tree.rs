@@ -1,0 +1,123 @@
+//! A directory tree in memory, whose files are named by digest.
+//!
+//! Invariant: all parents of an entry are directories of the tree. So writing it to disk never follows one of its links.
+
+use std::{collections::BTreeMap, io, ops::Range};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{entries::invalid, manifest::archive_path};
+
+const MAX_ENTRIES: usize = 100_000;
+/// The longest path, and the longest target of a link, in bytes.
+const MAX_PATH: usize = 1024;
+
+/// Entries by their paths, such as `a/b.txt`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct FileTree(BTreeMap<String, FileEntry>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileEntry {
+    Dir,
+    /// A file with this digest.
+    File(String),
+    /// A small file with this content.
+    Inline(Vec<u8>),
+    Symlink(String),
+}
+
+impl FileTree {
+    /// Adds an entry and its parents, which replace whatever is in their way.
+    ///
+    /// # Errors
+    /// The path leaves the tree, or a limit is exceeded.
+    pub fn insert(&mut self, path: &str, entry: FileEntry) -> io::Result<()> {
+        let path = archive_path(path);
+        if path.split('/').any(|name| name == "..") {
+            return Err(invalid(format!("the path {path:.200} leaves its directory")));
+        }
+        if path.len() > MAX_PATH || matches!(&entry, FileEntry::Symlink(target) if target.len() > MAX_PATH) {
+            return Err(invalid(format!("the path or target of {path:.200} has more than {MAX_PATH} bytes")));
+        }
+        if self.0.len() >= MAX_ENTRIES {
+            return Err(invalid(format!("it has more than {MAX_ENTRIES} files and directories")));
+        }
+        if path.is_empty() {
+            return Ok(());
+        }
+        for (end, _) in path.rmatch_indices('/') {
+            if self.0.insert(path[..end].to_owned(), FileEntry::Dir) == Some(FileEntry::Dir) {
+                break;
+            }
+        }
+        if entry != FileEntry::Dir {
+            self.empty(&path);
+        }
+        self.0.insert(path, entry);
+        Ok(())
+    }
+
+    pub fn get(&self, path: &str) -> Option<&FileEntry> {
+        self.0.get(&archive_path(path))
+    }
+
+    /// All entries, parents before their children.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &FileEntry)> {
+        self.0.iter().map(|(path, entry)| (path.as_str(), entry))
+    }
+
+    /// Puts a layer on top. Its whiteouts remove entries (OCI image specification, "Whiteouts").
+    pub(crate) fn apply(&mut self, mut layer: Self) -> io::Result<()> {
+        layer.0.retain(|path, _| {
+            let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+            match name.strip_prefix(".wh.") {
+                None => return true,
+                Some(".wh..opq") => self.empty(dir),
+                Some(hidden) => {
+                    let hidden = archive_path(&format!("{dir}/{hidden}"));
+                    self.empty(&hidden);
+                    self.0.remove(&hidden);
+                }
+            }
+            false
+        });
+        layer.0.into_iter().try_for_each(|(path, entry)| self.insert(&path, entry))
+    }
+
+    /// Removes everything below `dir`.
+    fn empty(&mut self, dir: &str) {
+        if dir.is_empty() {
+            return self.0.clear();
+        }
+        // In ASCII, `0` follows `/`.
+        let below = Range { start: format!("{dir}/"), end: format!("{dir}0") };
+        self.0.extract_if(below, |_, _| true).for_each(drop);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn links(paths: &[&str]) -> FileTree {
+        let mut tree = FileTree::default();
+        for path in paths {
+            tree.insert(path, FileEntry::Symlink("/etc".into())).unwrap();
+        }
+        tree
+    }
+
+    #[test]
+    fn nothing_is_below_a_link_or_outside_the_tree() {
+        assert_eq!(links(&["a", "a/passwd"]).get("a"), Some(&FileEntry::Dir));
+        assert_eq!(links(&["a/b/passwd", "a"]).entries().count(), 1);
+        assert!(FileTree::default().insert("a/../../b", FileEntry::Dir).is_err());
+    }
+
+    #[test]
+    fn whiteouts_hide_only_lower_layers() {
+        let mut tree = links(&["a/old", "a.txt", "b/c/d"]);
+        tree.apply(links(&["a/+new", "a/.wh..wh..opq", ".wh.b"])).unwrap();
+        assert_eq!(tree.entries().map(|(path, _)| path).collect::<Vec<_>>(), ["a", "a.txt", "a/+new"]);
+    }
+}

@@ -1,0 +1,151 @@
+//! An authenticated connection to one server, on which requests are pipelined.
+
+use std::{collections::HashMap, io, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufStream},
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, mpsc, oneshot},
+    time::{Instant, sleep},
+};
+use tokio_rustls::TlsConnector;
+
+use crate::{
+    error::Error,
+    operation::Response,
+    wire::{self, Header, MAX_PAYLOAD_BYTES},
+};
+
+/// The TLS server name in every server's certificate.
+const SERVER_NAME: &str = "kubernetes";
+/// The time after which a server that owes a response counts as dead. Longer than the server's own timeouts.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time after which a host that acknowledges no data counts as dead, as after a loss of power.
+const HOST_TIMEOUT: Duration = Duration::from_secs(4);
+/// The idle time after which the connection is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The interval at which both timeouts are checked, so that a request needs no timer.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A handle on the connection's task, which exits when all handles are dropped and all responses have arrived.
+#[derive(Clone)]
+pub struct Connection(mpsc::UnboundedSender<(Bytes, Waiter)>);
+
+struct Waiter {
+    response: oneshot::Sender<Result<Response, Error>>,
+    /// Bounds the queue and the requests in flight, including those whose caller was cancelled.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The requests that were sent, by id, with the time of sending.
+struct InFlight {
+    waiters: HashMap<u32, (Instant, Waiter)>,
+    /// `None` once no more requests can come.
+    last_sent: Option<Instant>,
+}
+
+impl Connection {
+    /// Connects and authenticates. The inner error is the server's response to the token.
+    pub async fn open(server: &str, tls: &TlsConnector, token: String) -> io::Result<Result<Self, Error>> {
+        let stream = TcpStream::connect(server).await?;
+        stream.set_nodelay(true)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, HOST_TIMEOUT.as_millis() as u32)?;
+        let name = SERVER_NAME.try_into().expect("it is a host name");
+        let mut stream = BufStream::new(tls.connect(name, stream).await?);
+        wire::write_frame(&mut stream, 0, &wire::encode(&token)).await?;
+        stream.flush().await?;
+        let (_, response) = read_response(&mut stream).await?;
+        Ok(response.map(|_| {
+            let (sender, queue) = mpsc::unbounded_channel();
+            tokio::spawn(run(stream, queue));
+            Self(sender)
+        }))
+    }
+
+    pub fn is_open(&self) -> bool {
+        !self.0.is_closed()
+    }
+
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.0.same_channel(&other.0)
+    }
+
+    /// Sends an encoded request. Returns [`Error::OutcomeUnknown`] if the connection fails after that.
+    pub async fn call(&self, request: Bytes, permit: OwnedSemaphorePermit) -> Result<Response, Error> {
+        let (response, received) = oneshot::channel();
+        self.0.send((request, Waiter { response, _permit: permit })).map_err(|_| closed())?;
+        received.await.unwrap_or(Err(Error::OutcomeUnknown))
+    }
+}
+
+pub fn closed() -> Error {
+    Error::Unavailable("the connection to the server was lost".into())
+}
+
+async fn run(stream: impl AsyncRead + AsyncWrite, mut queue: mpsc::UnboundedReceiver<(Bytes, Waiter)>) {
+    let (reader, writer) = tokio::io::split(stream);
+    let in_flight = Mutex::new(InFlight { waiters: HashMap::new(), last_sent: Some(Instant::now()) });
+    tokio::select! {
+        // Reading comes first, so that no write is sent to a server that has already closed the connection.
+        biased;
+        _ = receive(reader, &in_flight) => (),
+        Err(_) = send(writer, &mut queue, &in_flight) => (),
+        () = timed_out(&in_flight) => (),
+    }
+    queue.close();
+    while let Some((_, unsent)) = queue.recv().await {
+        let _ = unsent.response.send(Err(closed()));
+    }
+}
+
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    queue: &mut mpsc::UnboundedReceiver<(Bytes, Waiter)>,
+    in_flight: &Mutex<InFlight>,
+) -> io::Result<()> {
+    let mut id = 0_u32;
+    while let Some((request, waiter)) = queue.recv().await {
+        id = id.wrapping_add(1);
+        {
+            let (mut in_flight, now) = (in_flight.lock(), Instant::now());
+            in_flight.waiters.insert(id, (now, waiter));
+            in_flight.last_sent = Some(now);
+        }
+        wire::write_frame(&mut writer, id, &request).await?;
+        if queue.is_empty() {
+            writer.flush().await?;
+        }
+    }
+    in_flight.lock().last_sent = None;
+    Ok(())
+}
+
+async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight>) -> io::Result<()> {
+    loop {
+        let (id, response) = read_response(&mut reader).await?;
+        let (_, waiter) = in_flight.lock().waiters.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
+        let _ = waiter.response.send(response);
+    }
+}
+
+async fn read_response(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u32, Result<Response, Error>)> {
+    let header = Header::read(reader, MAX_PAYLOAD_BYTES).await?;
+    Ok((header.id, header.read_payload(reader).await?))
+}
+
+/// Waits until a response is overdue, or the connection is no longer used.
+async fn timed_out(in_flight: &Mutex<InFlight>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let in_flight = in_flight.lock();
+        let is_over = match in_flight.waiters.values().map(|(sent, _)| sent).min() {
+            Some(oldest) => oldest.elapsed() > RESPONSE_TIMEOUT,
+            None => in_flight.last_sent.is_none_or(|sent| sent.elapsed() > IDLE_TIMEOUT),
+        };
+        if is_over {
+            return;
+        }
+    }
+}

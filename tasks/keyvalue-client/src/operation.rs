@@ -1,0 +1,120 @@
+//! Requests to the key-value store, their responses, and their limits.
+
+use bytes::Bytes;
+
+use crate::error::Error;
+
+pub const MAX_KEY_BYTES: usize = 1 << 10;
+pub const MAX_VALUE_BYTES: usize = 1 << 20;
+/// The maximum number of keys in a batch, and on a page of a listing.
+pub const MAX_BATCH_KEYS: usize = 1000;
+/// The maximum size of all values that one batch writes or reads.
+pub const MAX_BATCH_BYTES: usize = 4 << 20;
+const MAX_STORE_NAME_BYTES: usize = 128;
+
+/// An operation on one store of the client's namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub store: String,
+    pub operation: Operation,
+}
+
+/// Every operation is atomic and linearizable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operation {
+    Get(Vec<String>),
+    Exists(String),
+    /// Lists the keys that sort after this one.
+    List(Option<String>),
+    Set(Vec<(String, Bytes)>),
+    Delete(Vec<String>),
+    /// Adds to a value in decimal text. An absent key counts as 0.
+    Increment {
+        key: String,
+        delta: i64,
+    },
+    /// Sets the key if its value is `expected`, where `None` means that the key is absent.
+    CompareAndSwap {
+        key: String,
+        expected: Option<Bytes>,
+        value: Bytes,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// For `Set` and `Delete`.
+    Done,
+    /// For `Get`, in the order of its keys.
+    Values(Vec<Option<Bytes>>),
+    /// Whether the key exists, or whether the swap took place.
+    Flag(bool),
+    Keys(KeyPage),
+    /// The value after an increment.
+    Counter(i64),
+}
+
+/// A page of a listing, in the order of the keys' bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyPage {
+    pub keys: Vec<String>,
+    /// The cursor for the next page; `None` on the last one.
+    pub cursor: Option<String>,
+}
+
+impl Operation {
+    pub fn is_write(&self) -> bool {
+        !matches!(self, Self::Get(_) | Self::Exists(_) | Self::List(_))
+    }
+
+    /// Checks all limits.
+    pub fn check(&self) -> Result<(), Error> {
+        let check_key = |key: &String| check_size("bytes in a key", key.len(), MAX_KEY_BYTES);
+        let check_value = |value: &Bytes| check_size("bytes in a value", value.len(), MAX_VALUE_BYTES);
+        match self {
+            Self::Exists(key) | Self::Increment { key, .. } => check_key(key),
+            Self::List(cursor) => cursor.iter().try_for_each(check_key),
+            Self::Get(keys) | Self::Delete(keys) => {
+                check_size("keys in a batch", keys.len(), MAX_BATCH_KEYS)?;
+                keys.iter().try_for_each(check_key)
+            }
+            Self::Set(pairs) => {
+                check_size("keys in a batch", pairs.len(), MAX_BATCH_KEYS)?;
+                pairs.iter().try_for_each(|(key, value)| check_key(key).and(check_value(value)))?;
+                let bytes = pairs.iter().map(|(_, value)| value.len()).sum();
+                check_size("bytes in a batch", bytes, MAX_BATCH_BYTES)
+            }
+            Self::CompareAndSwap { key, expected, value } => {
+                check_key(key)?;
+                expected.iter().chain([value]).try_for_each(check_value)
+            }
+        }
+    }
+}
+
+impl Request {
+    /// Checks the store's name and all limits.
+    pub fn check(&self) -> Result<(), Error> {
+        check_store_name(&self.store)?;
+        self.operation.check()
+    }
+}
+
+/// Checks that `name` matches `[A-Za-z0-9._-]{1,128}`.
+pub fn check_store_name(name: &str) -> Result<(), Error> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=MAX_STORE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(MAX_STORE_NAME_BYTES).collect();
+    Err(Error::Invalid(format!(
+        "invalid store name {shown:?}: use 1 to {MAX_STORE_NAME_BYTES} letters, digits, '.', '_' and '-'"
+    )))
+}
+
+fn check_size(unit: &str, size: usize, limit: usize) -> Result<(), Error> {
+    if size > limit {
+        return Err(Error::Invalid(format!("{size} {unit} exceed the key-value store's limit of {limit}")));
+    }
+    Ok(())
+}

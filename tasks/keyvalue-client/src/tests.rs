@@ -1,0 +1,84 @@
+//! The wire format, and the client against a server that follows a script.
+
+use std::{fmt::Debug, sync::Arc};
+
+use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{
+    Access, Client, Error, KeyPage, MAX_BATCH_KEYS, Operation, Request, Response,
+    wire::{self, Header, MAX_PAYLOAD_BYTES, Wire},
+};
+
+#[test]
+fn only_complete_messages_are_decoded() {
+    fn check<T: Wire + PartialEq + Debug>(message: T) {
+        let payload = wire::encode(&message);
+        for length in 0..payload.len() {
+            assert_eq!(wire::decode::<T>(payload.slice(..length)), None);
+        }
+        assert_eq!(wire::decode::<T>([&payload[..], &[0]].concat().into()), None);
+        assert_eq!(wire::decode(payload), Some(message));
+    }
+    check(Request { store: "a".into(), operation: Operation::Set(vec![("é".into(), "\0".into())]) });
+    check(Operation::CompareAndSwap { key: "k".into(), expected: Some("".into()), value: "v".into() });
+    check(Operation::Increment { key: String::new(), delta: i64::MIN });
+    check(Ok(Response::Keys(KeyPage { keys: vec!["a".into()], cursor: None })));
+    check(Err(Error::QuotaExceeded("full".into())));
+    let too_many = Operation::Get(vec![String::new(); MAX_BATCH_KEYS + 1]);
+    assert_eq!(wire::decode::<Operation>(wire::encode(&too_many)), None);
+}
+
+/// A client whose first server is down. The second one serves one request on each connection, with the next result of
+/// `script`. For `None`, it closes the connection instead.
+async fn client(script: Vec<Option<Result<Response, Error>>>) -> Client {
+    let identity = rcgen::generate_simple_self_signed(["kubernetes".into()]).unwrap();
+    let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
+    let config = ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()));
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let tls =
+        TlsAcceptor::from(Arc::new(config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let access = Access {
+        servers: vec!["127.0.0.1:0".into(), listener.local_addr().unwrap().to_string()],
+        ca_certificates: vec![identity.cert.der().to_vec()],
+        token: "token".into(),
+    };
+    tokio::spawn(async move {
+        for result in script {
+            let mut stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
+            assert_eq!(header.read_payload::<String>(&mut stream).await.unwrap(), "token");
+            wire::write_frame(&mut stream, 0, &wire::encode(&Ok(Response::Done))).await.unwrap();
+            let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
+            header.read_payload::<Request>(&mut stream).await.unwrap();
+            if let Some(result) = result {
+                wire::write_frame(&mut stream, header.id, &wire::encode(&result)).await.unwrap();
+            }
+            stream.flush().await.unwrap();
+        }
+    });
+    Client::new(move || std::future::ready(Ok(access.clone())))
+}
+
+#[tokio::test]
+async fn a_write_is_repeated_only_if_it_was_not_applied() {
+    let (done, denied) = (Ok(Response::Counter(1)), Error::Unauthorized("expired".into()));
+    for (first, second, expected) in [
+        (None, done.clone(), Err(Error::OutcomeUnknown)),
+        (Some(Error::OutcomeUnknown), done.clone(), Err(Error::OutcomeUnknown)),
+        (Some(Error::Unavailable("no leader".into())), done.clone(), Ok(1)),
+        (Some(denied.clone()), done, Ok(1)),
+        (Some(denied.clone()), Err(denied.clone()), Err(denied)),
+    ] {
+        let client = client(vec![first.map(Err), Some(second)]).await;
+        assert_eq!(client.increment("store", "key", 1).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_read_is_repeated_after_a_lost_connection() {
+    let client = client(vec![None, Some(Ok(Response::Flag(true)))]).await;
+    assert_eq!(client.exists("store", "key").await, Ok(true));
+}

@@ -1,0 +1,128 @@
+//! A cluster with guests. It uses the API directly, because each start of kubectl costs CPU time.
+
+use serde_json::{Value, json};
+
+use super::{guest::Guest, image::Image, pod::Pod};
+use crate::{Cluster, DEADLINE, Options, api::Api, eventually, eventually_within, guest};
+
+const NAMESPACE: &str = "/api/v1/namespaces/default";
+
+/// A cluster whose pods are all in the namespace `default`.
+pub struct Fixture {
+    pub cluster: Cluster,
+}
+
+impl Fixture {
+    /// Starts one node, and imports each guest as `NAME:v1`.
+    pub async fn start(guests: &[&str]) -> Self {
+        Self::start_with(Options::default(), guests).await
+    }
+
+    pub async fn start_with(options: Options, guests: &[&str]) -> Self {
+        let fixture = Self { cluster: Cluster::start_with(options) };
+        for name in guests {
+            fixture.cluster.import(&guest(name), &format!("{name}:v1"));
+        }
+        let api = fixture.api().await;
+        eventually("the namespace accepts pods", async || {
+            let status = api.get(&format!("{NAMESPACE}/serviceaccounts/default")).await.status;
+            if status == 200 { Ok(()) } else { Err(status) }
+        })
+        .await;
+        fixture
+    }
+
+    /// A new client: the API's port changes when the cluster restarts.
+    pub async fn api(&self) -> Api {
+        Api::of(&self.cluster).await
+    }
+
+    pub fn import(&self, name: &str, image: &Image) {
+        self.cluster.import(&image.write_archive(self.cluster.temp_dir()), name);
+    }
+
+    pub fn apply(&self, yaml: &str) {
+        self.cluster.kubectl().apply(yaml);
+    }
+
+    /// Creates a pod, and waits until it is ready.
+    pub async fn run(&self, pod: Pod) -> Guest {
+        let name = pod.name.clone();
+        self.create(pod).await;
+        self.ready(&name).await
+    }
+
+    /// Creates a pod with its Service and its Secret.
+    pub async fn create(&self, pod: Pod) {
+        let api = self.api().await;
+        for (resource, object) in pod.objects() {
+            let path = format!("{NAMESPACE}/{resource}/{}?fieldManager=test", pod.name);
+            let reply = api.patch(&path, "application/apply-patch+yaml", &object).await;
+            assert!(reply.status < 300, "{}", reply.json());
+        }
+    }
+
+    /// Waits until a pod is ready. The guest is at the pod's first port, or else at 8080.
+    pub async fn ready(&self, name: &str) -> Guest {
+        let api = self.api().await;
+        // A debug build compiles the guest in this time.
+        eventually_within(3 * DEADLINE, &format!("the pod {name} is ready"), async || {
+            let pod = api.get(&format!("{NAMESPACE}/pods/{name}")).await.json();
+            let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+            if !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
+                return Err(pod["status"].clone());
+            }
+            let port = pod["spec"]["containers"][0]["ports"][0]["containerPort"].as_u64().unwrap_or(8080);
+            Ok(Guest::at(&format!("{}:{port}", text(&pod["status"]["podIP"]))))
+        })
+        .await
+    }
+
+    /// Deletes a pod, and waits until it is gone.
+    pub async fn delete(&self, name: &str) {
+        let (api, path) = (self.api().await, format!("{NAMESPACE}/pods/{name}"));
+        api.delete(&path, &json!({})).await.expect(200);
+        eventually(&format!("the pod {name} is gone"), async || match api.get(&path).await.status {
+            404 => Ok(()),
+            status => Err(status),
+        })
+        .await;
+    }
+
+    /// The events of a pod, a line each: `REASON: MESSAGE`. A repeated event has a line for each time.
+    pub async fn events(&self, pod: &str) -> String {
+        let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{pod}");
+        let list = self.api().await.get(&path).await.expect(200);
+        let lines = |event: &Value| {
+            let line =
+                format!("{}: {}\n", text(&event["reason"]), text(&event["message"]).replace('\n', " "));
+            line.repeat(event["count"].as_u64().unwrap_or(1).max(1) as usize)
+        };
+        list["items"].as_array().into_iter().flatten().map(lines).collect()
+    }
+
+    /// Waits for an event of a pod. Returns the messages of all with this reason, a line each.
+    pub async fn event(&self, pod: &str, reason: &str) -> String {
+        eventually(&format!("the pod {pod} has an event {reason}"), async || {
+            let (events, prefix) = (self.events(pod).await, format!("{reason}: "));
+            let messages: Vec<_> = events.lines().filter_map(|line| line.strip_prefix(&prefix)).collect();
+            if messages.is_empty() { Err(events) } else { Ok(messages.join("\n")) }
+        })
+        .await
+    }
+
+    /// Waits until a pod's log contains `expected`, and returns the log.
+    pub async fn logged(&self, pod: &str, expected: &str) -> String {
+        let api = self.api().await;
+        eventually(&format!("the pod {pod} logs {expected:?}"), async || {
+            let reply = api.get(&format!("{NAMESPACE}/pods/{pod}/log")).await;
+            let log = String::from_utf8_lossy(&reply.bytes).into_owned();
+            if reply.status == 200 && log.contains(expected) { Ok(log) } else { Err(log) }
+        })
+        .await
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

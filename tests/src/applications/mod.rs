@@ -1,0 +1,17 @@
+//! Runs applications that were built with SDKs: their pods, their images and the servers that they use.
+//!
+//! `wasi-shim/tests/guests/README.md` describes the guests and their scripts.
+
+mod fixture;
+mod guest;
+mod image;
+mod pod;
+mod servers;
+mod spin_app;
+
+pub use fixture::Fixture;
+pub use guest::{Guest, assert_matches};
+pub use image::{Image, guest_bytes};
+pub use pod::Pod;
+pub use servers::{Postgres, Redis, Server};
+pub use spin_app::SpinApp;

@@ -1,0 +1,70 @@
+//! Every kind of container calls every kind: itself, on its node and on another, by address and by Service.
+
+use naru_tests::{
+    Options,
+    applications::{Fixture, Pod, assert_matches},
+    eventually, linux, prepared,
+};
+use serde_json::json;
+
+/// Each calls `AUTHORITY` for the path `/get/AUTHORITY`. `relay` is a command.
+const GUESTS: [&str; 3] = ["service02", "service03", "relay"];
+const LINUX: &str = "busybox";
+
+fn pod(kind: &str, name: &str) -> Pod {
+    let pod = Pod::new(name, &format!("{kind}:v1"));
+    let server = "mkdir /www; cd /www; echo hello | tee index.html from-a-guest; exec httpd -f -p 8080";
+    if kind == LINUX { pod.container(json!({"command": ["sh", "-c", server]})) } else { pod }
+}
+
+async fn check_all_pairs(fixture: &Fixture, kinds: &[&str]) {
+    let mut names = Vec::new();
+    for kind in kinds {
+        for (suffix, node) in [("", "naru-1"), ("-near", "naru-1"), ("-far", "naru-2")] {
+            let name = format!("{kind}{suffix}");
+            fixture.create(pod(kind, &name).on_node(node)).await;
+            names.push(name);
+        }
+    }
+    let mut callees = Vec::new();
+    for name in &names {
+        callees.extend([fixture.ready(name).await.address, format!("{name}:8080")]);
+    }
+
+    for kind in GUESTS {
+        let caller = fixture.ready(kind).await;
+        let success = if kind == "relay" { "Ok(200)" } else { "200 hello*" };
+        for callee in &callees {
+            let call = caller.path(&format!("/get/{callee}"));
+            call.eventually("", success).await;
+            // Now that the callee listens and its Service is known, no call may fail.
+            for _ in 0..3 {
+                assert_matches(&call.call("").await, success);
+            }
+        }
+    }
+    if kinds.contains(&LINUX) {
+        let script = format!("for to in {}; do wget -qO- http://$to/ || exit; done", callees.join(" "));
+        eventually("a Linux container reaches all callees", async || {
+            let output = fixture.cluster.kubectl().run(&["exec", LINUX, "--", "sh", "-c", &script]);
+            if output.stdout.matches("hello").count() == callees.len() { Ok(()) } else { Err(output.stderr) }
+        })
+        .await;
+    }
+    assert!(!fixture.cluster.log().contains("panicked"));
+}
+
+#[tokio::test]
+async fn services_and_commands_call_each_other() {
+    let fixture = Fixture::start_with(Options { nodes: 2, ..Options::default() }, &GUESTS).await;
+    check_all_pairs(&fixture, &GUESTS).await;
+}
+
+#[tokio::test]
+async fn services_commands_and_linux_containers_call_each_other() {
+    linux::leave_network();
+    let fixture =
+        Fixture::start_with(Options { nodes: 2, is_on_host: true, ..Options::default() }, &GUESTS).await;
+    fixture.cluster.import(&prepared::linux_image(LINUX), "busybox:v1");
+    check_all_pairs(&fixture, &[&GUESTS[..], &[LINUX]].concat()).await;
+}

@@ -1,0 +1,11 @@
+//! Applications that were built with the SDKs of Spin and wasmCloud, and the capabilities that they use.
+
+mod blobs;
+mod calls;
+mod cluster_store;
+mod components;
+mod databases;
+mod interpreters;
+mod key_value;
+mod legacy;
+mod spin;

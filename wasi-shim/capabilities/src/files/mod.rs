@@ -1,0 +1,143 @@
+//! Our parts of wasi:filesystem: mounts, and limits for what guests make the host hold. There is one file for each
+//! version of the interface.
+//!
+//! - Mounts are opened when a guest requests them, once for all instances that exist at the same time. Each pod has a
+//!   mount with its service account's token, which most guests never read.
+//! - In WASI, only directories can be mounted. For a single file, we mount its directory at the path of the file.
+//!   Guests find the mount with the longest matching path, and then request "." in it, which we translate to the file.
+//! - Guests open regular files and directories only (see `open`). wasmtime's own functions would open whatever is
+//!   there, so none of them gets the path of a file to open.
+//! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
+//!   read count as memory of the guest.
+
+/// Defines `how`, which translates a guest's open flags. Each WASI version has the same flag names, but distinct types.
+macro_rules! define_how {
+    () => {
+        fn how(path_flags: PathFlags, open_flags: OpenFlags, flags: DescriptorFlags) -> OpenHow {
+            OpenHow {
+                follow: path_flags.contains(PathFlags::SYMLINK_FOLLOW),
+                create: open_flags.contains(OpenFlags::CREATE),
+                exclusive: open_flags.contains(OpenFlags::EXCLUSIVE),
+                truncate: open_flags.contains(OpenFlags::TRUNCATE),
+                directory: open_flags.contains(OpenFlags::DIRECTORY),
+                read: flags.contains(DescriptorFlags::READ),
+                write: flags.contains(DescriptorFlags::WRITE),
+                sync: flags.contains(DescriptorFlags::FILE_INTEGRITY_SYNC)
+                    || flags.contains(DescriptorFlags::DATA_INTEGRITY_SYNC)
+                    || flags.contains(DescriptorFlags::REQUESTED_WRITE_SYNC),
+            }
+        }
+    };
+}
+
+mod open;
+mod v01;
+mod v02;
+mod v03;
+
+use std::{collections::HashMap, io, sync::Arc};
+
+use naru_wasm_engine::{
+    Capability, ContainerContext, Environment, Guest, HeldMemory, Linkers, OpenMount, SettingsError,
+};
+use wasmtime::component::{HasData, Resource};
+use wasmtime_wasi::{
+    filesystem::Descriptor, p2::bindings::filesystem::preopens as preopens02,
+    p3::bindings::filesystem::preopens as preopens03,
+};
+
+pub use self::v02::{open_at, replace_file_functions};
+
+/// The memory for reading a directory, as a multiple of the directory's size in the file system.
+const LISTING: u64 = 8;
+
+/// The mounts of a guest.
+pub struct Files;
+
+impl Capability for Files {
+    type Container = ();
+    type Instance = OpenDirs;
+    const IMPORTS: &[&str] = &[];
+
+    fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+        v01::add_to_linker(&mut linkers.core)?;
+        preopens02::add_to_linker::<Guest, Self>(&mut linkers.components, |guest| Preopens(guest))?;
+        v02::add_to_linker(&mut linkers.components)?;
+        if linkers.is_concurrent {
+            preopens03::add_to_linker::<Guest, Self>(&mut linkers.components, |guest| Preopens(guest))?;
+            v03::add_to_linker(&mut linkers.components)?;
+        }
+        Ok(())
+    }
+
+    fn configure(_: &Arc<ContainerContext>) -> Result<(), SettingsError> {
+        Ok(())
+    }
+
+    fn instantiate(_: &Arc<()>, _: &Arc<Environment>) -> OpenDirs {
+        OpenDirs::default()
+    }
+}
+
+/// The directories that an instance has open.
+#[derive(Default)]
+pub struct OpenDirs {
+    /// The mounts, once the guest has requested them.
+    mounts: Option<Arc<[OpenMount]>>,
+    /// Memory for directories that are being read, by the handle of the stream.
+    listings: HashMap<u32, HeldMemory>,
+}
+
+pub struct Preopens<'a>(&'a mut Guest);
+
+impl HasData for Files {
+    type Data<'a> = Preopens<'a>;
+}
+
+/// `wasi:filesystem/preopens#get-directories`.
+pub fn directories(guest: &mut Guest) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
+    let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::msg)?;
+    guest.state::<Files>().mounts = Some(mounts.clone());
+    let table = guest.table();
+    let handle =
+        |mount: &OpenMount| Ok((table.push(Descriptor::Dir(mount.dir.clone()))?, mount.guest_path.clone()));
+    mounts.iter().map(handle).collect()
+}
+
+impl preopens02::Host for Preopens<'_> {
+    fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
+        directories(self.0)
+    }
+}
+
+impl preopens03::Host for Preopens<'_> {
+    fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
+        directories(self.0)
+    }
+}
+
+/// Translates "." to the file, if `dir` is the mount of a single file. Other paths remain as they are.
+fn mounted_file(guest: &mut Guest, dir: &Resource<Descriptor>, path: String) -> String {
+    let Some(mounts) = guest.state::<Files>().mounts.clone().filter(|_| path == ".") else { return path };
+    let Ok(Descriptor::Dir(dir)) = guest.table().get(dir) else { return path };
+    let mount = mounts.iter().find(|mount| Arc::ptr_eq(&mount.dir.dir, &dir.dir));
+    mount.and_then(|mount| mount.file.clone()).unwrap_or(path)
+}
+
+/// Converts the result of [`open::open`] for the guest: a handle, which counts as an open file.
+fn handle_to<E: From<io::Error>>(
+    guest: &mut Guest,
+    opened: io::Result<Descriptor>,
+) -> wasmtime::Result<(Result<Resource<Descriptor>, E>,)> {
+    let opened = match opened {
+        Ok(opened) => opened,
+        Err(error) => return Ok((Err(error.into()),)),
+    };
+    let file = match &opened {
+        Descriptor::File(file) => file.file.clone(),
+        Descriptor::Dir(dir) => dir.dir.clone(),
+    };
+    let handle = guest.table().push(opened)?;
+    guest.environment().open_files.add(&file);
+    Ok((Ok(handle),))
+}

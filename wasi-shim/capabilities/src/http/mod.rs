@@ -1,0 +1,198 @@
+//! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
+//! application.
+
+mod host_memory;
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use http::{Request, Response, Uri, uri::Authority};
+use http_body_util::BodyExt;
+use naru_wasm_engine::{
+    Capability, ContainerContext, Environment, Guest, HttpBody, Linkers, NetworkError, SettingsError,
+    WASI_02, WASI_03, WeighHandle,
+};
+use wasmtime::component::{Accessor, Resource};
+use wasmtime_wasi_http::{
+    Error, RequestOptions, WasiBody, WasiHttp, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks,
+    p2::{
+        self,
+        bindings::http::{outgoing_handler::Host as _, types as types02},
+        types::{HostFutureIncomingResponse, HostOutgoingRequest},
+    },
+    p3::{self, bindings::http::client::HostWithStore as _},
+};
+
+use self::host_memory::{CHUNK, CHUNKS_AHEAD};
+
+/// How long a guest waits for a response, if it sets no timeout.
+const FIRST_BYTE: Duration = Duration::from_mins(10);
+
+/// The host name of an application's own routes. It also stands for a URL without a host.
+const SELF: &str = "self.alt";
+/// The suffix of the host names of an application's components.
+const SIBLING_SUFFIX: &str = ".spin.internal";
+
+/// The types of wasi:http, and its client.
+pub struct OutgoingHttp;
+
+impl Capability for OutgoingHttp {
+    type Container = ();
+    type Instance = HttpState;
+    const IMPORTS: &[&str] = &[];
+    const WEIGH_HANDLE: Option<WeighHandle> = Some(host_memory::weight_of);
+
+    fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+        let linker = &mut linkers.components;
+        p2::bindings::http::types::add_to_linker::<_, WasiHttp>(linker, &Default::default(), Self::view)?;
+        linker
+            .instance(&format!("wasi:http/outgoing-handler@{WASI_02}"))?
+            .func_wrap("handle", |mut store, (request, options)| {
+                Ok((Self::handle(store.data_mut(), request, options)?,))
+            })?;
+        if linkers.is_concurrent {
+            p3::bindings::http::types::add_to_linker::<_, WasiHttp>(linker, Self::view)?;
+            linker
+                .instance(&format!("wasi:http/client@{WASI_03}"))?
+                .func_wrap_concurrent("send", |accessor, (request,)| Box::pin(send_03(accessor, request)))?;
+        }
+        Ok(())
+    }
+
+    fn configure(_: &Arc<ContainerContext>) -> Result<(), SettingsError> {
+        Ok(())
+    }
+
+    fn instantiate(_: &Arc<()>, environment: &Arc<Environment>) -> HttpState {
+        HttpState { context: WasiHttpCtx::new(), sender: Sender(environment.clone()) }
+    }
+}
+
+pub struct HttpState {
+    context: WasiHttpCtx,
+    sender: Sender,
+}
+
+struct Sender(Arc<Environment>);
+
+type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
+
+impl OutgoingHttp {
+    /// The state that wasmtime's functions of wasi:http work on.
+    pub fn view(guest: &mut Guest) -> WasiHttpCtxView<'_> {
+        let (state, table) = guest.state_and_table::<Self>();
+        WasiHttpCtxView { hooks: &mut state.sender, table, ctx: &mut state.context }
+    }
+
+    /// `wasi:http/outgoing-handler#handle` of WASI 0.2.
+    pub fn handle(
+        guest: &mut Guest,
+        request: Resource<HostOutgoingRequest>,
+        options: Option<Resource<types02::RequestOptions>>,
+    ) -> wasmtime::Result<Result<Resource<HostFutureIncomingResponse>, types02::ErrorCode>> {
+        if guest.environment().application.get().is_some() {
+            guest.table().get_mut(&request)?.authority.get_or_insert_with(|| SELF.into());
+        }
+        let sent = Self::view(guest)
+            .handle(request, options.as_ref().map(|options| Resource::new_borrow(options.rep())));
+        // wasmtime leaves the options in the table, although the guest has given them away.
+        options.map(|options| guest.table().delete(options)).transpose()?;
+        match sent {
+            Ok(response) => Ok(Ok(response)),
+            Err(error) => error.downcast().map(Err),
+        }
+    }
+}
+
+async fn send_03(
+    accessor: &Accessor<Guest>,
+    request: Resource<p3::Request>,
+) -> wasmtime::Result<(Result<Resource<p3::Response>, p3::bindings::http::types::ErrorCode>,)> {
+    accessor.with(|mut store| {
+        let guest = store.get();
+        if guest.environment().application.get().is_some() {
+            guest.table().get_mut(&request)?.authority.get_or_insert(Authority::from_static(SELF));
+        }
+        wasmtime::error::Ok(())
+    })?;
+    match WasiHttp::send(&accessor.with_getter::<WasiHttp>(OutgoingHttp::view), request).await {
+        Ok(response) => Ok((Ok(response),)),
+        Err(error) => Ok((Err(error.downcast()?),)),
+    }
+}
+
+/// Sends a guest's request, if its lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a
+/// component, and `self.alt` or no host means its routes. Such requests never reach the network.
+pub async fn send_request(
+    environment: &Arc<Environment>,
+    mut request: Request<HttpBody>,
+) -> Result<Response<HttpBody>, NetworkError> {
+    if let Some(application) = environment.application.get().and_then(Weak::upgrade) {
+        let host = request.uri().host().unwrap_or_default().to_ascii_lowercase();
+        if let Some(component) = host.strip_suffix(SIBLING_SUFFIX) {
+            environment.egress.check_local(Some(request.uri()))?;
+            return application.call(Some(component), request).await;
+        }
+        if matches!(host.as_str(), "" | "self" | SELF) {
+            environment.egress.check_local(None)?;
+            let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+            let uri = Uri::builder().scheme("http").authority(SELF).path_and_query(path).build();
+            *request.uri_mut() = uri.map_err(|error| NetworkError::Other(error.to_string()))?;
+            return application.call(None, request).await;
+        }
+    }
+    environment.egress.send(request).await
+}
+
+impl WasiHttpHooks for Sender {
+    fn p2_outgoing_body_buffer_chunks(&mut self) -> usize {
+        CHUNKS_AHEAD
+    }
+
+    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
+        CHUNK
+    }
+
+    fn send_request(
+        &mut self,
+        request: Request<WasiBody>,
+        options: Option<RequestOptions>,
+        _written: Completion,
+    ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Completion), Error>> + Send> {
+        let environment = self.0.clone();
+        Box::new(async move {
+            let limit = options.and_then(|options| options.first_byte_timeout).unwrap_or(FIRST_BYTE);
+            let sent = send_request(&environment, request.map(from_guest));
+            let response = tokio::time::timeout(limit, sent).await.map_err(|_| Error::HttpResponseTimeout)?;
+            let response = response.map_err(|error| to_guest(&error))?.map(into_guest);
+            Ok((response, Box::new(async { Ok(()) }) as Completion))
+        })
+    }
+}
+
+/// Converts a body that a guest writes.
+fn from_guest(body: WasiBody) -> HttpBody {
+    body.map_err(|error| NetworkError::Other(error.to_string())).boxed_unsync()
+}
+
+/// Converts a body that a guest reads.
+fn into_guest(body: HttpBody) -> WasiBody {
+    body.map_err(|error| to_guest(&error)).boxed_unsync()
+}
+
+fn to_guest(error: &NetworkError) -> Error {
+    match error {
+        NetworkError::NoSuchName(name) => {
+            Error::DnsError { rcode: Some(format!("no such name: {name}")), info_code: None }
+        }
+        NetworkError::NotAllowed(_) => Error::HttpRequestDenied,
+        NetworkError::Denied(_) => Error::DestinationIpProhibited,
+        NetworkError::Refused(_) => Error::ConnectionRefused,
+        NetworkError::TimedOut(_) => Error::ConnectionTimeout,
+        NetworkError::Certificate(_) => Error::TlsCertificateError,
+        NetworkError::Tls(_) => Error::TlsProtocolError,
+        NetworkError::Other(text) => Error::InternalError(Some(text.clone())),
+    }
+}

@@ -1,0 +1,17 @@
+//! The capabilities that need no backend: arguments, files, sockets, outgoing HTTP, configuration and logging.
+//!
+//! Not here: key-value stores and blobs (`storage`), SQL and Redis (`databases`), older ABIs (`legacy`).
+
+mod arguments;
+mod config;
+mod files;
+mod http;
+mod logging;
+mod sockets;
+
+pub use arguments::Arguments;
+pub use config::Config;
+pub use files::{Files, directories, open_at, replace_file_functions};
+pub use http::{OutgoingHttp, send_request};
+pub use logging::Logging;
+pub use sockets::Sockets;

@@ -1,0 +1,64 @@
+//! `wasi:logging`. Each record is a line in the container's log: `LEVEL context: message`.
+
+use std::sync::Arc;
+
+use naru_wasm_engine::{Capability, ContainerContext, Environment, Linkers, LogStream, SettingsError};
+use wasmtime::component::{ComponentType, Lift, WasmStr};
+
+/// The most characters of a record's context, and of its message. The rest is dropped.
+const MAX_CHARS: usize = 16 << 10;
+
+/// Log records with levels. Warnings and worse go to standard error.
+pub struct Logging;
+
+impl Capability for Logging {
+    type Container = ();
+    type Instance = ();
+    const IMPORTS: &[&str] = &["wasi:logging/"];
+
+    fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+        for name in ["wasi:logging/logging@0.1.0-draft", "wasi:logging/logging"] {
+            linkers.components.instance(name)?.func_wrap(
+                "log",
+                |store, (level, context, message): (Level, WasmStr, WasmStr)| {
+                    let (context, message) = (context.to_str(&store)?, message.to_str(&store)?);
+                    let separator = if context.is_empty() { "" } else { ": " };
+                    let name = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "CRITICAL"][level as usize];
+                    let line = format!(
+                        "{name} {context:.MAX_CHARS$}{separator}{:.MAX_CHARS$}\n",
+                        message.trim_end()
+                    );
+                    let stream = if level >= Level::Warn { LogStream::Stderr } else { LogStream::Stdout };
+                    store.data().environment().log.write(stream, line.as_bytes());
+                    Ok(())
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    fn configure(_: &Arc<ContainerContext>) -> Result<(), SettingsError> {
+        Ok(())
+    }
+
+    fn instantiate(_: &Arc<()>, _: &Arc<Environment>) {}
+}
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[allow(dead_code, reason = "guests make the values")]
+enum Level {
+    #[component(name = "trace")]
+    Trace,
+    #[component(name = "debug")]
+    Debug,
+    #[component(name = "info")]
+    Info,
+    #[component(name = "warn")]
+    Warn,
+    #[component(name = "error")]
+    Error,
+    #[component(name = "critical")]
+    Critical,
+}

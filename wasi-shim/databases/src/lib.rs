@@ -1,0 +1,25 @@
+//! The database capabilities: [`Sqlite`], [`Postgres`] and [`Redis`], in every version of Spin's interfaces.
+//!
+//! Invariants:
+//! - A connection carries no state from one user to the next.
+//! - Arguments and results count towards the container's memory limit, and every call has a timeout.
+//! - No error or event contains a connection string.
+//!
+//! Not here: retries. Only the guest knows whether a statement may run twice.
+
+mod error;
+mod interface;
+mod pool;
+mod postgres;
+mod redis;
+mod reservation;
+mod sqlite;
+#[cfg(test)]
+mod testing;
+mod transport;
+
+pub use error::DatabaseError;
+pub use postgres::Postgres;
+pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue, subscribe};
+pub use reservation::Reservation;
+pub use sqlite::Sqlite;

@@ -1,0 +1,77 @@
+use std::sync::Arc;
+
+use super::{
+    address::PostgresAddress,
+    encode,
+    session::{Fetch, PostgresSession, Response},
+    types::Error,
+};
+use crate::testing::{Fixture, assert_contains, fake_server};
+
+fn message(tag: u8, body: &[u8]) -> Vec<u8> {
+    [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
+}
+
+fn column(oid: u32) -> Vec<u8> {
+    message(b'T', &[&b"\0\x01a\0"[..], &[0; 6], &oid.to_be_bytes(), &[0; 8]].concat())
+}
+
+fn row(value: &[u8]) -> Vec<u8> {
+    message(b'D', &[&[0, 1][..], &(value.len() as u32).to_be_bytes(), value].concat())
+}
+
+/// Queries a server without TLS and passwords.
+async fn query(fixture: &Fixture, options: &str, start: &[u8], repeated: &[u8]) -> Result<Response, Error> {
+    let start = [b"N", &message(b'R', &[0; 4])[..], &message(b'Z', b"I"), start].concat();
+    let url = format!("postgres://{}/?{options}", fake_server(&start, repeated).await);
+    let address = Arc::new(PostgresAddress::parse(&url, "")?);
+    let mut session = PostgresSession::connect(&fixture.context, &fixture.context.egress, &address).await?;
+    session.run(&encode::statement("SELECT", &[])?, Fetch::Rows).await
+}
+
+#[test]
+fn an_address_lists_the_servers_that_are_dialled() {
+    for (text, expected) in [
+        ("postgres://app:sesame@a,b:1/db?sslmode=verify-full", "at a:5432,b:1"),
+        ("host=a hostaddr=10.0.0.1 port=7 password=sesame", "at 10.0.0.1:7"),
+        ("postgres://a?host=/run/postgresql", "Unix sockets"),
+        ("postgres://app:open@sesame@a", "more than one @"),
+        ("host=a password=open sesame=1", "malformed"),
+        ("", "no host"),
+    ] {
+        let shown = PostgresAddress::parse(text, "")
+            .map_or_else(|error| error.to_string(), |address| address.to_string());
+        assert_contains(&shown, expected);
+        assert!(!shown.contains("sesame"), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn hostile_responses_are_bounded() {
+    let fixture = Fixture::new();
+    fixture.context.memory.set_limit(1 << 20).unwrap();
+    let (int4, int4_array, numeric, ready) = (23, 1007, 1700, message(b'Z', b"I"));
+    let huge_array = [1, 0, 23, i32::MAX, 1].map(i32::to_be_bytes).concat();
+    let huge_number = row(&[0, 0, 0x7f, 0xff, 0, 0, 0xff, 0xff]);
+    for (start, repeated, expected) in [
+        (b"D\xff\xff\xff\xff".to_vec(), vec![], "memory limit"),
+        (b"D\0\0\0\0".to_vec(), vec![], "violates the protocol"),
+        (column(int4), row(&[0; 4]), "memory limit"),
+        ([column(int4_array), row(&huge_array)].concat(), vec![], "memory limit"),
+        ([column(numeric), huge_number.repeat(10), ready.clone()].concat(), vec![], "memory limit"),
+        ([column(int4), row(&[0]), ready].concat(), vec![], "ValueConversionFailed"),
+    ] {
+        assert_contains(&format!("{:?}", query(&fixture, "", &start, &repeated).await), expected);
+        assert_eq!(fixture.context.memory.used(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_server_cannot_turn_off_required_protection() {
+    let fixture = Fixture::new();
+    for (option, expected) in
+        [("sslmode=require", "support TLS"), ("channel_binding=require", "channel binding")]
+    {
+        assert_contains(&format!("{:?}", query(&fixture, option, b"", b"").await), expected);
+    }
+}

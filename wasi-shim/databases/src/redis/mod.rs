@@ -1,0 +1,17 @@
+//! A client for Redis and Valkey, and Spin's interfaces to it.
+//!
+//! The `redis` crate buffers and expands a whole reply before its size can be checked, so replies are parsed here.
+
+mod address;
+mod capability;
+mod client;
+mod resp;
+mod session;
+mod subscription;
+#[cfg(test)]
+mod tests;
+
+pub use capability::Redis;
+pub use client::{RedisClient, RedisConnection};
+pub use resp::{RedisCommand, RedisReply, RedisValue};
+pub use subscription::subscribe;

@@ -1,0 +1,148 @@
+//! `fermyon:spin/sqlite` without a version and at 2.0.0, and `spin:sqlite/sqlite` at 3.0.0 and 3.1.0.
+
+use std::{collections::HashMap, sync::Arc};
+
+use futures::{TryFutureExt as _, future::BoxFuture};
+use naru_wasm_engine::{Capability, ContainerContext, Environment, Guest, Linkers, SettingsError};
+use tokio::{runtime::Handle, sync::Mutex};
+use wasmtime::{Result, component::Resource};
+
+use super::{
+    databases::Databases,
+    session::SqliteSession,
+    types::{Error, QueryResult, Row, Value},
+};
+use crate::{
+    Reservation,
+    interface::{
+        Blocking, Concurrent, FunctionKind, Interface, Rows, completing, define_resource, into_resource,
+        into_stream, returning,
+    },
+    pool::Pooled,
+};
+
+/// The container's SQLite databases.
+pub struct Sqlite;
+
+pub struct SqliteInstance {
+    databases: Arc<Databases>,
+    /// The connections of the unversioned interface, which has numbers instead of resources.
+    numbered: HashMap<u32, SqliteHandle>,
+    last_number: u32,
+}
+
+/// A guest's `connection`.
+type SqliteHandle = Arc<Mutex<Pooled<SqliteSession>>>;
+type Pending<T> = BoxFuture<'static, Result<T, Error>>;
+/// The arguments of `execute`.
+type Statement = (Resource<SqliteHandle>, String, Vec<Value>);
+
+impl Capability for Sqlite {
+    type Container = Databases;
+    type Instance = SqliteInstance;
+
+    const IMPORTS: &'static [&'static str] = &["fermyon:spin/sqlite", "spin:sqlite/"];
+
+    fn link(linkers: &mut Linkers) -> Result<()> {
+        define_unversioned(&mut linkers.components.instance("fermyon:spin/sqlite")?)?;
+        define_connection(&mut linkers.components.instance("fermyon:spin/sqlite@2.0.0")?)?;
+        // The linker resolves 3.0.0 to this version.
+        let interface = &mut linkers.components.instance("spin:sqlite/sqlite@3.1.0")?;
+        define_connection(interface)?;
+        define_counters::<Blocking>(interface, "")?;
+        if linkers.is_concurrent {
+            define_counters::<Concurrent>(interface, "-async")?;
+            Concurrent::define(interface, "[static]connection.open-async", |guest, (label,)| {
+                completing(open(guest, label), into_resource)
+            })?;
+            Concurrent::define(interface, "[method]connection.execute-async", |guest, statement| {
+                completing(execute_on_resource(guest, statement)?, into_stream::<_, _, Error>)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn configure(context: &Arc<ContainerContext>) -> Result<Databases, SettingsError> {
+        Handle::current().block_on(Databases::new(context))
+    }
+
+    fn instantiate(databases: &Arc<Databases>, _: &Arc<Environment>) -> SqliteInstance {
+        SqliteInstance { databases: databases.clone(), numbered: HashMap::new(), last_number: 0 }
+    }
+}
+
+fn define_unversioned(interface: &mut Interface<'_>) -> Result<()> {
+    Blocking::define(interface, "open", |guest, (label,)| {
+        completing(open(guest, label), |mut store, handle| {
+            let state = store.data_mut().state::<Sqlite>();
+            state.last_number = state.last_number.wrapping_add(1);
+            state.numbered.insert(state.last_number, handle);
+            Ok(state.last_number)
+        })
+    })?;
+    Blocking::define(interface, "execute", |guest, (number, sql, parameters): (u32, _, _)| {
+        match guest.state::<Sqlite>().numbered.get(&number).cloned() {
+            Some(handle) => returning(execute(guest, handle, sql, parameters).map_ok(query_result)),
+            None => returning(async { Err(Error::InvalidConnection) }),
+        }
+    })?;
+    interface.func_wrap("close", |mut store, (number,): (u32,)| {
+        store.data_mut().state::<Sqlite>().numbered.remove(&number);
+        Ok(())
+    })
+}
+
+fn define_connection(interface: &mut Interface<'_>) -> Result<()> {
+    define_resource::<SqliteHandle>(interface, "connection")?;
+    Blocking::define(interface, "[static]connection.open", |guest, (label,)| {
+        completing(open(guest, label), into_resource)
+    })?;
+    Blocking::define(interface, "[method]connection.execute", |guest, statement| {
+        returning(execute_on_resource(guest, statement)?.map_ok(query_result))
+    })
+}
+
+fn define_counters<K: FunctionKind>(interface: &mut Interface<'_>, suffix: &str) -> Result<()> {
+    K::define(interface, &format!("[method]connection.changes{suffix}"), |guest, (handle,)| {
+        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        returning(async move { handle.lock().await.changes })
+    })?;
+    K::define(interface, &format!("[method]connection.last-insert-rowid{suffix}"), |guest, (handle,)| {
+        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        returning(async move { handle.lock().await.last_insert_rowid })
+    })
+}
+
+fn open(guest: &mut Guest, label: String) -> Pending<SqliteHandle> {
+    let (databases, environment) = (guest.state::<Sqlite>().databases.clone(), guest.environment().clone());
+    Box::pin(async move {
+        Ok(Arc::new(Mutex::new(databases.open(&label, &environment.program.settings.databases).await?)))
+    })
+}
+
+fn execute_on_resource(
+    guest: &mut Guest,
+    (handle, sql, parameters): Statement,
+) -> Result<Pending<Rows<String, Row>>> {
+    let handle = guest.table().get(&handle)?.clone();
+    Ok(execute(guest, handle, sql, parameters))
+}
+
+fn execute(
+    guest: &Guest,
+    handle: SqliteHandle,
+    sql: String,
+    parameters: Vec<Value>,
+) -> Pending<Rows<String, Row>> {
+    let (context, size) =
+        (guest.environment(), sql.len() + parameters.iter().map(Value::size).sum::<usize>());
+    let memory = Reservation::new(&context.memory, size).map_err(|error| error.reported(context, &"SQLite"));
+    Box::pin(async move {
+        let memory = memory?;
+        Ok(handle.lock().await.execute(sql, parameters, memory).await?)
+    })
+}
+
+fn query_result(Rows { columns, rows, .. }: Rows<String, Row>) -> QueryResult {
+    QueryResult { columns, rows }
+}

@@ -1,0 +1,19 @@
+//! SQLite databases in a directory of the container, and Spin's interfaces to them.
+//!
+//! SQLite runs in this process, on statements and files that are not trusted.
+
+mod allocator; // Limits memory and stack.
+mod capability;
+mod costly_functions; // Limits functions that cannot be interrupted.
+mod databases;
+mod files; // Limits the files that are opened.
+mod job; // Limits time and CPU.
+mod migrations;
+mod policy; // Limits statements.
+mod session;
+mod statement;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub use capability::Sqlite;

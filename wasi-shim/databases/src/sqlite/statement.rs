@@ -1,0 +1,77 @@
+//! Runs one statement, and copies its result.
+
+use rusqlite::{
+    Batch, Connection, fallible_iterator::FallibleIterator as _, params_from_iter, types::ValueRef,
+};
+
+use super::{
+    job,
+    types::{Row, Value},
+};
+use crate::{DatabaseError, Reservation, interface::Rows};
+
+/// Blocks. `memory` grows with the result.
+pub fn execute(
+    connection: &Connection,
+    sql: &str,
+    parameters: &[Value],
+    mut memory: Reservation,
+) -> Result<Rows<String, Row>, DatabaseError> {
+    let (mut columns, mut rows) = (Vec::new(), Vec::new());
+    // `Connection::prepare` would recurse once for each further statement.
+    let mut statements = batch(connection, sql)?;
+    let Some(mut statement) = statements.next()? else { return Ok(Rows { columns, rows, memory }) };
+    if !matches!(statements.next(), Ok(None)) {
+        return Err(DatabaseError::Server("a call can run only one statement".into()));
+    }
+    let mut cursor = statement.query(params_from_iter(parameters.iter().map(borrowed)))?;
+    while let Some(row) = cursor.next()? {
+        memory.grow(size_of::<Row>())?;
+        let count = row.as_ref().column_count();
+        let mut values = Vec::with_capacity(count);
+        for index in 0..count {
+            // rusqlite panics if an allocation fails here. The length of a value is limited.
+            let value = owned(job::unlimited(|| row.get_ref(index))?);
+            memory.grow(value.size())?;
+            values.push(value);
+        }
+        rows.push(Row { values });
+    }
+    drop(cursor);
+    // The names are read last, because the first step prepares the statement again if the schema has changed.
+    for index in 0..statement.column_count() {
+        let name = statement.column_name(index)?;
+        memory.grow(name.len())?;
+        columns.push(name.to_owned());
+    }
+    Ok(Rows { columns, rows, memory })
+}
+
+/// The statements in `sql`.
+pub fn batch<'a>(connection: &'a Connection, sql: &'a str) -> Result<Batch<'a, 'a>, DatabaseError> {
+    // SQLite would ignore the rest, which may be a `WHERE` clause.
+    if sql.contains('\0') {
+        return Err(DatabaseError::Server("the statement contains a NUL character".into()));
+    }
+    Ok(Batch::new(connection, sql))
+}
+
+fn borrowed(value: &Value) -> ValueRef<'_> {
+    match value {
+        Value::Integer(number) => ValueRef::Integer(*number),
+        Value::Real(number) => ValueRef::Real(*number),
+        Value::Text(text) => ValueRef::Text(text.as_bytes()),
+        Value::Blob(bytes) => ValueRef::Blob(bytes),
+        Value::Null => ValueRef::Null,
+    }
+}
+
+fn owned(value: ValueRef<'_>) -> Value {
+    match value {
+        ValueRef::Integer(number) => Value::Integer(number),
+        ValueRef::Real(number) => Value::Real(number),
+        ValueRef::Text(bytes) => Value::Text(String::from_utf8_lossy(bytes).into_owned()),
+        ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+        ValueRef::Null => Value::Null,
+    }
+}

@@ -1,0 +1,95 @@
+//! The limits, settings and pod services that all components of a container share.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use http::{Request, Response};
+use naru_wasm_settings::ContainerSettings;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    CpuAccount, Egress, HttpBody, LogStream, LogWriter, MemoryAccount, NetworkError, PodHost, PodNetwork,
+    descriptors::OpenFiles, instance_pool::PoolShares,
+};
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Limits {
+    /// The limit of linear memory and tables in bytes, for all instances of the container together. `None` is the
+    /// node's default.
+    pub memory_bytes: Option<u64>,
+    /// The container's weight when CPU time is scarce, as in cgroups: 1024 per requested CPU, and at least 2.
+    pub cpu_shares: u64,
+    /// The CPU limit in millicores.
+    pub cpu_limit_millis: Option<u64>,
+}
+
+/// One container, as the engine and the capabilities see it.
+pub struct ContainerContext {
+    /// `namespace/pod/container`, for the node's log.
+    pub name: String,
+    pub settings: ContainerSettings,
+    /// The pod's addresses. Outgoing connections go through an [`Egress`].
+    pub network: Arc<dyn PodNetwork>,
+    /// For backends whose address is in the settings. For addresses that a guest chooses, use its environment's.
+    pub egress: Arc<Egress>,
+    pub host: Arc<dyn PodHost>,
+    pub log: Arc<dyn LogWriter>,
+    pub memory: Arc<MemoryAccount>,
+    pub cpu: Arc<CpuAccount>,
+    pub open_files: Arc<OpenFiles>,
+    /// Cancelled when the container exits. Tasks of backends must end then.
+    pub killed: CancellationToken,
+    /// Set if the components can call each other.
+    pub application: OnceLock<Weak<dyn Application>>,
+    pub(crate) pool_shares: PoolShares,
+}
+
+/// The HTTP components of a container, for calls among them.
+#[async_trait::async_trait]
+pub trait Application: Send + Sync {
+    /// Serves a request with the component that has this id, or else by the application's routes.
+    async fn call(
+        self: Arc<Self>,
+        component: Option<&str>,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError>;
+}
+
+impl ContainerContext {
+    /// A context with `accounts` from [`Engine::accounts`](crate::Engine::accounts).
+    pub fn new(
+        name: String,
+        settings: ContainerSettings,
+        network: Arc<dyn PodNetwork>,
+        host: Arc<dyn PodHost>,
+        log: Arc<dyn LogWriter>,
+        (memory, cpu): (MemoryAccount, CpuAccount),
+    ) -> Arc<Self> {
+        let open_files = Arc::<OpenFiles>::default();
+        let egress =
+            Egress::new(network.clone(), host.clone(), open_files.clone(), settings.allowed_hosts.clone());
+        Arc::new(Self {
+            name,
+            settings,
+            network,
+            egress: Arc::new(egress),
+            host,
+            log,
+            memory: Arc::new(memory),
+            cpu: Arc::new(cpu),
+            open_files,
+            killed: CancellationToken::new(),
+            application: OnceLock::new(),
+            pool_shares: PoolShares::default(),
+        })
+    }
+
+    /// See [`PodHost::warn`].
+    pub fn warn(&self, reason: &'static str, message: impl Into<String>) {
+        self.host.warn(reason, message.into());
+    }
+
+    /// Writes a line from the runtime to the container's log.
+    pub fn log_line(&self, text: &str) {
+        self.log.write(LogStream::Stderr, format!("naru: {text}\n").as_bytes());
+    }
+}

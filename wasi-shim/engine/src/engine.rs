@@ -1,0 +1,404 @@
+//! Loads wasm files as [`Module`]s, and holds what all containers of a node share.
+
+use std::{
+    collections::VecDeque,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+    thread,
+};
+
+use ahash::AHashMap;
+use naru_tasks::Supervisor;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::{
+    CpuAccount, Extensions, Limits, LoadError, MemoryAccount, MissingImports, ModuleKind, compile_cost,
+    compile_queue::CompileQueue,
+    cpu_scheduler::CpuScheduler,
+    engine_kind::EngineKind,
+    event_loops::EventLoops,
+    function_cache::FunctionCache,
+    module::Module,
+    module_cache,
+    pooled_engine::{Compiler, PooledEngine},
+};
+
+/// Settings of a runtime's engine.
+#[derive(Debug, Clone)]
+pub struct EngineSettings {
+    /// The directory for compiled modules.
+    pub cache_dir: PathBuf,
+    /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
+    /// permits, up to a default. Larger numbers are reduced to that, with a warning.
+    pub max_instances: Option<u32>,
+    /// Whether to compile all guests with Spectre mitigations. Otherwise, guests that get a new instance per request
+    /// have none for indirect calls, and run twice as fast.
+    pub harden: bool,
+}
+
+/// Whether an instance serves more than one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Reuse {
+    /// Instances of WASI 0.3 services are reused, and others are not.
+    #[default]
+    ByVersion,
+    /// Each request gets a new instance.
+    Never,
+    /// An instance is replaced after `max_requests` requests.
+    Instances { max_requests: u32 },
+}
+
+/// Checks whether an [`Engine`] can run `wasm`, without compiling it.
+///
+/// # Errors
+/// The first error in the file.
+pub fn check(wasm: &[u8], extensions: &Extensions) -> Result<MissingImports, LoadError> {
+    let binary = extensions.binary(wasm.to_vec())?;
+    compile_cost::check(binary.wasm())?;
+    binary.validate()?;
+    let linkers = wasmtime::Engine::new(&wasmtime::Config::new())
+        .and_then(|engine| extensions.linkers(&engine, true))
+        .map_err(|error| LoadError::Invalid(format!("it cannot be checked: {error:#}")))?;
+    linkers.check(&binary)
+}
+
+/// The wasmtime engines, loaded modules, CPU scheduler and event loops of a node. Clones share them.
+#[derive(Clone)]
+pub struct Engine(Arc<EngineInner>);
+
+struct EngineInner {
+    settings: EngineSettings,
+    extensions: Extensions,
+    standard: Arc<PooledEngine>,
+    /// Created for the first module that needs it.
+    per_request: Mutex<Option<Arc<PooledEngine>>>,
+    /// Created for the first module that needs it.
+    concurrent: Mutex<Option<Arc<PooledEngine>>>,
+    /// Created for the first module that needs it.
+    baseline: Mutex<Option<Arc<PooledEngine>>>,
+    compiler: Arc<Compiler>,
+    cpu: Arc<CpuScheduler>,
+    event_loops: EventLoops,
+    supervisor: Supervisor,
+    default_memory_limit: u64,
+    /// The inner lock is held while a module is being loaded, so that it is compiled once.
+    modules: Mutex<AHashMap<ModuleKey, Arc<Loading>>>,
+    /// Held while a file is read to choose its engine. Many pods may start at the same time with the same large file.
+    choosing: tokio::sync::Mutex<()>,
+    /// The most recently loaded modules. Locked only briefly.
+    kept: Mutex<VecDeque<Arc<Module>>>,
+    /// Held while precompiling a file that no container needs yet.
+    preparing: tokio::sync::Mutex<()>,
+}
+
+/// Identifies a loaded module: a file may be compiled for several engines.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct ModuleKey {
+    digest: String,
+    /// For containers that use a new instance for each request.
+    is_per_request: bool,
+    /// Whether this is baseline code, used until the optimized code is ready.
+    is_baseline: bool,
+}
+
+type Loading = tokio::sync::Mutex<Weak<Module>>;
+
+/// The minimum file size in bytes for a service to start with baseline code. Smaller files take one or two seconds to
+/// optimize.
+const MIN_BASELINE_SIZE: u64 = 1 << 20;
+
+/// The number of modules that stay loaded without a container.
+const MAX_KEPT: usize = 16;
+/// The size in bytes of the largest file whose module stays loaded without a container.
+const MAX_KEPT_SIZE: u64 = 1 << 20;
+
+/// The memory limit of containers without one, in bytes. It is half of the host's memory if that is less.
+const DEFAULT_MEMORY_LIMIT: u64 = 4 << 30;
+
+impl Engine {
+    /// # Errors
+    /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
+    pub fn new(settings: EngineSettings, extensions: Extensions) -> Result<Self, io::Error> {
+        module_cache::remove_unfinished(&settings.cache_dir);
+        let functions = Arc::new(FunctionCache::new(settings.cache_dir.join("functions.redb")));
+        let compiler = Arc::new(Compiler { queue: CompileQueue::default(), functions });
+        let standard = PooledEngine::new(
+            EngineKind::Standard,
+            settings.max_instances,
+            &settings.cache_dir,
+            compiler.clone(),
+            &extensions,
+        )?;
+        let cpu = CpuScheduler::new()?;
+        cpu.interrupt(standard.wasmtime().clone());
+        Ok(Self(Arc::new(EngineInner {
+            settings,
+            extensions,
+            standard: Arc::new(standard),
+            per_request: Mutex::default(),
+            concurrent: Mutex::default(),
+            baseline: Mutex::default(),
+            compiler,
+            cpu,
+            event_loops: EventLoops::default(),
+            supervisor: Supervisor::default(),
+            default_memory_limit: default_memory_limit(),
+            modules: Mutex::default(),
+            choosing: tokio::sync::Mutex::default(),
+            kept: Mutex::default(),
+            preparing: tokio::sync::Mutex::default(),
+        })))
+    }
+
+    /// Loads the wasm file at `path` for a container with this `reuse`. `digest` is the SHA-256 of the file
+    /// (`sha256:…`).
+    ///
+    /// The module comes from memory, from the disk cache, or from the compiler. Concurrent calls for the same file
+    /// compile it once, and dropping a call does not interrupt the compiler. A large service starts with baseline code,
+    /// and its containers switch to the optimized code when that is ready.
+    ///
+    /// # Errors
+    /// The file cannot be read, or this runtime cannot run it.
+    pub async fn load(&self, path: &Path, digest: &str, reuse: Reuse) -> Result<Arc<Module>, LoadError> {
+        let key = self.key(digest, reuse);
+        if self.needs_baseline(path, &key).await {
+            let baseline = ModuleKey { is_baseline: true, ..key.clone() };
+            match self.load_for(path, baseline).await {
+                Ok(module) => return Ok(module),
+                // The baseline compiler supports fewer features. If the file is faulty, the other compiler reports
+                // it, too.
+                Err(error) => tracing::debug!(digest, %error, "the baseline compiler cannot compile it"),
+            }
+        }
+        self.load_for(path, key).await
+    }
+
+    /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
+    /// code is in the disk cache. The parameters are as for [`load`](Self::load).
+    ///
+    /// # Errors
+    /// The file cannot be read, or this runtime cannot run it.
+    pub async fn prepare(&self, path: &Path, digest: &str) -> Result<(), LoadError> {
+        // One file at a time, so that containers wait for at most one such compilation.
+        let _turn = self.0.preparing.lock().await;
+        let is_in_use = self.lock_modules().keys().any(|key| key.digest == digest);
+        if !is_in_use {
+            let module = self.load(path, digest, Reuse::Never).await?;
+            if module.engine.kind() == EngineKind::Baseline {
+                self.load_optimized(&module, Reuse::Never).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the optimized code for a baseline `module`.
+    pub(crate) async fn load_optimized(
+        &self,
+        module: &Module,
+        reuse: Reuse,
+    ) -> Result<Arc<Module>, LoadError> {
+        self.load_for(&module.path, self.key(module.digest(), reuse)).await
+    }
+
+    /// Loads `module` for the standard engine, on which long computations are faster.
+    pub(crate) async fn load_standard(&self, module: &Module) -> Result<Arc<Module>, LoadError> {
+        let key = ModuleKey { digest: module.digest().to_owned(), is_per_request: false, is_baseline: false };
+        self.load_for(&module.path, key).await
+    }
+
+    fn key(&self, digest: &str, reuse: Reuse) -> ModuleKey {
+        let is_per_request = !matches!(reuse, Reuse::Instances { .. }) && !self.0.settings.harden;
+        ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false }
+    }
+
+    async fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {
+        if let Some(known) = self.is_known_to_need_baseline(key) {
+            return known;
+        }
+        let _turn = self.0.choosing.lock().await;
+        if let Some(known) = self.is_known_to_need_baseline(key) {
+            return known;
+        }
+        let (shared, path, key) = (self.0.clone(), path.to_owned(), key.clone());
+        on_own_thread(move || shared.needs_baseline(&path, &key)).await.unwrap_or(false)
+    }
+
+    /// Whether the module needs the baseline compiler. `None` if the file has to be read to decide.
+    fn is_known_to_need_baseline(&self, key: &ModuleKey) -> Option<bool> {
+        let modules = self.lock_modules();
+        let is_loaded =
+            |loading: &Arc<Loading>| loading.try_lock().is_ok_and(|module| module.strong_count() > 0);
+        if modules.get(key).is_some_and(is_loaded) {
+            return Some(false);
+        }
+        let baseline = modules.get(&ModuleKey { is_baseline: true, ..key.clone() })?;
+        (baseline.try_lock().is_err() || is_loaded(baseline)).then_some(true)
+    }
+
+    async fn load_for(&self, path: &Path, key: ModuleKey) -> Result<Arc<Module>, LoadError> {
+        let loading = self.lock_modules().entry(key.clone()).or_default().clone();
+        if let Some(module) = loading.try_lock().ok().and_then(|module| module.upgrade()) {
+            return Ok(module);
+        }
+        // A separate task continues if the caller gives up, so that a second call waits for it instead of compiling
+        // again.
+        let (engine, path) = (self.clone(), path.to_owned());
+        let task = tokio::spawn(async move {
+            let mut loaded = loading.lock().await;
+            if let Some(module) = loaded.upgrade() {
+                return Ok(module);
+            }
+            let shared = engine.0.clone();
+            let module = on_own_thread(move || shared.load(&path, &key)).await;
+            let result = module.unwrap_or_else(|error| Err(LoadError::Invalid(error.to_string())));
+            if let Ok(module) = &result {
+                *loaded = Arc::downgrade(module);
+                engine.keep(module).await;
+            }
+            drop(loaded);
+            drop(loading);
+            engine.forget_unused();
+            result
+        });
+        task.await.unwrap_or_else(|error| Err(LoadError::Invalid(error.to_string())))
+    }
+
+    /// Keeps a small module loaded for containers that start after its last one has exited.
+    async fn keep(&self, module: &Arc<Module>) {
+        let is_small = |file: fs::Metadata| file.len() <= MAX_KEPT_SIZE;
+        if tokio::fs::metadata(&module.path).await.is_ok_and(is_small) {
+            let mut kept = self.0.kept.lock();
+            kept.push_front(Arc::clone(module));
+            kept.truncate(MAX_KEPT);
+        }
+    }
+
+    /// Supervises the listeners of containers, and other long-running tasks of the runtime.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.0.supervisor
+    }
+
+    /// Whether the module with this `digest` is being loaded. That takes longer than a moment only if it is compiled,
+    /// or waits for the compiler.
+    pub fn is_loading(&self, digest: &str) -> bool {
+        let modules = self.lock_modules();
+        modules.iter().any(|(key, loading)| key.digest == digest && loading.try_lock().is_err())
+    }
+
+    /// The threads for long computations, and for all commands.
+    pub fn guest_threads(&self) -> &tokio::runtime::Handle {
+        self.0.cpu.threads()
+    }
+
+    pub fn extensions(&self) -> &Extensions {
+        &self.0.extensions
+    }
+
+    /// The accounts of a new container.
+    pub fn accounts(&self, limits: Limits) -> (MemoryAccount, CpuAccount) {
+        (
+            MemoryAccount::new(limits.memory_bytes.unwrap_or(self.0.default_memory_limit)),
+            CpuAccount::new(self.0.cpu.clone(), limits.cpu_shares, limits.cpu_limit_millis),
+        )
+    }
+
+    pub fn event_loops(&self) -> &EventLoops {
+        &self.0.event_loops
+    }
+
+    /// The memory limit of containers without one, in bytes.
+    pub fn default_memory_limit(&self) -> u64 {
+        self.0.default_memory_limit
+    }
+
+    fn lock_modules(&self) -> parking_lot::MutexGuard<'_, AHashMap<ModuleKey, Arc<Loading>>> {
+        self.0.modules.lock()
+    }
+
+    /// Removes entries of modules that nobody uses.
+    fn forget_unused(&self) {
+        self.lock_modules().retain(|_, loading| {
+            Arc::strong_count(loading) > 1
+                || loading.try_lock().map_or(true, |module| module.strong_count() > 0)
+        });
+    }
+}
+
+impl EngineInner {
+    /// Whether the file is a service that takes long to compile and is not in the cache. Commands are excluded, because
+    /// they would run the slower code until they exit.
+    fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {
+        let is_long = fs::metadata(path).is_ok_and(|file| file.len() > MIN_BASELINE_SIZE);
+        let Some(binary) = is_long.then(|| self.extensions.binary(fs::read(path).ok()?).ok()).flatten()
+        else {
+            return false;
+        };
+        let engine = self.pooled_engine(EngineKind::of(binary.wasm(), key.is_per_request));
+        let kind = ModuleKind::among(binary.exports().unwrap_or_default()).next();
+        kind.is_some_and(|(kind, _)| !kind.is_command())
+            && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest))
+    }
+
+    fn load(&self, path: &Path, key: &ModuleKey) -> Result<Arc<Module>, LoadError> {
+        let io = |source| LoadError::Io { path: path.to_owned(), source };
+        let binary = self.extensions.binary(fs::read(path).map_err(io)?)?;
+        let kind = if key.is_baseline {
+            EngineKind::Baseline
+        } else {
+            EngineKind::of(binary.wasm(), key.is_per_request)
+        };
+        let load = |engine: Arc<PooledEngine>| {
+            let linked = engine.load(&binary, &key.digest)?;
+            let (path, digest) = (path.to_owned(), key.digest.clone());
+            Ok(Arc::new(Module { engine, linked, cannot_optimize: false.into(), path, digest }))
+        };
+        match load(self.pooled_engine(kind).map_err(io)?) {
+            // This engine has fewer features and a smaller pool (see `engine_config`). If the file is damaged, the
+            // standard engine reports that, too.
+            Err(LoadError::Invalid(_) | LoadError::TooLarge(_)) if kind == EngineKind::PerRequest => {
+                load(self.standard.clone())
+            }
+            loaded => loaded,
+        }
+    }
+
+    fn pooled_engine(&self, kind: EngineKind) -> Result<Arc<PooledEngine>, io::Error> {
+        let made = match kind {
+            EngineKind::Standard => return Ok(self.standard.clone()),
+            EngineKind::PerRequest => &self.per_request,
+            EngineKind::Concurrent => &self.concurrent,
+            EngineKind::Baseline => &self.baseline,
+        };
+        let mut made = made.lock();
+        if let Some(engine) = &*made {
+            return Ok(engine.clone());
+        }
+        let EngineSettings { max_instances, cache_dir, .. } = &self.settings;
+        let engine = Arc::new(PooledEngine::new(
+            kind,
+            *max_instances,
+            cache_dir,
+            self.compiler.clone(),
+            &self.extensions,
+        )?);
+        self.cpu.interrupt(engine.wasmtime().clone());
+        *made = Some(engine.clone());
+        Ok(engine)
+    }
+}
+
+/// Runs `work`, which may take minutes, on its own thread. Tokio's blocking threads are needed for the files of
+/// guests, and the process would wait for them when it exits.
+async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (sender, done) = oneshot::channel();
+    thread::Builder::new().name("naru-loader".into()).spawn(move || sender.send(work()).is_ok())?;
+    done.await.map_err(|_| io::Error::other("the compiler failed; see the log of the node"))
+}
+
+fn default_memory_limit() -> u64 {
+    let system = rustix::system::sysinfo();
+    let total = u64::from(system.mem_unit).saturating_mul(system.totalram);
+    DEFAULT_MEMORY_LIMIT.min(total / 2)
+}

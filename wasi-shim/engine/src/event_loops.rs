@@ -1,0 +1,104 @@
+//! The threads that serve connections: one per CPU, each with its own event loop.
+//!
+//! A connection stays on its thread, and reused instances preferably serve connections of the same thread. Requests
+//! take microseconds, so waking another thread and filling its caches would cost more than waiting. Guests that
+//! compute for longer leave the event loop (see `cpu_scheduler`).
+
+use std::{
+    cell::Cell,
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+};
+
+use tokio::{net::TcpStream, runtime::Handle, sync::oneshot};
+
+thread_local! {
+    static OWN: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The event loops, started with the first connection. When dropped, the threads exit, and their connections are
+/// closed.
+#[derive(Default)]
+pub struct EventLoops(OnceLock<Vec<EventLoop>>);
+
+struct EventLoop {
+    handle: Handle,
+    connections: Arc<AtomicUsize>,
+    /// Stops the thread when dropped.
+    _stop: oneshot::Sender<()>,
+}
+
+/// A guard that counts one connection towards an event loop's load.
+struct Counted(Arc<AtomicUsize>);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The number of event loops.
+pub fn count() -> usize {
+    static COUNT: OnceLock<usize> = OnceLock::new();
+    *COUNT.get_or_init(|| thread::available_parallelism().map_or(1, std::num::NonZero::get))
+}
+
+/// The index of the event loop on this thread; 0 on other threads.
+pub fn own() -> usize {
+    OWN.get()
+}
+
+impl EventLoops {
+    /// Serves a connection on the event loop with the fewest connections.
+    ///
+    /// # Errors
+    /// The system refuses threads or file descriptors. The connection is then closed.
+    pub fn serve<F>(
+        &self,
+        stream: TcpStream,
+        serve: impl FnOnce(TcpStream) -> F + Send + 'static,
+    ) -> io::Result<()>
+    where
+        F: Future<Output = ()> + Send,
+    {
+        let event_loop = self.all()?.iter().min_by_key(|event_loop| event_loop.connections.load(Relaxed));
+        let event_loop = event_loop.expect("there is a CPU");
+        event_loop.connections.fetch_add(1, Relaxed);
+        let counted = Counted(event_loop.connections.clone());
+        let stream = stream.into_std()?;
+        event_loop.handle.spawn(async move {
+            let _counted = counted;
+            match TcpStream::from_std(stream) {
+                Ok(stream) => serve(stream).await,
+                Err(error) => tracing::warn!(%error, "cannot serve a connection"),
+            }
+        });
+        Ok(())
+    }
+
+    fn all(&self) -> io::Result<&[EventLoop]> {
+        if let Some(started) = self.0.get() {
+            return Ok(started);
+        }
+        let started = (0..count()).map(EventLoop::start).collect::<io::Result<_>>()?;
+        // If two first connections race, one set of threads exits at once.
+        Ok(self.0.get_or_init(|| started))
+    }
+}
+
+impl EventLoop {
+    fn start(number: usize) -> io::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
+        thread::Builder::new().name("naru-http".into()).spawn(move || {
+            OWN.set(number);
+            let _ = runtime.block_on(stopped);
+        })?;
+        Ok(Self { handle, connections: Arc::default(), _stop: stop })
+    }
+}

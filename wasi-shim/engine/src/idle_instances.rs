@@ -1,0 +1,86 @@
+//! Instances that wait for their next request, in containers that reuse instances.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use crate::{Environment, Lease, event_loops};
+
+/// How long an instance may be idle.
+const MAX_IDLE: Duration = Duration::from_secs(10);
+const MAX_INSTANCES: usize = 64;
+
+/// A component's idle instances, each with its last use. There is one list per event loop, because an instance
+/// is fastest on the thread where it last ran.
+pub struct IdleInstances {
+    lists: Vec<Mutex<Vec<(Lease, Instant)>>>,
+    has_cleaner: AtomicBool,
+    is_closed: AtomicBool,
+}
+
+impl Default for IdleInstances {
+    fn default() -> Self {
+        Self {
+            lists: std::iter::repeat_with(Mutex::default).take(event_loops::count()).collect(),
+            has_cleaner: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+}
+
+impl IdleInstances {
+    /// Takes an idle instance, preferably one that last ran on this thread.
+    pub fn take(&self) -> Option<Lease> {
+        let (before, from) = self.lists.split_at_checked(event_loops::own())?;
+        from.iter().chain(before).find_map(|list| list.lock().pop()).map(|(lease, _)| lease)
+    }
+
+    /// Adds an instance. Drops it if there are enough, or if the container is stopping.
+    pub fn put(self: &Arc<Self>, lease: Lease, environment: &Environment) {
+        let Some(list) = self.lists.get(event_loops::own()) else { return };
+        let mut list = list.lock();
+        if self.is_closed.load(SeqCst) || list.len() >= MAX_INSTANCES.div_ceil(self.lists.len()) {
+            return;
+        }
+        list.push((lease, Instant::now()));
+        drop(list);
+        if !self.has_cleaner.load(SeqCst) && !self.has_cleaner.swap(true, SeqCst) {
+            environment.cpu.cpu().threads().spawn(remove_expired(self.clone()));
+        }
+    }
+
+    /// Drops all instances, and those that are added later.
+    pub fn close(&self) {
+        // `put` checks `is_closed` while it holds the lock of a list. So it either sees this, or adds its instance
+        // before the list is cleared.
+        self.is_closed.store(true, SeqCst);
+        self.lists.iter().for_each(|list| list.lock().clear());
+    }
+
+    fn is_empty(&self) -> bool {
+        self.lists.iter().all(|list| list.lock().is_empty())
+    }
+}
+
+/// Drops instances that were idle for too long. Returns when there are none.
+async fn remove_expired(idle: Arc<IdleInstances>) {
+    loop {
+        tokio::time::sleep(MAX_IDLE / 2).await;
+        for list in &idle.lists {
+            list.lock().retain(|(_, since)| since.elapsed() < MAX_IDLE);
+        }
+        if idle.is_empty() {
+            idle.has_cleaner.store(false, SeqCst);
+            // An instance that was added in between relies on this task.
+            if idle.is_empty() || idle.has_cleaner.swap(true, SeqCst) {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The one place from which triggers get instances.
+
+use std::sync::Arc;
+
+use crate::{
+    Engine, Environment, GuestRun, Lease, Module, ModuleKind, NoInstance, Reuse, cpu_scheduler::FREE_TICKS,
+    idle_instances::IdleInstances, tiers::ModuleTiers,
+};
+
+/// Requests per instance of a WASI 0.3 service by default, as in Spin and `wasmtime serve`.
+const DEFAULT_MAX_REQUESTS: u32 = 128;
+
+/// The instances of one component for one trigger.
+pub struct InstanceSource {
+    pub environment: Arc<Environment>,
+    /// The entry point that the trigger calls.
+    pub kind: ModuleKind,
+    tiers: Arc<ModuleTiers>,
+    max_calls: u32,
+    /// `None` if instances are not reused.
+    idle: Option<Arc<IdleInstances>>,
+}
+
+impl InstanceSource {
+    /// Starts to optimize `module` if it is baseline code. Must be called in an async runtime.
+    pub fn new(
+        engine: &Engine,
+        module: Arc<Module>,
+        kind: ModuleKind,
+        environment: Arc<Environment>,
+        reuse: Reuse,
+    ) -> Self {
+        let tiers = Arc::new(ModuleTiers::new(engine.clone(), environment.context.clone(), module));
+        tiers.optimize(reuse);
+        let max_calls = match reuse {
+            Reuse::Instances { max_requests } => max_requests.max(1),
+            Reuse::ByVersion if kind == ModuleKind::Http03 => DEFAULT_MAX_REQUESTS,
+            Reuse::ByVersion | Reuse::Never => 1,
+        };
+        Self { environment, kind, tiers, max_calls, idle: (max_calls > 1).then(Arc::default) }
+    }
+
+    /// A source of single-use instances of the same module, in another environment.
+    pub fn with_environment(&self, environment: Arc<Environment>) -> Self {
+        Self { environment, kind: self.kind, tiers: self.tiers.clone(), max_calls: 1, idle: None }
+    }
+
+    /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota and a place in the pool.
+    ///
+    /// # Errors
+    /// No place became free in time.
+    pub async fn lease(&self) -> Result<Lease, NoInstance> {
+        self.environment.cpu.wait_for_quota().await;
+        if let Some(mut lease) = self.idle.as_ref().and_then(|idle| idle.take()) {
+            lease.store.data().run().restart();
+            lease.store.set_epoch_deadline(FREE_TICKS);
+            return Ok(lease);
+        }
+        let mut tier = self.tiers.current();
+        let permit = match tier.share.try_permit(tier.module.linked.slots) {
+            Some(permit) => permit,
+            None => loop {
+                self.tiers.move_to_standard();
+                // After a move to another engine, the request waits there.
+                let moved = self.tiers.moved();
+                tier = self.tiers.current();
+                tokio::select! {
+                    biased;
+                    permit = tier.share.permit(tier.module.linked.slots) => break permit?,
+                    () = moved => {}
+                }
+            },
+        };
+        let run = GuestRun::on_io_thread(self.environment.cpu.clone());
+        Ok(Lease::new(tier, permit, &self.environment, run, self.max_calls))
+    }
+
+    /// A new instance that must be polled on the guest threads. `None` if the pool has no place for it now.
+    pub fn lease_for_command(&self) -> Option<Lease> {
+        let tier = self.tiers.current();
+        let permit = tier.share.try_permit(tier.module.linked.slots)?;
+        let run = GuestRun::on_guest_thread(self.environment.cpu.clone());
+        Some(Lease::new(tier, permit, &self.environment, run, 1))
+    }
+
+    /// Takes back an instance whose calls have all succeeded, and keeps it for later ones if possible.
+    pub fn release(&self, lease: Lease) {
+        let Some(idle) = self.idle.as_ref().filter(|_| lease.calls_left > 0) else { return };
+        let tier = self.tiers.current();
+        if Arc::ptr_eq(&lease.tier, tier) && tier.share.has_spare(tier.module.linked.slots) {
+            idle.put(lease, &self.environment);
+        }
+    }
+
+    /// Lets the source choose its engine by the CPU time per request. `count` is the number of the container's earlier requests.
+    pub fn record_request(&self, count: u64) {
+        self.tiers.sample_cpu(count);
+    }
+
+    /// The number of live instances.
+    pub fn count(&self) -> u64 {
+        self.tiers.count_instances()
+    }
+
+    /// Drops the idle instances, and keeps none from now on.
+    pub fn close(&self) {
+        self.idle.iter().for_each(|idle| idle.close());
+    }
+}

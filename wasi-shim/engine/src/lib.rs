@@ -1,0 +1,72 @@
+//! The WebAssembly engine: compiles modules, leases out their instances, and limits their CPU time and memory.
+//!
+//! - [`Engine`] loads wasm files as [`Module`]s. Each file is compiled once.
+//! - A [`Capability`] is something that guests import. The engine knows the trait, and no implementation.
+//! - Triggers get a [`Lease`] from an [`InstanceSource`], and call its exports.
+//!
+//! Invariant: guests have access only to what their [`Environment`] lists, stay within their container's [`Limits`], and
+//! can be killed at any time.
+
+mod binary;
+mod capability;
+mod compile_cost;
+mod compile_queue;
+mod compiled;
+mod context;
+mod cpu_clock;
+mod cpu_scheduler;
+mod descriptors;
+mod egress;
+mod engine;
+mod engine_config;
+mod engine_kind;
+mod environment;
+mod epoch_ticker;
+pub mod event_loops;
+mod failure;
+mod fair_queue;
+mod function_cache;
+mod guest;
+mod idle_instances;
+mod instance_pool;
+mod instance_source;
+mod lease;
+mod linkers;
+mod load_error;
+mod memory;
+mod missing_imports;
+mod module;
+mod module_cache;
+mod module_kind;
+mod mounts;
+mod network;
+mod output;
+mod pipe;
+mod pooled_engine;
+mod tiers;
+
+pub use capability::{Capability, ConvertModule, Extensions, SettingsError};
+pub use context::{Application, ContainerContext, Limits};
+pub use cpu_scheduler::{CpuAccount, GuestRun, Metered};
+pub use descriptors::Descriptors;
+pub use egress::{Connection, Egress};
+pub use engine::{Engine, EngineSettings, Reuse, check};
+pub use environment::{CapabilityStates, Environment, Program, Streams, WeighHandle};
+pub use failure::Termination;
+pub use guest::Guest;
+pub use instance_pool::NoInstance;
+pub use instance_source::InstanceSource;
+pub use lease::Lease;
+pub use linkers::Linkers;
+pub use load_error::{LoadError, MissingImports};
+pub use memory::{HeldMemory, MemoryAccount};
+pub use missing_imports::{WASI_02, WASI_03};
+pub use module::Module;
+pub use module_kind::ModuleKind;
+pub use mounts::{HostDir, Mount, OpenDir, OpenMount};
+pub use network::{
+    HttpBody, NetworkError, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver,
+    create_socket, create_socket_and_wait, source_address,
+};
+pub use output::{LogStream, LogWriter};
+pub use pipe::{PipeReader, PipeWriter, Stdin};

@@ -1,0 +1,44 @@
+//! A compiled wasm file, and its entry points.
+
+use std::{path::PathBuf, sync::Arc};
+
+use tokio::sync::Mutex;
+
+use crate::{MissingImports, ModuleKind, linkers::Linked, pooled_engine::PooledEngine};
+
+/// A compiled module that is linked and ready to be instantiated.
+pub struct Module {
+    pub(crate) engine: Arc<PooledEngine>,
+    pub(crate) linked: Linked,
+    /// Whether the optimizing compiler failed. Locked while that compiler runs.
+    pub(crate) cannot_optimize: Mutex<bool>,
+    /// The wasm file.
+    pub(crate) path: PathBuf,
+    pub(crate) digest: String,
+}
+
+impl Module {
+    /// The entry point that is called unless a manifest names a trigger.
+    pub fn kind(&self) -> ModuleKind {
+        self.kinds().next().expect("a module without an entry point is not loaded")
+    }
+
+    /// All entry points, in the order of precedence.
+    pub fn kinds(&self) -> impl Iterator<Item = ModuleKind> {
+        let core = self.linked.entry_points.is_empty().then_some(ModuleKind::Preview1Command);
+        self.linked.entry_points.iter().map(|(kind, _)| *kind).chain(core)
+    }
+
+    pub fn digest(&self) -> &str {
+        &self.digest
+    }
+
+    /// The names of a component's imports.
+    pub fn imports(&self) -> &[String] {
+        &self.linked.imports
+    }
+
+    pub fn missing_imports(&self) -> &MissingImports {
+        &self.linked.missing
+    }
+}

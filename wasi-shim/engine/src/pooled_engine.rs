@@ -1,0 +1,129 @@
+//! A wasmtime engine with its linkers, compiled modules and instance pool.
+//!
+//! A node has up to four of them. All but the first are created when a module needs them:
+//! - WASI 0.3 needs wasmtime's support for concurrent tasks. That slows down every instance, whether it uses them or
+//!   not, by a fifth of a short request. It is only enabled in engines for WASI 0.3.
+//! - Compiled code normally relies on guard pages instead of checking each memory access. But the kernel has to set
+//!   them up whenever a memory grows, and again for the next instance, which interrupts all threads of the process.
+//!   If each request gets a new instance, this is half of the CPU time. Such instances run on an engine whose code
+//!   checks each access (see [`EngineKind::PerRequest`]).
+//! - Optimizing a service that contains an interpreter takes a minute. Until that is done, it runs on an engine with
+//!   a faster compiler (see [`EngineKind::Baseline`]).
+
+use std::{io, path::Path, sync::Arc};
+
+use crate::{
+    Extensions, Linkers, LoadError, binary::Binary, compile_cost, compile_queue::CompileQueue,
+    compiled::Compiled, engine_config, engine_kind::EngineKind, function_cache::FunctionCache,
+    instance_pool::InstancePool, linkers::Linked, module_cache::ModuleCache,
+};
+
+/// The speed of the baseline compiler, as a multiple of the optimizing one's.
+const BASELINE_SPEEDUP: usize = 10;
+
+pub struct PooledEngine {
+    kind: EngineKind,
+    wasmtime: wasmtime::Engine,
+    linkers: Linkers,
+    cache: ModuleCache,
+    pool: InstancePool,
+    compiler: Arc<Compiler>,
+}
+
+/// The compiler's queue and cache, which all engines of a process share.
+pub struct Compiler {
+    pub queue: CompileQueue,
+    pub functions: Arc<FunctionCache>,
+}
+
+impl PooledEngine {
+    /// # Errors
+    /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
+    pub fn new(
+        kind: EngineKind,
+        max_instances: Option<u32>,
+        cache_dir: &Path,
+        compiler: Arc<Compiler>,
+        extensions: &Extensions,
+    ) -> Result<Self, io::Error> {
+        let (wasmtime, instances) = engine_config::engine(kind, max_instances, &compiler.functions)
+            .map_err(|error| io::Error::other(format!("cannot set up the wasm engine: {error:#}")))?;
+        let linkers = extensions
+            .linkers(&wasmtime, kind.is_concurrent())
+            .map_err(|error| io::Error::other(format!("cannot set up the wasm linkers: {error:#}")))?;
+        Ok(Self {
+            kind,
+            linkers,
+            cache: ModuleCache::open(cache_dir.to_owned(), &wasmtime)?,
+            pool: InstancePool::new(instances),
+            compiler,
+            wasmtime,
+        })
+    }
+
+    pub fn kind(&self) -> EngineKind {
+        self.kind
+    }
+
+    pub fn wasmtime(&self) -> &wasmtime::Engine {
+        &self.wasmtime
+    }
+
+    pub fn pool(&self) -> &InstancePool {
+        &self.pool
+    }
+
+    /// Loads a module from the cache on disk, or compiles it. `digest` is that of the file that `binary` was read from.
+    pub fn load(&self, binary: &Binary, digest: &str) -> Result<Linked, LoadError> {
+        let key = binary.key(digest);
+        let compiled = match self.load_cached(&key) {
+            Some(compiled) => compiled,
+            None => {
+                compile_cost::check(binary.wasm())?;
+                self.linkers.check(binary)?;
+                self.compile(binary, &key)?
+            }
+        };
+        let slots = compiled.slots();
+        if slots > self.pool.share() {
+            return Err(LoadError::TooLarge(format!(
+                "an instance takes {slots} slots of the instance pool, for its memories and tables; a container may use {}",
+                self.pool.share()
+            )));
+        }
+        self.linkers.link(&compiled)
+    }
+
+    /// Whether [`PooledEngine::load`] finds the module in the cache.
+    pub fn has(&self, binary: &Binary, digest: &str) -> bool {
+        self.cache.has(&binary.key(digest))
+    }
+
+    fn load_cached(&self, digest: &str) -> Option<Compiled> {
+        let file = self.cache.find(digest)?;
+        match Compiled::map(&self.wasmtime, &file) {
+            Ok(compiled) => Some(compiled),
+            Err(error) => {
+                tracing::warn!(file = %file.display(), %error, "cannot load a compiled module: compiling it again");
+                self.cache.remove(digest);
+                None
+            }
+        }
+    }
+
+    fn compile(&self, binary: &Binary, digest: &str) -> Result<Compiled, LoadError> {
+        let size = binary.wasm().len();
+        let work = if self.kind == EngineKind::Baseline { size / BASELINE_SPEEDUP } else { size };
+        let code = self.compiler.queue.take(work, || Compiled::compile(&self.wasmtime, binary));
+        self.compiler.functions.save();
+        let code = code?;
+        // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
+        // from memory.
+        let kept = self.cache.put(digest, &code.bytes).map_err(wasmtime::Error::from);
+        let mapped = kept.and_then(|file| Compiled::map(&self.wasmtime, &file));
+        mapped.or_else(|error| {
+            tracing::warn!(%error, "cannot store a compiled module: it will be compiled again after a restart");
+            code.into_memory(&self.wasmtime).map_err(|error| LoadError::Invalid(format!("{error:#}")))
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! The settings of a WebAssembly container: what its guests may use, and the backends behind that.
+//!
+//! Plain, serializable data without I/O. The runtime assembles it from the pod and the application's manifest, and
+//! capabilities read it.
+
+mod allowed_hosts;
+mod secret;
+mod triggers;
+mod variables;
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+pub use allowed_hosts::{AllowedHosts, InvalidHost};
+pub use secret::Secret;
+use serde::{Deserialize, Serialize};
+pub use triggers::{HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
+pub use variables::{is_variable_name, variable_in};
+
+/// The label of the store and of the database that every guest has unless its manifest says otherwise.
+pub const DEFAULT_LABEL: &str = "default";
+
+/// Settings that all components of a container share.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ContainerSettings {
+    /// The pod's limit on all connections of guests and of their backends. `None` is no limit.
+    pub allowed_hosts: Option<AllowedHosts>,
+    /// Key-value stores, by the label with which guests open them.
+    pub key_value_stores: BTreeMap<String, KeyValueStore>,
+    pub blob_store: BlobStore,
+    pub sqlite: SqliteSettings,
+}
+
+/// Settings of one component.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ComponentSettings {
+    /// The name in the application's manifest. Empty for a plain component.
+    pub id: String,
+    /// The values of the configuration interfaces. With `None`, they come from the environment.
+    pub variables: Option<BTreeMap<String, Secret>>,
+    /// The manifest's limit on connections to addresses that the guest chooses. `None` is no limit.
+    pub allowed_hosts: Option<AllowedHosts>,
+    pub key_value_stores: Grant,
+    pub databases: Grant,
+}
+
+/// The labels of the stores or databases that a component may open.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub enum Grant {
+    /// All that the container has.
+    #[default]
+    All,
+    Only(Vec<String>),
+}
+
+impl Grant {
+    pub fn allows(&self, label: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(labels) => labels.iter().any(|allowed| allowed == label),
+        }
+    }
+}
+
+/// The backend of a key-value store.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum KeyValueStore {
+    /// The cluster's replicated store with this name, in the pod's namespace.
+    Cluster { name: String },
+    /// A Redis or Valkey server, as a `redis://` or `rediss://` URL.
+    Redis { url: Secret },
+}
+
+/// The backend of `wasi:blobstore`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum BlobStore {
+    Directory(DataDir),
+    S3(S3Settings),
+}
+
+impl Default for BlobStore {
+    fn default() -> Self {
+        Self::Directory(DataDir::default())
+    }
+}
+
+/// A bucket of S3 or of a compatible server.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct S3Settings {
+    pub bucket: String,
+    /// The server's URL. `None` is Amazon's for the region.
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    /// The prefix of all object names.
+    pub prefix: Option<String>,
+    pub access_key: Secret,
+    pub secret_key: Secret,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct SqliteSettings {
+    /// The directory of all database files.
+    pub dir: DataDir,
+    /// The labels of the databases.
+    pub labels: Vec<String>,
+    /// In the order in which they are applied.
+    pub migrations: Vec<Migration>,
+}
+
+/// SQL statements that are applied to a database once.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Migration {
+    /// The label of the database.
+    pub database: String,
+    /// The file name, which identifies the migration.
+    pub name: String,
+    pub sql: String,
+}
+
+/// A directory in which a backend keeps its files. The container's guests cannot open it, but other containers may
+/// have the same volume, so its content is not trusted.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct DataDir {
+    /// May have the form `/proc/self/fd/N`.
+    pub path: PathBuf,
+    /// Whether the directory is removed with the container. The backend then creates it.
+    pub is_temporary: bool,
+}
+
+/// The addresses of the cluster's key-value store, and one pod's credentials for it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct KeyValueAccess {
+    /// The API servers, as `host:port`.
+    pub servers: Vec<String>,
+    /// The CA certificates of the servers, in DER.
+    pub ca_certificates: Vec<Vec<u8>>,
+    /// A token that is bound to the pod, and that only the key-value store accepts.
+    pub token: Secret,
+}

@@ -1,0 +1,176 @@
+//! An application as one container runs it: with the values of its variables, and with the components that it retains.
+
+use naru_wasm_settings::{
+    AllowedHosts, ComponentSettings, Grant, HttpTarget, HttpTrigger, MessageTrigger, Secret, Triggers,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    locked::{LockedApplication, LockedComponent, Rights, Trigger},
+    templates::Variables,
+};
+
+/// The environment variable that lists the components to run, separated by commas.
+const RETAIN: &str = "SPIN_COMPONENTS_TO_RETAIN";
+/// The longest setting of a trigger, in bytes. One of the application is copied to each trigger.
+const MAX_SETTING: usize = 4096;
+
+#[derive(Debug)]
+pub struct Application {
+    pub name: String,
+    pub components: Vec<Component>,
+    /// `None` if the only component is a command.
+    pub triggers: Option<Triggers>,
+}
+
+#[derive(Debug)]
+pub struct Component {
+    /// The digest of the wasm file.
+    pub digest: String,
+    /// The component's index in [`LockedApplication::files`], if it has files.
+    pub files: Option<usize>,
+    pub env: Vec<(String, String)>,
+    pub settings: ComponentSettings,
+}
+
+impl LockedApplication {
+    /// The application for a container with this environment.
+    pub fn resolve(&self, env: &[(String, String)]) -> Result<Application, String> {
+        let variables = Variables::new(&self.variables, env);
+        let retained = env.iter().filter(|(name, _)| name == RETAIN).flat_map(|(_, ids)| ids.split(','));
+        let retained: Vec<_> = retained.map(str::trim).filter(|id| !id.is_empty()).collect();
+        if retained.is_empty() {
+            variables.check_required()?;
+        }
+        let mut named = self.triggers.iter().filter_map(Trigger::component).chain(retained.iter().copied());
+        if let Some(id) = named.find(|id| self.components.iter().all(|component| component.id != *id)) {
+            return Err(format!("it has no component \"{id}\", which a trigger or {RETAIN} names"));
+        }
+        let is_retained = |trigger: &&Trigger| {
+            retained.is_empty() || trigger.component().is_none_or(|id| retained.contains(&id))
+        };
+        let triggers: Vec<_> = self.triggers.iter().filter(is_retained).collect();
+        let mut components = Vec::new();
+        for (index, component) in self.components.iter().enumerate() {
+            if triggers.iter().any(|trigger| trigger.component() == Some(&component.id)) {
+                let resolved = component.resolve(index, &variables);
+                components
+                    .push(resolved.map_err(|error| format!("component \"{}\": {error}", component.id))?);
+            }
+        }
+        let triggers = match triggers.as_slice() {
+            [] => return Err("its Spin application has no triggers".into()),
+            [only] if only.trigger_type == "command" => None,
+            triggers => Some(self.resolve_triggers(triggers, &variables)?),
+        };
+        Ok(Application { name: self.metadata.name.clone(), components, triggers })
+    }
+
+    fn resolve_triggers(&self, triggers: &[&Trigger], variables: &Variables<'_>) -> Result<Triggers, String> {
+        let info = json!({"name": self.metadata.name, "version": self.metadata.version}).to_string();
+        let mut resolved = Triggers { info, ..Triggers::default() };
+        for trigger in triggers {
+            let kind = trigger.trigger_type.as_str();
+            let places = [&trigger.trigger_config, &self.metadata.triggers[kind], &self.metadata.trigger];
+            let setting = |name: &str| {
+                let value = places.iter().find_map(|settings| settings[name].as_str());
+                value.ok_or_else(|| format!("a trigger of type {kind} has no {name}")).and_then(|value| {
+                    if value.len() > MAX_SETTING {
+                        Err(format!("a trigger's {name} is too long"))
+                    } else {
+                        Ok(value)
+                    }
+                })
+            };
+            match kind {
+                "http" => resolved.http.push(trigger.http(setting("base").unwrap_or("/"))?),
+                "redis" => resolved.messages.push(MessageTrigger {
+                    component: setting("component")?.to_owned(),
+                    url: Secret::new(variables.expand(setting("address")?)?),
+                    channel: variables.expand(setting("channel")?)?,
+                }),
+                _ => {
+                    return Err(format!(
+                        "it has a trigger of type {kind}; this runtime has http, redis, and command by itself"
+                    ));
+                }
+            }
+        }
+        Ok(resolved)
+    }
+}
+
+impl Trigger {
+    fn component(&self) -> Option<&str> {
+        self.trigger_config["component"].as_str()
+    }
+
+    fn http(&self, base: &str) -> Result<HttpTrigger, String> {
+        let config = &self.trigger_config;
+        if config["executor"]["type"] == "wagi" {
+            return Err(
+                "it uses the executor wagi, which this runtime lacks: build the component for wasi:http"
+                    .into(),
+            );
+        }
+        let route = match &config["route"] {
+            Value::String(route) if route.len() > MAX_SETTING => return Err("a route is too long".into()),
+            Value::String(route) => {
+                Some(format!("{}/{}", base.trim_end_matches('/'), route.trim_start_matches('/')))
+            }
+            route if route["private"] == true => None,
+            _ => return Err("an HTTP trigger has no route".into()),
+        };
+        let target = match self.component() {
+            Some(id) => HttpTarget::Component(id.to_owned()),
+            None => {
+                serde_json::from_value(config["static_response"].clone()).map(HttpTarget::Static).map_err(
+                    |error| format!("an HTTP trigger has no component and no valid static_response: {error}"),
+                )?
+            }
+        };
+        Ok(HttpTrigger { route, target })
+    }
+}
+
+impl LockedComponent {
+    fn resolve(&self, index: usize, variables: &Variables<'_>) -> Result<Component, String> {
+        let values = self
+            .config
+            .iter()
+            .map(|(name, template)| Ok((name.clone(), Secret::new(variables.expand(template)?))));
+        let settings = ComponentSettings {
+            id: self.id.clone(),
+            variables: Some(values.collect::<Result<_, String>>()?),
+            allowed_hosts: Some(self.metadata.allowed_hosts(variables)?),
+            key_value_stores: Grant::Only(self.metadata.key_value_stores.clone().unwrap_or_default()),
+            databases: Grant::Only(self.metadata.databases.clone().unwrap_or_default()),
+        };
+        Ok(Component {
+            digest: self.source.digest.clone().ok_or("its source has no digest")?,
+            files: (!self.files.is_empty()).then_some(index),
+            env: self.env.clone().into_iter().collect(),
+            settings,
+        })
+    }
+}
+
+impl Rights {
+    fn allowed_hosts(&self, variables: &Variables<'_>) -> Result<AllowedHosts, String> {
+        let mut entries = Vec::new();
+        for template in self.allowed_outbound_hosts.iter().flatten() {
+            let entry = variables.expand(template)?;
+            // The error names the template, because the value of a variable may be secret.
+            AllowedHosts::parse([&entry])
+                .map_err(|error| format!("allowed_outbound_hosts: {}", error.about(template)))?;
+            entries.push(entry);
+        }
+        // The older key has hosts with or without a scheme, and grants both schemes of HTTP.
+        for entry in self.allowed_http_hosts.iter().flatten().filter(|entry| !entry.is_empty()) {
+            let host = entry.split_once("://").map_or(entry.as_str(), |(_, host)| host);
+            let host = if host == "insecure:allow-all" { "*:*" } else { host };
+            entries.extend([format!("http://{host}"), format!("https://{host}")]);
+        }
+        AllowedHosts::parse(entries).map_err(|error| format!("allowed_outbound_hosts: {error}"))
+    }
+}

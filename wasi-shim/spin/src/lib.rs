@@ -1,0 +1,14 @@
+//! Reads Spin applications: the locked form in images, `spin.toml`, and the runtime configuration.
+//!
+//! Pure: the caller reads the files. Errors are messages for the user, and contain no values of variables.
+
+mod application;
+mod locked;
+mod manifest;
+mod runtime_config;
+mod templates;
+mod toml_file;
+
+pub use application::{Application, Component};
+pub use locked::{FileContent, LockedApplication};
+pub use runtime_config::RuntimeConfig;

@@ -1,0 +1,159 @@
+//! The locked application: the JSON in which Spin describes an application whose files are named by digest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Each component is compiled.
+pub const MAX_COMPONENTS: usize = 200;
+const MAX_TRIGGERS: usize = 1000;
+/// The most JSON objects and arrays. Each file is one, and even a small one can take 600 bytes of memory.
+const MAX_COLLECTIONS: usize = 110_000;
+/// Middleware is composed into its component when the application is pushed.
+const SUPPORTED_REQUIREMENTS: [&str; 2] = ["local_service_chaining", "middleware"];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct LockedApplication {
+    pub(crate) spin_lock_version: u32,
+    pub(crate) must_understand: Vec<String>,
+    pub(crate) host_requirements: BTreeMap<String, Value>,
+    pub(crate) metadata: Metadata,
+    pub(crate) variables: BTreeMap<String, Variable>,
+    pub(crate) triggers: Vec<Trigger>,
+    pub(crate) components: Vec<LockedComponent>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Metadata {
+    pub name: String,
+    pub version: Option<String>,
+    /// Settings by type of trigger.
+    pub triggers: Value,
+    /// The settings of the only type of trigger, from Spin 1.
+    pub trigger: Value,
+}
+
+/// A variable without a default is required.
+#[derive(Debug, Deserialize)]
+pub struct Variable {
+    pub default: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Trigger {
+    pub trigger_type: String,
+    pub trigger_config: Value,
+    #[serde(default)]
+    pub trigger_dependencies: BTreeMap<String, Value>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct LockedComponent {
+    pub id: String,
+    pub source: Content,
+    pub env: BTreeMap<String, String>,
+    pub files: Vec<Content>,
+    /// Templates, by the name of the variable that the guest sees.
+    pub config: BTreeMap<String, String>,
+    pub metadata: Rights,
+    pub host_requirements: BTreeMap<String, Value>,
+    pub dependencies: BTreeMap<String, Value>,
+    pub trigger_dependencies: BTreeMap<String, Value>,
+}
+
+/// Older versions of Spin write `null` for empty lists.
+#[derive(Debug, Default, Deserialize)]
+pub struct Rights {
+    pub allowed_outbound_hosts: Option<Vec<String>>,
+    pub allowed_http_hosts: Option<Vec<String>>,
+    pub key_value_stores: Option<Vec<String>>,
+    #[serde(alias = "sqlite_databases")]
+    pub databases: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Content {
+    pub path: String,
+    pub digest: Option<String>,
+    /// In base64.
+    pub inline: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum FileContent {
+    Digest(String),
+    Inline(Vec<u8>),
+}
+
+impl LockedApplication {
+    pub fn from_json(json: &str) -> Result<Self, String> {
+        let count = |wanted: u8| json.bytes().filter(|byte| *byte == wanted).count();
+        if count(b'{') + count(b'[') > MAX_COLLECTIONS || count(b',') > 4 * MAX_COLLECTIONS {
+            return Err("its Spin application has too many entries".into());
+        }
+        let locked: Self = serde_json::from_str(json)
+            .map_err(|error| format!("its Spin application is malformed: {error:.300}"))?;
+        locked.checked()
+    }
+
+    /// The files of all components, each with the index of its component and its path in the guest.
+    pub fn files(&self) -> impl Iterator<Item = Result<(usize, &str, FileContent), String>> {
+        self.components.iter().enumerate().flat_map(|(index, component)| {
+            component.files.iter().map(move |file| {
+                let content = match &file.inline {
+                    Some(text) => {
+                        STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok().map(FileContent::Inline)
+                    }
+                    None => file.digest.clone().map(FileContent::Digest),
+                };
+                let content =
+                    content.ok_or_else(|| format!("the file {} has no valid content", file.path))?;
+                Ok((index, file.path.as_str(), content))
+            })
+        })
+    }
+
+    pub(crate) fn checked(self) -> Result<Self, String> {
+        if self.spin_lock_version > 1 {
+            return Err(format!(
+                "its spin_lock_version is {}, and 0 and 1 are known",
+                self.spin_lock_version
+            ));
+        }
+        if self.components.len() > MAX_COMPONENTS || self.triggers.len() > MAX_TRIGGERS {
+            return Err(format!("it has more than {MAX_COMPONENTS} components or {MAX_TRIGGERS} triggers"));
+        }
+        let of_components = self.components.iter().flat_map(|component| &component.host_requirements);
+        let required =
+            self.host_requirements.iter().chain(of_components).filter(|(_, level)| *level != "optional");
+        let unsupported =
+            required.map(|(name, _)| name).filter(|name| !SUPPORTED_REQUIREMENTS.contains(&name.as_str()));
+        let unknown = self.must_understand.iter().filter(|name| !name.ends_with("host_requirements"));
+        if let Some(feature) = unsupported.chain(unknown).next() {
+            return Err(format!("it requires the feature {feature}, which this runtime lacks"));
+        }
+        let mut ids = BTreeSet::new();
+        if let Some(twice) = self.components.iter().find(|component| !ids.insert(&component.id)) {
+            return Err(format!("it has two components named \"{}\"", twice.id));
+        }
+        // Without its middleware, a component might run without its authentication.
+        let of_components = self
+            .components
+            .iter()
+            .flat_map(|component| [&component.dependencies, &component.trigger_dependencies]);
+        let dependencies =
+            of_components.chain(self.triggers.iter().map(|trigger| &trigger.trigger_dependencies));
+        if let Some((name, _)) = dependencies.flatten().next() {
+            return Err(format!(
+                "its dependency {name} is not composed: push it with `spin registry push` of Spin 3.2 or newer"
+            ));
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,341 @@
+//! `spin.toml`, versions 1 and 2. It is turned into a locked application, as Spin does.
+
+use std::collections::BTreeMap;
+
+use regex::Regex;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::{
+    locked::{
+        Content, LockedApplication, LockedComponent, MAX_COMPONENTS, Metadata, Rights, Trigger, Variable,
+    },
+    toml_file,
+};
+
+const NAME: &str = "spin.toml";
+/// The most comparisons of a file with a pattern or directory, for all components together.
+const MAX_COMPARISONS: usize = 10_000_000;
+/// The most files of all components together.
+const MAX_FILES: usize = 100_000;
+/// The most patterns of one component.
+const MAX_PATTERNS: usize = 200;
+/// The longest pattern or destination, in bytes.
+const MAX_PATTERN: usize = 1024;
+
+#[derive(Deserialize)]
+struct Version {
+    #[serde(alias = "spin_version")]
+    spin_manifest_version: Value,
+}
+
+#[derive(Deserialize)]
+struct Manifest1 {
+    #[serde(flatten)]
+    metadata: Metadata,
+    #[serde(default)]
+    variables: BTreeMap<String, Variable>,
+    component: Vec<ManifestComponent>,
+}
+
+#[derive(Deserialize)]
+struct Manifest2 {
+    application: Metadata,
+    #[serde(default)]
+    variables: BTreeMap<String, Variable>,
+    #[serde(default)]
+    trigger: BTreeMap<String, Vec<Map<String, Value>>>,
+    #[serde(default)]
+    component: BTreeMap<String, ManifestComponent>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ManifestComponent {
+    /// Only version 1 has the id and the trigger inside the component.
+    id: String,
+    trigger: Map<String, Value>,
+    /// A path, or a table that names a download.
+    source: Value,
+    environment: BTreeMap<String, String>,
+    files: Vec<Files>,
+    exclude_files: Vec<String>,
+    #[serde(alias = "config")]
+    variables: BTreeMap<String, String>,
+    dependencies: BTreeMap<String, Value>,
+    #[serde(flatten)]
+    rights: Rights,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Files {
+    Pattern(String),
+    Placement { source: String, destination: String },
+}
+
+/// Finds the files that a manifest names.
+struct Locker<'a> {
+    digests: &'a BTreeMap<&'a str, &'a str>,
+    comparisons: usize,
+    files: usize,
+}
+
+impl LockedApplication {
+    /// Reads a manifest. `digests` has the files of its directory, by paths such as `assets/a.txt`.
+    pub fn from_manifest(text: &str, digests: &BTreeMap<&str, &str>) -> Result<Self, String> {
+        let version = toml_file::parse::<Version>(NAME, text)?.spin_manifest_version;
+        let (mut locked, components) = match version {
+            _ if version == "1" => toml_file::parse::<Manifest1>(NAME, text)?.into_parts(),
+            _ if version == 2 => toml_file::parse::<Manifest2>(NAME, text)?.into_parts()?,
+            _ => {
+                return Err(format!(
+                    "{NAME} has the spin_manifest_version {version}, and \"1\" and 2 are known"
+                ));
+            }
+        };
+        let mut locker = Locker { digests, comparisons: 0, files: 0 };
+        // One more than the limit makes the check fail.
+        for component in components.into_iter().take(MAX_COMPONENTS + 1) {
+            let id = component.id.clone();
+            locked.components.push(
+                locker.lock(component).map_err(|error| format!("{NAME}, component \"{id}\": {error}"))?,
+            );
+        }
+        locked.checked()
+    }
+}
+
+impl Manifest1 {
+    fn into_parts(mut self) -> (LockedApplication, Vec<ManifestComponent>) {
+        let kind = format!("{:.50}", self.metadata.trigger["type"].as_str().unwrap_or_default());
+        let mut triggers = Vec::new();
+        for component in &mut self.component {
+            component.trigger.insert("component".into(), component.id.clone().into());
+            triggers.push(trigger(&kind, std::mem::take(&mut component.trigger)));
+            let any_database = || ["redis://*:*", "mysql://*:*", "postgres://*:*"].map(String::from).into();
+            component.rights.allowed_outbound_hosts.get_or_insert_with(any_database);
+        }
+        let locked = LockedApplication {
+            metadata: self.metadata,
+            variables: self.variables,
+            triggers,
+            ..Default::default()
+        };
+        (locked, self.component)
+    }
+}
+
+impl Manifest2 {
+    fn into_parts(mut self) -> Result<(LockedApplication, Vec<ManifestComponent>), String> {
+        let mut components: Vec<_> =
+            self.component.into_iter().map(|(id, component)| ManifestComponent { id, ..component }).collect();
+        let mut triggers = Vec::new();
+        for (kind, configs) in self.trigger {
+            for mut config in configs {
+                if let Some(inline) = config.get_mut("component").filter(|component| component.is_object()) {
+                    let id = format!("trigger{}-component", triggers.len() + 1);
+                    let component = serde_json::from_value(std::mem::replace(inline, id.clone().into()));
+                    let component =
+                        component.map_err(|error| format!("{NAME}, a trigger's component: {error}"))?;
+                    components.push(ManifestComponent { id, ..component });
+                }
+                triggers.push(trigger(&kind, config));
+            }
+        }
+        self.application.triggers = self.application.trigger.take();
+        let locked = LockedApplication {
+            metadata: self.application,
+            variables: self.variables,
+            triggers,
+            ..Default::default()
+        };
+        Ok((locked, components))
+    }
+}
+
+fn trigger(kind: &str, mut config: Map<String, Value>) -> Trigger {
+    let trigger_dependencies = match config.remove("dependencies") {
+        Some(Value::Object(dependencies)) => dependencies.into_iter().collect(),
+        _ => BTreeMap::new(),
+    };
+    Trigger { trigger_type: format!("{kind:.50}"), trigger_config: config.into(), trigger_dependencies }
+}
+
+impl Locker<'_> {
+    fn lock(&mut self, component: ManifestComponent) -> Result<LockedComponent, String> {
+        Ok(LockedComponent {
+            source: Content {
+                digest: Some(self.source(&component.source)?.to_owned()),
+                ..Content::default()
+            },
+            files: self.files(&component)?,
+            id: component.id,
+            env: component.environment,
+            config: component.variables,
+            metadata: component.rights,
+            dependencies: component.dependencies,
+            ..LockedComponent::default()
+        })
+    }
+
+    /// The digest of a component's wasm file. Nodes download nothing but images.
+    fn source(&mut self, source: &Value) -> Result<&str, String> {
+        if let Some(path) = source.as_str() {
+            let digest = self.digests.get(normalized(path)?.as_str());
+            return digest.copied().ok_or_else(|| format!("its source {path} is not in the image"));
+        }
+        self.count_comparisons(1)?;
+        let wanted = source["digest"].as_str();
+        let digest = self.digests.values().copied().find(|digest| Some(*digest) == wanted);
+        digest.ok_or_else(|| {
+            "its source is not in the image: add the file at any path, or use `spin registry push`".into()
+        })
+    }
+
+    fn files(&mut self, component: &ManifestComponent) -> Result<Vec<Content>, String> {
+        if component.exclude_files.len() + component.files.len() > MAX_PATTERNS {
+            return Err(format!("it has more than {MAX_PATTERNS} file patterns"));
+        }
+        let excluded =
+            component.exclude_files.iter().map(|text| pattern(text, ".")).collect::<Result<Vec<_>, _>>()?;
+
+        let mut found = Vec::new();
+        for files in &component.files {
+            self.count_comparisons(1 + excluded.len())?;
+            let (source, destination, glob) = match files {
+                Files::Pattern(text) => (normalized(text)?, normalized(text)?, Some(pattern(text, "[^/]")?)),
+                Files::Placement { source, destination } => {
+                    (normalized(source)?, normalized(destination)?, None)
+                }
+            };
+            for (path, digest) in self.digests {
+                let below = path
+                    .strip_prefix(&source)
+                    .filter(|rest| source.is_empty() || rest.is_empty() || rest.starts_with('/'));
+                let in_guest = match below {
+                    Some(rest) => normalized(&format!("{destination}/{rest}"))?,
+                    None if glob.as_ref().is_some_and(|glob| glob.is_match(path)) => (*path).to_owned(),
+                    None => continue,
+                };
+                if !excluded.iter().any(|excluded| excluded.is_match(path)) {
+                    found.push(Content { path: in_guest, digest: Some((*digest).to_owned()), inline: None });
+                    self.files += 1;
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Counts `passes` over all files.
+    fn count_comparisons(&mut self, passes: usize) -> Result<(), String> {
+        self.comparisons += passes * self.digests.len();
+        if self.comparisons > MAX_COMPARISONS || self.files > MAX_FILES {
+            return Err("the application has too many files and patterns".into());
+        }
+        Ok(())
+    }
+}
+
+/// Compiles a glob pattern, in which wildcards match the characters `any`. Unlike backtracking, this matches in linear time.
+fn pattern(text: &str, any: &str) -> Result<Regex, String> {
+    let mut regex = regex::escape(&normalized(text)?);
+    let sequence = format!("{any}*");
+    let syntax = [
+        (r"\*\*/", "(.*/)?"),
+        (r"\*\*", ".*"),
+        (r"\*", &sequence),
+        (r"\?", any),
+        (r"\[!", "[^"),
+        (r"\[", "["),
+        (r"\]", "]"),
+        (r"\-", "-"),
+    ];
+    for (escaped, meaning) in syntax {
+        regex = regex.replace(escaped, meaning);
+    }
+    Regex::new(&format!("^{regex}$")).map_err(|_| format!("the pattern {text} is invalid"))
+}
+
+/// A path without `.` and without slashes at its ends.
+fn normalized(path: &str) -> Result<String, String> {
+    let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    if path.len() > MAX_PATTERN || names.contains(&"..") {
+        return Err(format!("the path {path:.200} leaves its directory, or is too long"));
+    }
+    Ok(names.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock(text: &str) -> Result<LockedApplication, String> {
+        let files = ["a.wasm", "assets/a.txt", "assets/b/c.txt", "assets/b/key", "assets2/x"]
+            .map(|path| (path, path));
+        LockedApplication::from_manifest(text, &files.into())
+    }
+
+    fn with_component(component: &str) -> Result<LockedApplication, String> {
+        lock(&format!(
+            "spin_manifest_version = 2\napplication.name = 'shop'\nvariables.host.default = ''\n\
+             trigger.http = [{{ route = '/...', component = {{ source = './a.wasm', {component} }} }}]"
+        ))
+    }
+
+    #[test]
+    fn files_are_found_by_pattern_directory_and_placement() {
+        for (files, expected) in [
+            ("'assets/*'", "assets/a.txt"),
+            ("'assets/**/*'", "assets/a.txt assets/b/c.txt"),
+            ("'assets/b'", "assets/b/c.txt"),
+            ("{ source = 'assets', destination = '/' }", "a.txt b/c.txt"),
+            ("{ source = 'assets/a.txt', destination = '/x/y' }", "x/y"),
+        ] {
+            let locked = with_component(&format!("files = [{files}], exclude_files = ['**/key']")).unwrap();
+            assert_eq!(locked.files().map(|file| file.unwrap().1).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_manifest_of_version_1_reaches_databases_and_its_http_hosts() {
+        let text = "spin_version = '1'\nname = 'old'\ntrigger = { type = 'http', base = '/v1' }\n\
+                    [[component]]\nid = 'a'\nsource = 'a.wasm'\nallowed_http_hosts = ['a.example']\ntrigger.route = '/...'";
+        let application = lock(text).unwrap().resolve(&[]).unwrap();
+        assert_eq!(application.triggers.unwrap().http[0].route.as_deref(), Some("/v1/..."));
+        let hosts = application.components[0].settings.allowed_hosts.as_ref().unwrap();
+        assert!(hosts.allows("https", "a.example", 443) && hosts.allows("redis", "any", 1));
+        assert!(!hosts.allows("https", "b.example", 443));
+    }
+
+    #[test]
+    fn mistakes_are_found_before_the_start() {
+        let resolve = |component| with_component(component)?.resolve(&[]);
+        resolve("allowed_outbound_hosts = ['{{ host }}']").unwrap();
+        for (component, expected) in [
+            ("files = ['../x']", "leaves its directory"),
+            ("variables.a = '{{ other }}'", "undeclared variable \"other\""),
+            ("allowed_outbound_hosts = ['a.example']", "has no scheme"),
+            ("dependencies.auth = '1.0'", "auth is not composed"),
+            ("files = ", "spin.toml, line 4"),
+        ] {
+            let error = resolve(component).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_variable_stays_out_of_errors() {
+        let locked = with_component("allowed_outbound_hosts = ['{{ host }}']").unwrap();
+        let error = locked.resolve(&[("HOST".into(), "password=hunter2".into())]).unwrap_err();
+        assert!(error.contains("{{ host }}") && !error.contains("hunter2"), "{error}");
+    }
+
+    #[test]
+    fn descriptions_that_take_too_much_memory_are_refused() {
+        let error = with_component(&format!("x = [{}]", "{a.a.a=1},".repeat(20_000))).unwrap_err();
+        assert!(error.contains("spin.toml has more than"), "{error}");
+        let json = format!(r#"{{"metadata": {{"trigger": [{}1]}}}}"#, r#"{"a":1},"#.repeat(200_000));
+        assert!(LockedApplication::from_json(&json).unwrap_err().contains("too many entries"));
+    }
+}

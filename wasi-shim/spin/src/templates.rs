@@ -1,0 +1,56 @@
+//! Expands templates such as `https://{{ host }}/x`.
+
+use std::{cell::Cell, collections::BTreeMap};
+
+use naru_wasm_settings::variable_in;
+
+use crate::locked::Variable;
+
+/// The most bytes that variables may add to all templates of an application.
+const MAX_EXPANSION: usize = 8 << 20;
+
+/// The variables of an application, with their values from a container's environment.
+pub struct Variables<'a> {
+    values: BTreeMap<&'a str, Option<&'a str>>,
+    budget: Cell<usize>,
+}
+
+impl<'a> Variables<'a> {
+    pub fn new(declared: &'a BTreeMap<String, Variable>, env: &'a [(String, String)]) -> Self {
+        let values = declared
+            .iter()
+            .map(|(name, variable)| (name.as_str(), variable_in(env, name).or(variable.default.as_deref())));
+        Self { values: values.collect(), budget: Cell::new(MAX_EXPANSION) }
+    }
+
+    /// Fails if any required variable has no value.
+    pub fn check_required(&self) -> Result<(), String> {
+        self.values.keys().try_for_each(|name| self.get(name).map(drop))
+    }
+
+    pub fn expand(&self, template: &str) -> Result<String, String> {
+        let (mut expanded, mut rest) = (String::new(), template);
+        while let Some((before, after)) = rest.split_once("{{") {
+            let (name, after) = after.split_once("}}").ok_or("a template has {{ without }}")?;
+            let value = self.get(name.trim())?;
+            let budget = self.budget.get().checked_sub(value.len());
+            self.budget.set(
+                budget.ok_or_else(|| format!("its templates expand to more than {MAX_EXPANSION} bytes"))?,
+            );
+            expanded.extend([before, value]);
+            rest = after;
+        }
+        Ok(expanded + rest)
+    }
+
+    fn get(&self, name: &str) -> Result<&str, String> {
+        let value = self
+            .values
+            .get(name)
+            .ok_or_else(|| format!("a template uses the undeclared variable \"{name}\""))?;
+        value.ok_or_else(|| {
+            let variable = name.to_ascii_uppercase();
+            format!("the required variable \"{name}\" has no value: set SPIN_VARIABLE_{variable} in the container's env")
+        })
+    }
+}

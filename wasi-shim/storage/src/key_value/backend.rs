@@ -1,0 +1,11 @@
+//! The trait behind all key-value interfaces.
+
+use naru_keyvalue_client::{Error, Operation, Response};
+
+#[async_trait::async_trait]
+pub trait Backend: Send + Sync {
+    /// Executes an operation that is within the limits. Has a timeout, and never applies a write twice.
+    ///
+    /// The order of a listing and the form of its cursor are the backend's own, and its pages may repeat keys.
+    async fn execute(&self, operation: Operation) -> Result<Response, Error>;
+}

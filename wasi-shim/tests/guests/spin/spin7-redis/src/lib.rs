@@ -1,0 +1,11 @@
+//! A Redis trigger, built with version 7 of Spin's SDK.
+
+#[spin_sdk::redis_subscriber]
+async fn handle(message: Vec<u8>) -> Result<(), &'static str> {
+    println!("message: {}", String::from_utf8_lossy(&message));
+    match &message[..] {
+        b"trap" => panic!("the message traps"),
+        b"fail" => Err("the message fails"),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,135 @@
+//! Runs scripts with wasmCloud's SDK.
+
+use std::{
+    pin::pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use script::{Result, Script, Show as _, owned, show, sorted, unknown};
+use wasi::{
+    http::types::{Fields, IncomingRequest, OutgoingBody, OutgoingResponse, ResponseOutparam},
+    io::streams::{InputStream, OutputStream, StreamError},
+};
+use wasmcloud_component::wasi::{
+    blobstore::{
+        blobstore,
+        container::Container,
+        types::{IncomingValue, ObjectId, OutgoingValue},
+    },
+    config::store as config,
+    keyvalue,
+    logging::logging::{Level, log},
+};
+
+struct Service;
+
+wasi::http::proxy::export!(Service);
+
+impl wasi::exports::http::incoming_handler::Guest for Service {
+    fn handle(request: IncomingRequest, out: ResponseOutparam) {
+        let (path, headers) = (request.path_with_query().unwrap_or_default(), request.headers().entries());
+        let body = read(request.consume().unwrap().stream().unwrap()).unwrap();
+        let run = pin!(Script { path, headers, body }.run(async |command| execute(command)));
+        let Poll::Ready(text) = run.poll(&mut Context::from_waker(Waker::noop())) else {
+            unreachable!("all commands block")
+        };
+        let response = OutgoingResponse::new(Fields::new());
+        let body = response.body().unwrap();
+        ResponseOutparam::set(out, Ok(response));
+        write(body.write().unwrap(), &text).unwrap();
+        OutgoingBody::finish(body, None).unwrap();
+    }
+}
+
+fn execute(command: &[&str]) -> Result {
+    match command {
+        ["config"] => show(config::get_all().map(sorted)),
+        ["config", name] => show(config::get(name)),
+        ["sleep", millis] => Ok(std::thread::sleep(Duration::from_millis(millis.parse()?)).show()),
+        ["log", name, context, text] => {
+            let levels =
+                [Level::Trace, Level::Debug, Level::Info, Level::Warn, Level::Error, Level::Critical];
+            let level = levels.into_iter().find(|level| script::variant(level).eq_ignore_ascii_case(name));
+            Ok(log(level.ok_or("unknown level")?, context, text).show())
+        }
+        ["wasi-kv", store, operation @ ..] => {
+            let bucket = keyvalue::store::open(store)?;
+            let page = |cursor: Option<&str>| bucket.list_keys(cursor.map(|cursor| cursor.parse().unwrap()));
+            script::wasi_key_value!(keyvalue, bucket, operation, page)
+        }
+        ["blob", container, operation @ ..] => blob_store(&container.to_string(), operation),
+        _ => unknown(command),
+    }
+}
+
+fn blob_store(container: &String, operation: &[&str]) -> Result {
+    let id = |container: &str, object: &str| ObjectId { container: container.into(), object: object.into() };
+    match operation {
+        ["create"] => show(blobstore::create_container(container).map(drop)),
+        ["destroy"] => show(blobstore::delete_container(container)),
+        ["exists"] => show(blobstore::container_exists(container)),
+        ["copy", name, to, new_name] => show(blobstore::copy_object(&id(container, name), &id(to, new_name))),
+        ["move", name, to, new_name] => show(blobstore::move_object(&id(container, name), &id(to, new_name))),
+        _ => blob_container(&blobstore::get_container(container)?, operation),
+    }
+}
+
+fn blob_container(container: &Container, operation: &[&str]) -> Result {
+    let get = |name: &str, range: &[&str]| -> Result<IncomingValue> {
+        let (start, end) =
+            if let [start, end] = range { (start.parse()?, end.parse()?) } else { (0, u64::MAX) };
+        Ok(container.get_data(&name.to_owned(), start, end)?)
+    };
+    match operation {
+        ["info"] => Ok(container.info()?.name),
+        ["clear"] => show(container.clear()),
+        ["list"] => list(container),
+        [verb @ ("put" | "put-early" | "put-unfinished"), name, text] => {
+            let value = OutgoingValue::new_outgoing_value();
+            let body = value.outgoing_value_write_body()?;
+            if *verb == "put-early" {
+                write(body, text)?;
+                container.write_data(&name.to_string(), &value)?;
+            } else {
+                container.write_data(&name.to_string(), &value)?;
+                write(body, text)?;
+            }
+            if *verb == "put-unfinished" { Ok(().show()) } else { show(OutgoingValue::finish(value)) }
+        }
+        ["get", name, range @ ..] => show(IncomingValue::incoming_value_consume_sync(get(name, range)?)),
+        ["stream", name, range @ ..] => {
+            show(read(IncomingValue::incoming_value_consume_async(get(name, range)?)?))
+        }
+        ["has", name] => show(container.has_object(&name.to_string())),
+        ["size", name] => Ok(container.object_info(&name.to_string())?.size.show()),
+        ["delete", name] => show(container.delete_object(&name.to_string())),
+        ["delete", names @ ..] => show(container.delete_objects(&owned(names))),
+        _ => unknown(operation),
+    }
+}
+
+fn list(container: &Container) -> Result {
+    let (stream, mut names) = (container.list_objects()?, Vec::new());
+    loop {
+        let (page, is_last) = stream.read_stream_object_names(2)?;
+        names.extend(page);
+        if is_last {
+            return Ok(sorted(names).show());
+        }
+    }
+}
+
+fn read(stream: InputStream) -> std::result::Result<Vec<u8>, StreamError> {
+    let mut bytes = Vec::new();
+    loop {
+        match stream.blocking_read(1 << 16) {
+            Err(StreamError::Closed) => return Ok(bytes),
+            chunk => bytes.extend(chunk?),
+        }
+    }
+}
+
+fn write(stream: OutputStream, text: &str) -> std::result::Result<(), StreamError> {
+    text.as_bytes().chunks(4096).try_for_each(|chunk| stream.blocking_write_and_flush(chunk))
+}

@@ -1,0 +1,353 @@
+//! One container. It runs one command, or calls its components for each request or message.
+//!
+//! How a container exits:
+//! - By itself: a command returns, exits or traps. A container that exceeds its memory limit exits as
+//!   [`ExitReason::OomKilled`]. That includes wasi:http containers, whose request gets a 500 response.
+//! - By [`Container::stop`]. WebAssembly has no signals, so a command is terminated where it waits (a sleep, a poll, a
+//!   read), and exits with 143, as a program without a handler for SIGTERM does. While it computes, it may continue
+//!   until the grace period is over, and is then killed (137). A wasi:http container serves until no requests arrive
+//!   any more (see `listen`), and exits with 0, or with 137 if that takes too long.
+//! - By being dropped: it is killed.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use http::{Request, Response};
+use naru_wasm_engine::{
+    ContainerContext, Engine, Environment, HttpBody, InstanceSource, Limits, LogWriter, MissingImports,
+    Module, ModuleKind, NetworkError, PodHost, PodNetwork, Program, RequestObserver, Reuse, Stdin, Streams,
+    Termination,
+};
+use naru_wasm_settings::{ContainerSettings, HttpTarget, Triggers};
+use tokio::{
+    io::{AsyncWriteExt, DuplexStream},
+    net::TcpStream,
+};
+
+use crate::{
+    command,
+    http::{Caller, HttpServer, listen},
+    lifecycle::{ExitStatus, Lifecycle},
+    message::{self, Subscribe},
+};
+
+#[derive(Clone)]
+pub struct ComponentSpec {
+    pub module: Arc<Module>,
+    pub program: Program,
+}
+
+#[derive(Clone)]
+pub struct ContainerSpec {
+    /// `namespace/pod/container`, for logs.
+    pub name: String,
+    pub components: Vec<ComponentSpec>,
+    /// `None` for a plain component, whose exports decide how it is called.
+    pub triggers: Option<Triggers>,
+    pub settings: ContainerSettings,
+    pub host: Arc<dyn PodHost>,
+    pub limits: Limits,
+    pub network: Arc<dyn PodNetwork>,
+    pub log: Arc<dyn LogWriter>,
+    /// The ports on the pod's address at which a wasi:http container listens.
+    pub http_ports: Vec<u16>,
+    pub reuse: Reuse,
+    /// Whether the standard input of a command can be written to. Otherwise it is empty.
+    pub stdin: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Stats {
+    pub cpu_usage: Duration,
+    /// The number of 100 ms periods in which the container was throttled by its CPU limit, and the total time.
+    pub throttled_periods: u64,
+    pub throttled: Duration,
+    pub memory_bytes: u64,
+    pub requests: u64,
+    pub instances: u64,
+}
+
+/// A container, running or exited. Clones share it. It is killed when the last clone is dropped.
+#[derive(Clone)]
+pub struct Container(Arc<Handle>);
+
+/// Kills the container when dropped. Tasks of the container hold its [`Lifecycle`] instead.
+struct Handle {
+    lifecycle: Arc<Lifecycle>,
+    server: Option<Arc<HttpServer>>,
+    /// The writing end of a command's standard input, until it is closed.
+    input: tokio::sync::Mutex<Option<DuplexStream>>,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.lifecycle.kill();
+    }
+}
+
+impl Container {
+    /// Starts a container. When this returns, a wasi:http container listens on `http_ports`.
+    ///
+    /// # Errors
+    /// A user-facing message, for example that a port is taken or a mount cannot be opened.
+    pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
+        let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
+        let entry_points = entry_points(&components, triggers.as_ref())?;
+        let context = ContainerContext::new(name, settings, network, host, log, engine.accounts(limits));
+        // Stops the tasks of capabilities if the start fails.
+        let unless_started = context.killed.clone().drop_guard();
+        warn_of_missing_imports(&context, &components);
+        let (stdin, input) = spec.stdin.then(Stdin::new).unzip();
+        let is_log_shared = !entry_points.iter().any(|(_, kind)| kind.is_command());
+        let environments = {
+            let (engine, context, streams) =
+                (engine.clone(), context.clone(), Streams { stdin, output: None, is_log_shared });
+            let configured =
+                tokio::task::spawn_blocking(move || environments(&engine, &context, components, &streams));
+            configured.await.unwrap_or_else(|panic| Err(panic.to_string()))?
+        };
+        let sources = entry_points.iter().map(|(component, kind)| {
+            let (module, environment) = environments[*component].clone();
+            InstanceSource::new(engine, module, *kind, environment, spec.reuse)
+        });
+        let lifecycle =
+            Lifecycle::new(engine.clone(), context.clone(), sources.collect(), context.killed.clone());
+        let is_http = match &triggers {
+            Some(triggers) => !triggers.http.is_empty(),
+            None => lifecycle.command().is_none(),
+        };
+        let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref())).transpose()?;
+        let container = Self::new(lifecycle.clone(), server, input);
+        container.listen(&spec.http_ports)?;
+        if lifecycle.command().is_some_and(|source| !command::start(&lifecycle, source)) {
+            return Err("the node has no capacity for another wasm instance".into());
+        }
+        for trigger in triggers.into_iter().flat_map(|triggers| triggers.messages) {
+            lifecycle.tasks.spawn(message::run(lifecycle.clone(), trigger, subscribe));
+        }
+        unless_started.disarm();
+        Ok(container)
+    }
+
+    pub(crate) fn new(
+        lifecycle: Arc<Lifecycle>,
+        server: Option<Arc<HttpServer>>,
+        input: Option<DuplexStream>,
+    ) -> Self {
+        Self(Arc::new(Handle { lifecycle, server, input: input.into() }))
+    }
+
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        &self.0.lifecycle
+    }
+
+    /// Listens on more ports, or on the same ones again after the pod has got a network namespace. Only for wasi:http
+    /// containers.
+    ///
+    /// # Errors
+    /// A user-facing message, for example that a port is taken.
+    pub fn listen(&self, ports: &[u16]) -> Result<(), String> {
+        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, ports, listen::bind))
+    }
+
+    /// Also listens on `127.0.0.1`, once the namespace in which the container already listens has become the pod's.
+    ///
+    /// # Errors
+    /// As [`Container::listen`].
+    pub fn listen_on_localhost(&self, ports: &[u16]) -> Result<(), String> {
+        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, ports, listen::bind_localhost))
+    }
+
+    /// Writes to the standard input of a command. Waits while the command does not read.
+    ///
+    /// # Errors
+    /// The command has no standard input, or it is closed.
+    pub async fn write_stdin(&self, bytes: &[u8]) -> std::io::Result<()> {
+        let closed = || std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        self.0.input.lock().await.as_mut().ok_or_else(closed)?.write_all(bytes).await
+    }
+
+    /// Closes the standard input.
+    pub async fn close_stdin(&self) {
+        *self.0.input.lock().await = None;
+    }
+
+    /// Serves a request without a TCP connection. Only for wasi:http containers.
+    ///
+    /// # Errors
+    /// The container does not serve HTTP, or has exited.
+    pub async fn handle(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
+        self.handle_from(Caller::default(), request).await
+    }
+
+    /// As [`Container::handle`], for a known caller.
+    ///
+    /// # Errors
+    /// The container does not serve HTTP, or has exited.
+    pub async fn handle_from(
+        &self,
+        caller: Caller,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let Some(server) = &self.0.server else {
+            return Err(NetworkError::Other(format!(
+                "{} does not serve HTTP",
+                self.lifecycle().context.name
+            )));
+        };
+        Ok(server.serve(&server.client(caller)?, request).await)
+    }
+
+    /// Serves HTTP/1.1 and HTTP/2 (prior knowledge) on an accepted connection. Does not wait for it to close.
+    /// `observer` is notified of the connection's requests.
+    ///
+    /// # Errors
+    /// Returns the connection if the container does not serve HTTP, or has exited.
+    pub fn serve_connection(
+        &self,
+        stream: TcpStream,
+        observer: Option<RequestObserver>,
+    ) -> Result<(), TcpStream> {
+        match &self.0.server {
+            Some(server) => listen::serve(server, stream, observer),
+            None => Err(stream),
+        }
+    }
+
+    /// Stops the container gracefully, kills it after `grace`, and returns when it has exited.
+    pub async fn stop(&self, grace: Duration) -> ExitStatus {
+        let container = self.lifecycle();
+        if let Some(server) = &self.0.server {
+            let _ = server.drain_idle_time.set(listen::DRAIN_IDLE_TIME.min(grace / 10));
+        }
+        container.stopping.cancel();
+        let exited = async {
+            if container.command().is_none() {
+                container.tasks.close();
+                container.tasks.wait().await;
+                if let Some(server) = &self.0.server {
+                    server.clients.close_when_idle().await;
+                }
+                container.terminate(&Termination::Exit(0));
+            }
+            self.wait().await
+        };
+        if let Ok(status) = tokio::time::timeout(grace, exited).await {
+            return status;
+        }
+        container.kill();
+        self.wait().await
+    }
+
+    /// Waits until the container has exited.
+    pub async fn wait(&self) -> ExitStatus {
+        let mut exited = self.lifecycle().exited.subscribe();
+        let status =
+            exited.wait_for(Option::is_some).await.expect("the sender lives as long as this container");
+        status.clone().expect("waited for")
+    }
+
+    pub fn exit_status(&self) -> Option<ExitStatus> {
+        self.lifecycle().exited.borrow().clone()
+    }
+
+    pub fn is_http(&self) -> bool {
+        self.0.server.is_some()
+    }
+
+    /// Changes the limits of a running container.
+    ///
+    /// # Errors
+    /// A user-facing message if the container uses more memory than the new limit. Then no limit changes.
+    pub fn set_limits(&self, limits: Limits) -> Result<(), String> {
+        let container = self.lifecycle();
+        let Limits { memory_bytes, cpu_shares, cpu_limit_millis } = limits;
+        let memory = memory_bytes.unwrap_or(container.engine.default_memory_limit());
+        container.context.memory.set_limit(memory).map_err(|used| {
+            format!("the memory limit cannot be {memory} bytes: the container uses {used}, and WebAssembly memory does not shrink")
+        })?;
+        container.context.cpu.set_limits(cpu_shares, cpu_limit_millis);
+        Ok(())
+    }
+
+    pub fn stats(&self) -> Stats {
+        let container = self.lifecycle();
+        let throttled = container.context.cpu.throttled();
+        Stats {
+            cpu_usage: container.context.cpu.used(),
+            throttled_periods: throttled.periods,
+            throttled: throttled.time,
+            memory_bytes: container.context.memory.used(),
+            requests: self.0.server.as_ref().map_or(0, |server| server.requests.load(Relaxed)),
+            instances: container.sources.iter().map(InstanceSource::count).sum(),
+        }
+    }
+}
+
+/// The entry points that the triggers call, each once, with the index of its component.
+fn entry_points(
+    components: &[ComponentSpec],
+    triggers: Option<&Triggers>,
+) -> Result<Vec<(usize, ModuleKind)>, String> {
+    let Some(triggers) = triggers else {
+        let [component] = components else {
+            return Err("a container without triggers has one component".into());
+        };
+        let kind = component.module.kinds().find(|kind| !kind.is_message());
+        let kind = kind
+            .ok_or("the component handles Redis messages: it needs a Spin manifest that names the channel")?;
+        return Ok(vec![(0, kind)]);
+    };
+    let mut found = Vec::new();
+    let mut add = |id: &str, handler: &str, is_wanted: fn(ModuleKind) -> bool| {
+        let index = components.iter().position(|component| component.program.settings.id == id);
+        let entry_point = index
+            .and_then(|index| Some((index, components[index].module.kinds().find(|kind| is_wanted(*kind))?)));
+        let entry_point =
+            entry_point.ok_or_else(|| format!("the component \"{id}\" exports no {handler} handler"))?;
+        if !found.contains(&entry_point) {
+            found.push(entry_point);
+        }
+        Ok::<_, String>(())
+    };
+    for trigger in &triggers.http {
+        if let HttpTarget::Component(id) = &trigger.target {
+            add(id, "HTTP", ModuleKind::is_http)?;
+        }
+    }
+    for trigger in &triggers.messages {
+        add(&trigger.component, "Redis", ModuleKind::is_message)?;
+    }
+    Ok(found)
+}
+
+/// Configures the capabilities, and checks that all mounts can be opened. Blocks.
+fn environments(
+    engine: &Engine,
+    context: &Arc<ContainerContext>,
+    components: Vec<ComponentSpec>,
+    streams: &Streams,
+) -> Result<Vec<ConfiguredComponent>, String> {
+    let imports: Vec<_> = components.iter().flat_map(|component| component.module.imports()).collect();
+    let capabilities = engine.extensions().configure(context, &imports).map_err(|error| error.0)?;
+    let configure = |ComponentSpec { module, program }| {
+        let environment = Environment::new(context.clone(), capabilities.clone(), program, streams.clone());
+        environment.open_mounts()?;
+        Ok((module, environment))
+    };
+    components.into_iter().map(configure).collect()
+}
+
+type ConfiguredComponent = (Arc<Module>, Arc<Environment>);
+
+fn warn_of_missing_imports(context: &ContainerContext, components: &[ComponentSpec]) {
+    let missing: BTreeSet<_> =
+        components.iter().flat_map(|component| &component.module.missing_imports().0).collect();
+    if !missing.is_empty() {
+        let missing = MissingImports(missing.into_iter().cloned().collect());
+        context.warn("MissingImports", format!("the container {missing}"));
+    }
+}

@@ -1,0 +1,125 @@
+//! The guest that serves one request.
+//!
+//! It is polled by the future that waits for the response, and then by the reader of the response's body, so most
+//! requests need no other task or thread. Guests that compute for long, or whose client is gone, continue on the
+//! guest threads.
+
+use std::{convert::Infallible, mem, pin::Pin, sync::Arc, task::Context, time::Duration};
+
+use naru_wasm_engine::Metered;
+use tokio::sync::oneshot;
+
+use super::{client::Client, response_body::BodyWriter};
+
+/// How long a guest may keep running after its client has received the whole response, or is gone. That is enough to
+/// write to the log or to close a file.
+pub const GRACE: Duration = Duration::from_secs(30);
+
+type Guest = Metered<dyn Future<Output = ()> + Send>;
+
+pub struct GuestTask {
+    state: GuestTaskState,
+    client: Arc<Client>,
+}
+
+enum GuestTaskState {
+    Inline(Guest),
+    /// The guest has a task of its own. Dropping the sender tells it that nobody reads the response any more.
+    Detached {
+        _reader: oneshot::Sender<Infallible>,
+    },
+    Finished,
+}
+
+impl GuestTask {
+    pub fn new(guest: Guest, client: Arc<Client>) -> Self {
+        if !client.caller.is_guest {
+            return Self { state: GuestTaskState::Inline(guest), client };
+        }
+        let (reader, gone) = oneshot::channel();
+        guest.run().clone().spawn(run_detached(guest, gone, client.clone()));
+        Self { state: GuestTaskState::Detached { _reader: reader }, client }
+    }
+
+    fn detach(&mut self) {
+        let GuestTaskState::Inline(guest) = mem::replace(&mut self.state, GuestTaskState::Finished) else {
+            return;
+        };
+        guest.run().set_detached();
+        let (reader, gone) = oneshot::channel();
+        self.client.container.engine.guest_threads().spawn(run_detached(guest, gone, self.client.clone()));
+        self.state = GuestTaskState::Detached { _reader: reader };
+    }
+}
+
+impl BodyWriter for GuestTask {
+    /// Polls the guest, unless it runs on the guest threads.
+    fn poll(&mut self, context: &mut Context<'_>) {
+        let GuestTaskState::Inline(guest) = &mut self.state else { return };
+        if guest.run().take_detach_request() {
+            // The guest has not started: all recent requests of its container were long.
+            return self.detach();
+        }
+        if Pin::new(&mut *guest).poll(context).is_ready() {
+            self.state = GuestTaskState::Finished;
+        } else if guest.run().take_detach_request() {
+            self.detach();
+        }
+    }
+
+    /// Whether the guest must be polled here.
+    fn is_inline(&self) -> bool {
+        matches!(self.state, GuestTaskState::Inline(_))
+    }
+}
+
+impl Drop for GuestTask {
+    fn drop(&mut self) {
+        self.detach();
+    }
+}
+
+async fn run_detached(guest: Guest, reader: oneshot::Receiver<Infallible>, client: Arc<Client>) {
+    if let Err(error) = finish(guest, reader, GRACE).await {
+        client.container.context.log_line(&error.to_string());
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("a guest was terminated {} s after its client had the response, or was gone", GRACE.as_secs())]
+pub struct OutOfTime;
+
+/// Polls the guest to completion, or until `grace` has passed since the reader was dropped.
+async fn finish(
+    guest: impl Future<Output = ()>,
+    reader: oneshot::Receiver<Infallible>,
+    grace: Duration,
+) -> Result<(), OutOfTime> {
+    let out_of_time = async {
+        let _ = reader.await;
+        tokio::time::sleep(grace).await;
+    };
+    tokio::select! {
+        biased;
+        () = guest => Ok(()),
+        () = out_of_time => Err(OutOfTime),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_guest_is_limited_to_a_grace_period_only_after_its_client_is_gone() {
+        let working = || tokio::time::sleep(Duration::from_millis(20));
+        let (reader, gone) = oneshot::channel();
+        assert!(finish(working(), gone, Duration::ZERO).await.is_ok());
+        drop(reader);
+        let abandoned = || oneshot::channel().1;
+        assert!(finish(working(), abandoned(), GRACE).await.is_ok());
+        assert!(finish(pending(), abandoned(), Duration::ZERO).await.is_err());
+    }
+}

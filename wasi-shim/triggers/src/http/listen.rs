@@ -1,0 +1,283 @@
+//! Accepts connections for wasi:http containers, and serves HTTP/1.1 and HTTP/2 without TLS.
+//!
+//! A container that stops loses no requests. It continues to accept connections until no more arrive, because other
+//! nodes may learn late that it is stopping. Clients are told to close their connections (`Connection: close`, GOAWAY),
+//! because a client cannot know whether a connection was closed before its request arrived.
+
+use std::{
+    convert::Infallible,
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use http::{HeaderValue, Request, Version, header};
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, rt::Executor, service::service_fn};
+use hyper_util::{rt::TokioIo, server::conn::auto};
+use naru_connections::real_address;
+use naru_wasm_engine::{Descriptors, HttpBody, NetworkError, PodNetwork, RequestObserver, create_socket};
+use socket2::{SockFilter, SockRef};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    runtime::Handle,
+    time::Instant,
+};
+use tokio_util::{
+    io::{InspectReader, InspectWriter},
+    sync::CancellationToken,
+};
+
+use super::{
+    client::{Caller, Client},
+    server::HttpServer,
+};
+
+const BACKLOG: u32 = 1024;
+
+/// The back-off after `accept` failed, for example because there are no free file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// How long a stopping container waits for further connections, and on idle connections for further requests. It is a
+/// tenth of the grace period if that is less.
+pub const DRAIN_IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// The maximum number of drain delays that a listener waits while connections keep arriving. Some probes never stop.
+const MAX_DRAIN_ROUNDS: u32 = 5;
+
+/// Makes the listeners for a port.
+pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
+
+/// Listens on the pod's addresses and, if the pod has a network namespace, on its localhost.
+pub fn bind(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
+    let (first, second) = match network.namespace() {
+        Some(_) => (Ipv4Addr::UNSPECIFIED.into(), network.ipv6().map(|_| Ipv6Addr::UNSPECIFIED)),
+        None => (network.address(), network.ipv6()),
+    };
+    let addresses = [Some(first), second.map(IpAddr::V6)].into_iter().flatten();
+    addresses.map(|address| bind_to(network, SocketAddr::new(address, port))).collect()
+}
+
+pub fn bind_localhost(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
+    Ok(vec![bind_to(network, (Ipv4Addr::LOCALHOST, port).into())?])
+}
+
+fn bind_to(network: &dyn PodNetwork, address: SocketAddr) -> Result<TcpListener, String> {
+    create_socket(network, || try_bind(address)).flatten().map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => format!("cannot listen on {address}: the port is already in use"),
+        _ => format!("cannot listen on {address}: {error}"),
+    })
+}
+
+fn try_bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    if address.is_ipv6() {
+        SockRef::from(&socket).set_only_v6(true)?; // Otherwise `::` takes the port for IPv4, too.
+    }
+    socket.bind(real_address(address))?;
+    socket.listen(BACKLOG)
+}
+
+/// Listens on `ports`, and accepts connections in the background.
+///
+/// # Errors
+/// A user-facing message, for example that a port is taken.
+pub fn start(server: &Arc<HttpServer>, ports: &[u16], bind: Bind) -> Result<(), String> {
+    let container = &server.container;
+    let listeners: Vec<_> =
+        ports.iter().map(|port| bind(&*container.context.network, *port)).collect::<Result<_, _>>()?;
+    for listener in listeners.into_iter().flatten() {
+        let server = server.clone();
+        container.tasks.spawn(async move {
+            server
+                .container
+                .engine
+                .supervisor()
+                .finish("container listener", || accept(&server, &listener))
+                .await;
+        });
+    }
+    Ok(())
+}
+
+/// Accepts connections until the container is killed, or until it stops and no more arrive.
+async fn accept(server: &Arc<HttpServer>, listener: &TcpListener) {
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = server.container.stopping.cancelled() => break,
+        };
+        take(server, accepted).await;
+    }
+    let drain_idle_time = server.drain_idle_time();
+    let end = Instant::now() + drain_idle_time * MAX_DRAIN_ROUNDS;
+    // A container that never had a request is not known to any client.
+    while server.requests.load(Relaxed) > 0 {
+        tokio::select! {
+            accepted = listener.accept() => take(server, accepted).await,
+            () = tokio::time::sleep_until(end.min(Instant::now() + drain_idle_time)) => break,
+            () = server.container.killed.cancelled() => return,
+        }
+    }
+    close(server, listener);
+}
+
+async fn take(server: &Arc<HttpServer>, accepted: io::Result<(TcpStream, SocketAddr)>) {
+    match accepted {
+        // The remaining descriptors are reserved for the runtime. The node's status reports the shortage.
+        Ok((stream, _)) if Descriptors::now().are_short() => drop(stream),
+        Ok((stream, _)) => {
+            let _ = stream.set_nodelay(true);
+            // This cannot fail: the container does not exit before its listeners.
+            let _ = serve(server, stream, None);
+        }
+        Err(error) => {
+            tracing::warn!(container = server.container.context.name, %error, "cannot accept a connection");
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+        }
+    }
+}
+
+/// Closes a listener without losing connections. Connections in the accept queue are served, because the kernel would
+/// reset them. New attempts are ignored from now on: their clients retry, and are refused.
+fn close(server: &Arc<HttpServer>, listener: &TcpListener) {
+    const RETURN: u16 = 0x06;
+    let listener = SockRef::from(listener);
+    if let Err(error) = listener.attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)]) {
+        tracing::debug!(container = server.container.context.name, %error, "connections that come just now may be lost");
+    }
+    while let Ok((stream, _)) = listener.accept() {
+        let stream = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream.into()));
+        if let Ok(stream) = stream {
+            let _ = serve(server, stream, None);
+        }
+    }
+}
+
+/// Serves a connection until it is closed. If the container stops, it is closed after the current requests.
+///
+/// # Errors
+/// Returns the connection if the container has exited.
+pub fn serve(
+    server: &Arc<HttpServer>,
+    stream: TcpStream,
+    observer: Option<RequestObserver>,
+) -> Result<(), TcpStream> {
+    let caller = Caller { address: stream.peer_addr().ok(), observer, is_guest: false };
+    let Ok(client) = server.client(caller) else { return Err(stream) };
+    let (streams, own) = (Streams(Handle::current()), server.clone());
+    let served = server
+        .container
+        .engine
+        .event_loops()
+        .serve(stream, |stream| serve_connection(own, client, streams, stream));
+    if let Err(error) = served {
+        tracing::warn!(container = server.container.context.name, %error, "cannot serve a connection");
+    }
+    Ok(())
+}
+
+/// Runs the streams of an HTTP/2 connection on several threads, because they are concurrent requests.
+#[derive(Clone)]
+struct Streams(Handle);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        self.0.spawn(stream);
+    }
+}
+
+/// The state of a connection.
+struct Connection {
+    server: Arc<HttpServer>,
+    client: Arc<Client>,
+    /// A token per connection. All requests check it, and a shared one would be slower.
+    stopping: CancellationToken,
+    is_http2: AtomicBool,
+    /// The number of reads and writes.
+    moves: AtomicU64,
+}
+
+impl Connection {
+    async fn handle(&self, request: Request<Incoming>) -> http::Response<HttpBody> {
+        let is_http2 = request.version() == Version::HTTP_2;
+        if is_http2 {
+            self.is_http2.store(true, Relaxed);
+        }
+        let mut response = self.server.serve(&self.client, request.map(received)).await;
+        if !is_http2 && self.stopping.is_cancelled() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    fn record_move(&self) {
+        self.moves.fetch_add(1, Relaxed);
+    }
+
+    /// Waits until the connection can be closed without losing a request. HTTP/2 tells the client which requests were
+    /// accepted. With HTTP/1, we wait until nothing arrives for a while.
+    async fn may_end(&self) {
+        let mut seen = None;
+        while !self.is_http2.load(Relaxed) {
+            let moves = self.moves.load(Relaxed);
+            if seen.replace(moves) == Some(moves) {
+                return;
+            }
+            tokio::time::sleep(self.server.drain_idle_time()).await;
+        }
+    }
+}
+
+async fn serve_connection(server: Arc<HttpServer>, client: Arc<Client>, streams: Streams, stream: TcpStream) {
+    let (stopping, killed) = (client.container.stopping.child_token(), client.container.killed.child_token());
+    let known = Arc::new(Connection {
+        server,
+        client,
+        stopping,
+        is_http2: AtomicBool::new(false),
+        moves: AtomicU64::new(0),
+    });
+    let service = service_fn(|request: Request<Incoming>| {
+        let known = known.clone();
+        async move { Ok::<_, Infallible>(known.handle(request).await) }
+    });
+    let (on_read, on_write) = (known.clone(), known.clone());
+    let stream = InspectWriter::new(stream, move |_: &[u8]| on_write.record_move());
+    let stream = InspectReader::new(stream, move |_: &[u8]| on_read.record_move());
+    let builder = auto::Builder::new(streams);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        biased;
+        result = connection.as_mut() => return report(&known.server, result),
+        () = known.stopping.cancelled() => {}
+    }
+    tokio::select! {
+        biased;
+        result = connection.as_mut() => return report(&known.server, result),
+        () = known.may_end() => connection.as_mut().graceful_shutdown(),
+        () = killed.cancelled() => return,
+    }
+    tokio::select! {
+        biased;
+        result = connection.as_mut() => report(&known.server, result),
+        () = killed.cancelled() => {}
+    }
+}
+
+fn report(server: &HttpServer, result: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+    if let Err(error) = result {
+        // The client closed the connection, or did not speak HTTP.
+        tracing::debug!(container = server.container.context.name, %error, "a connection failed");
+    }
+}
+
+fn received(body: Incoming) -> HttpBody {
+    body.map_err(|error| NetworkError::Other(error.to_string())).boxed_unsync()
+}

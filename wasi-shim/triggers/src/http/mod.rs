@@ -1,0 +1,15 @@
+//! The HTTP trigger: accepts connections, routes requests to components, and calls their handlers.
+
+mod client; // Sources of requests.
+mod exchange; // Requests and responses in wasmtime's types.
+mod exclusive; // Instances that serve one request at a time.
+mod first_abi; // The handler of Spin's first ABI.
+mod guest_task; // Polls an exclusive instance.
+pub mod listen;
+mod response_body;
+mod router; // Spin's routes and headers.
+mod server;
+mod shared; // WASI 0.3 instances, which serve several requests at once.
+
+pub use client::Caller;
+pub use server::HttpServer;

@@ -1,0 +1,180 @@
+//! The routes of a Spin application, and the `spin-*` headers that tell a component how its request matched.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
+use naru_wasm_settings::{HttpTarget, StaticResponse, Triggers};
+use routefinder::{RouteSpec, Segment};
+
+use super::exchange::authority;
+
+/// The prefix of the paths that the host serves itself.
+const WELL_KNOWN: &str = "/.well-known/spin/";
+
+pub struct Router {
+    /// Each route with its pattern as written.
+    routes: routefinder::Router<(String, Target)>,
+    info: Bytes,
+}
+
+/// The handler of a request.
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// An index into the container's sources.
+    Component(usize),
+    Response(Box<Response<Bytes>>),
+}
+
+impl Router {
+    /// `source_of` returns the index for a component's id.
+    ///
+    /// # Errors
+    /// A user-facing message about an invalid route or static response.
+    pub fn new(triggers: &Triggers, source_of: impl Fn(&str) -> usize) -> Result<Self, String> {
+        let mut routes = routefinder::Router::new();
+        // Of equal routes, `routefinder` prefers the first, and Spin the last.
+        for trigger in triggers.http.iter().rev() {
+            let Some(route) = &trigger.route else { continue };
+            let invalid = |error: String| format!("the route \"{route}\" is invalid: {error}");
+            let target = match &trigger.target {
+                HttpTarget::Component(id) => Target::Component(source_of(id)),
+                HttpTarget::Static(response) => {
+                    static_response(response).map_err(|error| invalid(error.to_string()))?
+                }
+            };
+            let pattern =
+                route.strip_suffix("/...").map_or_else(|| route.clone(), |prefix| format!("{prefix}/*"));
+            let pattern: RouteSpec = pattern.parse().map_err(invalid)?;
+            if !is_matchable(&pattern) {
+                return Err(invalid("a wildcard must come last, and a name must end at / or .".into()));
+            }
+            let Ok(()) = routes.add(pattern, (route.clone(), target));
+        }
+        Ok(Self { routes, info: triggers.info.clone().into() })
+    }
+
+    /// Finds the most specific route of a request, and sets its headers.
+    pub fn route<B>(&self, request: &mut Request<B>, client: Option<SocketAddr>) -> Target {
+        let uri = request.uri().clone();
+        let found = match uri.path().strip_prefix(WELL_KNOWN) {
+            Some("health") => return response(StatusCode::OK, "text/plain", "OK".into()),
+            Some("info") => return response(StatusCode::OK, "application/json", self.info.clone()),
+            Some(_) => None,
+            None => {
+                self.routes.match_iter(uri.path()).find(|found| has_literals(uri.path(), &found.handler().0))
+            }
+        };
+        let Some(found) = found else { return response(StatusCode::NOT_FOUND, "text/plain", Bytes::new()) };
+        let (route, target) = found.handler();
+        set_headers(request, route, client);
+        for (name, value) in found.captures().iter() {
+            if let Ok(name) = HeaderName::try_from(format!("spin-path-match-{name}")) {
+                insert(request.headers_mut(), name, value);
+            }
+        }
+        target.clone()
+    }
+}
+
+/// `routefinder` parses some patterns on which it panics when it matches a path.
+fn is_matchable(pattern: &RouteSpec) -> bool {
+    pattern.segments().windows(2).all(|pair| match pair[0] {
+        Segment::Wildcard => false,
+        Segment::Param(_) => matches!(pair[1], Segment::Slash | Segment::Dot),
+        _ => true,
+    })
+}
+
+/// Whether the literal segments of `route` are whole segments of `path`. `routefinder` treats slashes as optional, so that
+/// `/shop/...` would match `/shopping`.
+fn has_literals(path: &str, route: &str) -> bool {
+    let [mut path, mut route] = [path, route.trim_end_matches("/...")]
+        .map(|text| text.split('/').filter(|segment| !segment.is_empty()));
+    route.all(|segment| path.next() == Some(segment) || segment.contains([':', '*']))
+}
+
+/// Replaces a request's `spin-*` headers with those for `route`.
+pub fn set_headers<B>(request: &mut Request<B>, route: &str, client: Option<SocketAddr>) {
+    let (uri, authority) = (request.uri().clone(), authority(request));
+    let headers = request.headers_mut();
+    let forged: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with("spin-")).cloned().collect();
+    for name in forged {
+        headers.remove(name);
+    }
+    let prefix = route.strip_suffix("/...").or_else(|| route.strip_suffix("/*"));
+    let host = authority.as_ref().map_or("", |authority| authority.as_str());
+    let url = format!("http://{host}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
+    let client = client.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()).to_string();
+    for (name, value) in [
+        ("spin-full-url", url.as_str()),
+        ("spin-path-info", prefix.map_or("", |prefix| tail(uri.path(), prefix))),
+        ("spin-matched-route", route),
+        ("spin-raw-component-route", route),
+        ("spin-component-route", prefix.unwrap_or(route)),
+        ("spin-base-path", "/"),
+        ("spin-client-addr", &client),
+    ] {
+        insert(headers, HeaderName::from_static(name), value);
+    }
+}
+
+/// The rest of `path` after as many segments as `prefix` has.
+fn tail<'a>(path: &'a str, prefix: &str) -> &'a str {
+    prefix
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .fold(path, |rest, _| rest.trim_start_matches('/').trim_start_matches(|character| character != '/'))
+}
+
+/// Leaves out a header whose value is invalid, or for which the map has no capacity.
+fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        let _ = headers.try_insert(name, value);
+    }
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: Bytes) -> Target {
+    let response = Response::builder().status(status).header(header::CONTENT_TYPE, content_type).body(body);
+    Target::Response(Box::new(response.expect("the header is a constant")))
+}
+
+fn static_response(response: &StaticResponse) -> http::Result<Target> {
+    let head = Response::builder().status(response.status_code.unwrap_or(200));
+    let head = response.headers.iter().fold(head, |head, (name, value)| head.header(name, value));
+    Ok(Target::Response(Box::new(head.body(response.body.clone().unwrap_or_default().into())?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_wasm_settings::HttpTrigger;
+
+    use super::*;
+
+    #[test]
+    fn the_most_specific_route_serves_and_of_equal_ones_the_later() {
+        let routes = ["/...", "/a", "/a", "/a/...", "/users/:id/...", "/users/me"].iter().zip(0..);
+        let http = routes.map(|(route, id)| HttpTrigger {
+            route: Some((*route).into()),
+            target: HttpTarget::Component(format!("{id}")),
+        });
+        let triggers = Triggers { http: http.collect(), ..Triggers::default() };
+        let router = Router::new(&triggers, |id| id.parse().unwrap()).unwrap();
+        for (path, component, path_info) in [
+            ("/", 0, "/"),
+            ("/ab", 0, "/ab"),
+            ("/a", 2, ""),
+            ("/a/b/?c", 3, "/b/"),
+            ("/users/7", 4, ""),
+            ("/users/7/x.y", 4, "/x.y"),
+            ("/users/me", 5, ""),
+        ] {
+            let mut request = Request::get(path).header("spin-path-match-id", "forged").body(()).unwrap();
+            let target = router.route(&mut request, None);
+            assert!(matches!(target, Target::Component(found) if found == component), "{path}: {target:?}");
+            assert_eq!(request.headers()["spin-path-info"], path_info);
+            let id = request.headers().get("spin-path-match-id").map(|id| id.to_str().unwrap());
+            assert_eq!(id, (component == 4).then_some("7"));
+        }
+    }
+}

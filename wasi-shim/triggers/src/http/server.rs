@@ -1,0 +1,132 @@
+//! Serves a container's requests, from connections and from callers in this process.
+
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use http::{Request, Response, StatusCode, header};
+use naru_wasm_engine::{Application, HttpBody, ModuleKind, NetworkError, RequestEvent};
+use naru_wasm_settings::Triggers;
+
+use super::{
+    client::{Caller, Client, Clients, InFlight},
+    exchange::{full, plain},
+    exclusive,
+    router::{self, Router, Target},
+    shared::SharedInstances,
+};
+use crate::lifecycle::Lifecycle;
+
+pub struct HttpServer {
+    pub container: Arc<Lifecycle>,
+    pub clients: Arc<Clients>,
+    pub requests: AtomicU64,
+    /// How long the container waits for more requests while it stops. Set when a stop is requested.
+    pub drain_idle_time: OnceLock<Duration>,
+    /// `None` for a plain component, which gets every request as it is.
+    router: Option<Router>,
+    /// One entry for each of the container's sources; `Some` for those of WASI 0.3.
+    shared: Vec<Option<SharedInstances>>,
+}
+
+impl HttpServer {
+    /// # Errors
+    /// A user-facing message about an invalid route.
+    pub fn new(container: &Arc<Lifecycle>, triggers: Option<&Triggers>) -> Result<Arc<Self>, String> {
+        let source_of =
+            |id: &str| container.source_of(id, ModuleKind::is_http).expect("each trigger has a source");
+        let shared = container
+            .sources
+            .iter()
+            .map(|source| (source.kind == ModuleKind::Http03).then(SharedInstances::default));
+        let server = Arc::new(Self {
+            container: container.clone(),
+            clients: Arc::default(),
+            requests: AtomicU64::new(0),
+            drain_idle_time: OnceLock::new(),
+            router: triggers.map(|triggers| Router::new(triggers, source_of)).transpose()?,
+            shared: shared.collect(),
+        });
+        if triggers.is_some() {
+            container.context.application.get_or_init(|| Arc::<Self>::downgrade(&server));
+        }
+        Ok(server)
+    }
+
+    /// Registers a source of requests.
+    ///
+    /// # Errors
+    /// The container has exited.
+    pub fn client(&self, caller: Caller) -> Result<Arc<Client>, NetworkError> {
+        let refused = || NetworkError::Refused(self.container.context.name.clone());
+        self.clients.add(&self.container, caller).ok_or_else(refused)
+    }
+
+    pub fn drain_idle_time(&self) -> Duration {
+        self.drain_idle_time.get().copied().unwrap_or_default()
+    }
+
+    /// Serves one request. Errors are returned as responses, and are written to the container's log.
+    pub async fn serve(&self, client: &Arc<Client>, mut request: Request<HttpBody>) -> Response<HttpBody> {
+        if request.uri().authority().is_none() && !request.headers().contains_key(header::HOST) {
+            return plain(StatusCode::BAD_REQUEST, "the request names no host");
+        }
+        let target = match &self.router {
+            Some(router) => router.route(&mut request, client.caller.address),
+            None => Target::Component(0),
+        };
+        self.serve_with(client, target, request).await
+    }
+
+    async fn serve_with(
+        &self,
+        client: &Arc<Client>,
+        target: Target,
+        request: Request<HttpBody>,
+    ) -> Response<HttpBody> {
+        let count = self.requests.fetch_add(1, Relaxed);
+        let (began, in_flight) = (Instant::now(), InFlight::new(client.clone()));
+        let served = match target {
+            Target::Response(response) => Ok(response.map(full)),
+            Target::Component(source) => {
+                self.container.sources[source].record_request(count);
+                match &self.shared[source] {
+                    Some(shared) => shared.serve(in_flight, source, request).await,
+                    None => exclusive::serve(in_flight, source, request).await,
+                }
+            }
+        };
+        let response = served.unwrap_or_else(|error| {
+            self.container.context.log_line(&format!("a request was refused: {error}"));
+            plain(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())
+        });
+        let is_error = response.status().is_server_error();
+        client.observe(RequestEvent::Responded { after: began.elapsed(), is_error });
+        if self.clients.are_several() {
+            // Let the guests of other connections run first, so that all responses are sent one after another. Waking a
+            // client once for several responses takes less time on this thread.
+            tokio::task::yield_now().await;
+        }
+        response
+    }
+}
+
+#[async_trait::async_trait]
+impl Application for HttpServer {
+    async fn call(
+        self: Arc<Self>,
+        component: Option<&str>,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let client = self.client(Caller { is_guest: true, ..Caller::default() })?;
+        let Some(component) = component else { return Ok(self.serve(&client, request).await) };
+        let source = self.container.source_of(component, ModuleKind::is_http);
+        let source = source.ok_or_else(|| NetworkError::NoSuchName(format!("{component}.spin.internal")))?;
+        router::set_headers(&mut request, "/...", None);
+        Ok(self.serve_with(&client, Target::Component(source), request).await)
+    }
+}

@@ -1,0 +1,304 @@
+//! Serves requests with WASI 0.3 instances, each of which takes several at once.
+//!
+//! An instance with work has a task of its own, and an [`Inbox`] through which further requests join it. Without work, it
+//! returns to its source. If the guest computes or blocks and so cannot take a request, that request goes to another instance.
+//! A trap fails all requests that the instance has taken.
+
+use std::{
+    future::poll_fn,
+    mem,
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
+use http::{Method, Request, Response, Uri, uri::Scheme};
+use naru_wasm_engine::{Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, event_loops};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use wasmtime::component::{Accessor, Resource, TypedFunc};
+use wasmtime_wasi_http::{
+    FieldMap, WasiBody,
+    p3::{self, bindings::http::types::ErrorCode},
+};
+
+use super::{
+    client::{Client, InFlight},
+    exchange,
+    guest_task::{GRACE, OutOfTime},
+    response_body::{BodyWriter, ResponseBody},
+};
+
+/// The most requests that an instance serves at once, as in Spin and `wasmtime serve`.
+const MAX_CONCURRENT: u32 = 16;
+
+type Handler = TypedFunc<(Resource<p3::Request>,), (Result<Resource<p3::Response>, ErrorCode>,)>;
+
+/// The busy instances of one component. There is one list per event loop, so that a request stays on its thread.
+pub struct SharedInstances(Vec<Mutex<Vec<Arc<Inbox>>>>);
+
+/// The requests of one busy instance.
+#[derive(Default)]
+struct Inbox {
+    state: Mutex<InboxState>,
+    waker: AtomicWaker,
+}
+
+#[derive(Default)]
+struct InboxState {
+    /// Requests that the guest has not seen.
+    waiting: Vec<Job>,
+    /// The number of requests that may still join.
+    calls_left: u32,
+    /// The number of requests whose client is still there.
+    readers: u32,
+    /// How often the instance has looked for requests. It stands still while the guest computes or blocks.
+    turns: u64,
+    is_blocked: bool,
+}
+
+struct Job {
+    request: Request<HttpBody>,
+    reply: oneshot::Sender<Reply>,
+}
+
+enum Reply {
+    Response(Response<WasiBody>),
+    /// The instance cannot take the request.
+    Returned(Box<Request<HttpBody>>),
+}
+
+/// A client that waits for an instance's response, or reads its body.
+struct Reader(Arc<Inbox>);
+
+impl BodyWriter for (Reader, InFlight) {}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.readers -= 1;
+        if state.readers == 0 {
+            drop(state);
+            self.0.waker.wake();
+        }
+    }
+}
+
+/// The requests that a guest has taken and not responded to.
+type PendingReplies = Vec<Option<(Method, Uri, oneshot::Sender<Reply>)>>;
+
+impl Default for SharedInstances {
+    fn default() -> Self {
+        Self(std::iter::repeat_with(Mutex::default).take(event_loops::count()).collect())
+    }
+}
+
+impl SharedInstances {
+    /// `source` is the component's index in the container's sources.
+    pub async fn serve(
+        &self,
+        in_flight: InFlight,
+        source: usize,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NoInstance> {
+        in_flight.0.container.context.cpu.wait_for_quota().await;
+        loop {
+            let (reply, replied) = oneshot::channel();
+            let mut job = Some(Job { request, reply });
+            let reader = match self.join(&mut job) {
+                Some(reader) => reader,
+                None => self.start(&in_flight.0, source, job.expect("no instance took it")).await?,
+            };
+            match replied.await {
+                Ok(Reply::Response(response)) => {
+                    return Ok(ResponseBody::response(response, (reader, in_flight)));
+                }
+                Ok(Reply::Returned(returned)) => request = *returned,
+                Err(_) => return Ok(exchange::failed()),
+            }
+        }
+    }
+
+    /// Gives the job to a busy instance that has capacity.
+    fn join(&self, job: &mut Option<Job>) -> Option<Reader> {
+        let mut inboxes = self.0[event_loops::own()].lock();
+        inboxes.retain(|inbox| inbox.state.lock().calls_left > 0);
+        inboxes.iter().find_map(|inbox| {
+            let mut state = inbox.state.lock();
+            if state.calls_left == 0 || state.readers >= MAX_CONCURRENT || state.is_blocked {
+                return None;
+            }
+            state.calls_left -= 1;
+            state.readers += 1;
+            state.waiting.extend(job.take());
+            drop(state);
+            inbox.waker.wake();
+            Some(Reader(inbox.clone()))
+        })
+    }
+
+    async fn start(&self, client: &Arc<Client>, source: usize, job: Job) -> Result<Reader, NoInstance> {
+        let lease = client.container.sources[source].lease().await?;
+        let state = InboxState { calls_left: lease.calls_left - 1, readers: 1, ..InboxState::default() };
+        let inbox = Arc::new(Inbox { state: Mutex::new(state), ..Inbox::default() });
+        self.0[event_loops::own()].lock().push(inbox.clone());
+        let run = lease.run();
+        let guest = run_instance(client.clone(), source, lease, job, inbox.clone());
+        run.clone().spawn(Metered::new(run, Box::pin(guest)));
+        Ok(Reader(inbox))
+    }
+}
+
+/// Runs an instance until it has no work. `client` keeps a stopping container waiting for that.
+async fn run_instance(client: Arc<Client>, source: usize, mut lease: Lease, first: Job, inbox: Arc<Inbox>) {
+    let container = &client.container;
+    let _closed = CloseOnDrop(&inbox);
+    // These outlive the calls, so that the log has the error before any client has its response.
+    let (mut first, mut pending) = (Some(first), PendingReplies::new());
+    let result = tokio::select! {
+        biased;
+        result = inbox.supervise(call_all(&mut lease, &mut first, &inbox, &mut pending)) => Some(result),
+        () = container.killed.cancelled() => None,
+    };
+    let waiting = inbox.close();
+    match result {
+        Some(Ok(())) => container.sources[source].release(lease),
+        Some(Err(error)) => {
+            let first = first.iter().map(|job| (job.request.method(), job.request.uri()));
+            let requests = first.chain(pending.iter().flatten().map(|(method, uri, _)| (method, uri)));
+            let names: Vec<_> = requests.map(|(method, uri)| format!("{method} {}", uri.path())).collect();
+            container
+                .report(&if names.is_empty() { "after a response".into() } else { names.join(", ") }, &error);
+            give_back(waiting);
+        }
+        None => {}
+    }
+}
+
+impl Inbox {
+    /// Polls the instance. Returns the requests that it is too busy to take, and terminates it if all clients have been gone
+    /// for the grace period.
+    async fn supervise(&self, instance: impl Future<Output = wasmtime::Result<()>>) -> wasmtime::Result<()> {
+        let (mut instance, mut deadline) = (pin!(instance), None);
+        poll_fn(|context| {
+            self.waker.register(context.waker());
+            let turns = self.state.lock().turns;
+            if let Poll::Ready(result) = instance.as_mut().poll(context) {
+                return Poll::Ready(result);
+            }
+            let mut state = self.state.lock();
+            let has_readers = state.readers > 0;
+            // Requests do wait for an instance that is being made: another one would take no less time.
+            state.is_blocked = turns > 0 && state.turns == turns;
+            let returned = if state.is_blocked { mem::take(&mut state.waiting) } else { Vec::new() };
+            drop(state);
+            give_back(returned);
+            if has_readers {
+                deadline = None;
+                return Poll::Pending;
+            }
+            let deadline = deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(GRACE)));
+            deadline.as_mut().poll(context).map(|()| Err(OutOfTime.into()))
+        })
+        .await
+    }
+
+    fn take(&self) -> Vec<Job> {
+        let mut state = self.state.lock();
+        state.turns += 1;
+        mem::take(&mut state.waiting)
+    }
+
+    /// Lets no more requests join, and returns those that wait.
+    fn close(&self) -> Vec<Job> {
+        let mut state = self.state.lock();
+        state.calls_left = 0;
+        mem::take(&mut state.waiting)
+    }
+
+    /// Lets no more requests join, and returns the calls that the instance has left. Pending if one has just joined; it
+    /// wakes the task.
+    fn close_if_empty(&self) -> Poll<u32> {
+        let mut state = self.state.lock();
+        if state.waiting.is_empty() { Poll::Ready(mem::take(&mut state.calls_left)) } else { Poll::Pending }
+    }
+}
+
+/// Keeps requests from waiting for a task that has panicked.
+struct CloseOnDrop<'a>(&'a Inbox);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+fn give_back(jobs: Vec<Job>) {
+    for job in jobs {
+        let _ = job.reply.send(Reply::Returned(Box::new(job.request)));
+    }
+}
+
+/// Calls the handler for `first` and for the requests that join. Returns when all tasks of the guest have finished.
+async fn call_all(
+    lease: &mut Lease,
+    first: &mut Option<Job>,
+    inbox: &Inbox,
+    pending: &mut PendingReplies,
+) -> wasmtime::Result<()> {
+    let handler: Handler = lease.entry_point(ModuleKind::Http03).await?;
+    let run = lease.run();
+    let served = lease.store.run_concurrent(async |accessor| {
+        let mut calls = FuturesUnordered::new();
+        poll_fn(|context: &mut Context<'_>| {
+            // A guest that signals backpressure counts as blocked.
+            if first.is_some() || accessor.poll_ready_for_concurrent_call(*handler.func(), context).is_ready()
+            {
+                for Job { request, reply } in first.take().into_iter().chain(inbox.take()) {
+                    let index = pending.iter().position(Option::is_none).unwrap_or(pending.len());
+                    pending.resize_with(pending.len().max(index + 1), || None);
+                    pending[index] = Some((request.method().clone(), request.uri().clone(), reply));
+                    calls.push(async move { (index, call(accessor, handler, request).await) });
+                    run.renew();
+                }
+            }
+            while let Some((index, response)) = std::task::ready!(calls.poll_next_unpin(context)) {
+                let response = Reply::Response(response?);
+                let (.., reply) = pending[index].take().expect("each call has an entry");
+                let _ = reply.send(response); // The client may be gone.
+            }
+            std::task::ready!(accessor.poll_no_interesting_tasks(context));
+            inbox.close_if_empty().map(wasmtime::error::Ok)
+        })
+        .await
+    });
+    lease.calls_left = served.await??;
+    Ok(())
+}
+
+async fn call(
+    accessor: &Accessor<Guest>,
+    handler: Handler,
+    request: Request<HttpBody>,
+) -> wasmtime::Result<Response<WasiBody>> {
+    let authority = exchange::authority(&request);
+    let (head, body) = request.into_parts();
+    let uri = head.uri.into_parts();
+    let (request, received) = accessor.with(|mut store| {
+        let http = exchange::view(store.get());
+        let (scheme, headers) =
+            (uri.scheme.or(Some(Scheme::HTTP)), FieldMap::new_immutable(http.hooks, head.headers));
+        let body = exchange::into_guest(body);
+        let (request, received) =
+            p3::Request::new(head.method, scheme, authority, uri.path_and_query, headers, None, body);
+        (http.table.push(request), received)
+    });
+    match handler.call_concurrent(accessor, (request?,)).await? {
+        (Ok(response),) => accessor.with(|mut store| {
+            let response = store.get().table().delete(response)?;
+            response.into_http_with_getter(&mut store, received, exchange::view)
+        }),
+        (Err(code),) => Ok(exchange::error_code(code)),
+    }
+}

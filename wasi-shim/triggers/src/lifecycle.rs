@@ -1,0 +1,114 @@
+//! The state that all tasks of a container share: whether it stops, and how it exited.
+
+use std::{sync::Arc, time::SystemTime};
+
+use naru_wasm_engine::{ContainerContext, Engine, InstanceSource, ModuleKind, Termination};
+use tokio::sync::watch;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExitReason {
+    /// The exit code is 0.
+    Completed,
+    /// The exit code is not 0, or the container trapped or was stopped.
+    Error,
+    /// The container exceeded its memory limit.
+    OomKilled,
+}
+
+#[derive(Debug, Clone)]
+pub struct ExitStatus {
+    /// The exit code, 0 to 255. 134 is a trap, 143 a command that was stopped, 137 a container that was killed or out
+    /// of memory.
+    pub code: i32,
+    pub reason: ExitReason,
+    /// For a trap, its cause with the wasm backtrace.
+    pub message: String,
+    pub finished_at: SystemTime,
+}
+
+pub struct Lifecycle {
+    pub engine: Engine,
+    pub context: Arc<ContainerContext>,
+    /// One for each component and type of trigger.
+    pub sources: Vec<InstanceSource>,
+    pub stopping: CancellationToken,
+    /// The container's token, or that of an exec.
+    pub killed: CancellationToken,
+    /// The listeners and subscriptions, for which a stopping container waits.
+    pub tasks: TaskTracker,
+    pub exited: watch::Sender<Option<ExitStatus>>,
+}
+
+impl Lifecycle {
+    pub fn new(
+        engine: Engine,
+        context: Arc<ContainerContext>,
+        sources: Vec<InstanceSource>,
+        killed: CancellationToken,
+    ) -> Arc<Self> {
+        let (stopping, tasks, exited) = Default::default();
+        Arc::new(Self { engine, context, sources, stopping, killed, tasks, exited })
+    }
+
+    /// The only component, if the container is a command.
+    pub fn command(&self) -> Option<&InstanceSource> {
+        self.sources.first().filter(|source| source.kind.is_command())
+    }
+
+    /// The index of a component's source for the type of trigger that `has_kind` selects.
+    pub fn source_of(&self, component: &str, has_kind: fn(ModuleKind) -> bool) -> Option<usize> {
+        let is_named = |source: &InstanceSource| source.environment.program.settings.id == component;
+        self.sources.iter().position(|source| is_named(source) && has_kind(source.kind))
+    }
+
+    /// Kills all guests. A command reports its exit once its guest is gone.
+    pub fn kill(&self) {
+        match self.command() {
+            Some(_) => self.killed.cancel(),
+            None => self.terminate(&Termination::Killed),
+        }
+    }
+
+    /// Records the exit status, once, and stops everything that still runs.
+    pub fn terminate(&self, termination: &Termination) {
+        self.exited.send_if_modified(|exited| {
+            let is_first = exited.is_none();
+            exited.get_or_insert_with(|| ExitStatus::of(termination));
+            is_first
+        });
+        self.stopping.cancel();
+        self.killed.cancel();
+        self.sources.iter().for_each(InstanceSource::close);
+    }
+
+    /// Writes the failure of a guest's `call` to the log. A guest that is out of memory terminates the container.
+    pub fn report(&self, call: &str, error: &wasmtime::Error) {
+        let termination = Termination::of_error(error);
+        match &termination {
+            Termination::Killed | Termination::Stopped => {}
+            Termination::Trap(message) => self.context.log_line(&format!("{call}: {message}")),
+            Termination::Exit(code) => {
+                self.context.log_line(&format!("{call}: the guest exited with {code} without responding"));
+            }
+            Termination::OutOfMemory(message) => {
+                self.context.log_line(&format!("{call}: {message}"));
+                self.terminate(&termination);
+            }
+        }
+    }
+}
+
+impl ExitStatus {
+    fn of(termination: &Termination) -> Self {
+        let (code, reason, message) = match termination {
+            Termination::Exit(0) => (0, ExitReason::Completed, String::new()),
+            Termination::Exit(code) => (code & 0xff, ExitReason::Error, String::new()),
+            Termination::Trap(message) => (134, ExitReason::Error, message.clone()),
+            Termination::OutOfMemory(message) => (137, ExitReason::OomKilled, message.clone()),
+            Termination::Stopped => (143, ExitReason::Error, String::new()),
+            Termination::Killed => (137, ExitReason::Error, String::new()),
+        };
+        Self { code, reason, message, finished_at: SystemTime::now() }
+    }
+}

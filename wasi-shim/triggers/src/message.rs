@@ -1,0 +1,123 @@
+//! The message trigger: calls a component for each message of a Redis channel.
+//!
+//! Messages of one channel are handled in order. Redis delivers each at most once, so those published while the connection is
+//! down are lost.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
+use naru_tasks::BackoffSchedule;
+use naru_wasm_engine::{ContainerContext, Lease, Metered, ModuleKind, RequestEvent};
+use naru_wasm_settings::MessageTrigger;
+use tokio::sync::oneshot;
+use wasmtime::component::{ComponentType, Lift};
+
+use crate::lifecycle::Lifecycle;
+
+const RECONNECT: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(5));
+
+/// Subscribes to a channel. Errors are messages for the user.
+pub type Subscribe =
+    for<'a> fn(&'a Arc<ContainerContext>, &'a MessageTrigger) -> BoxFuture<'a, Result<Messages, String>>;
+
+type Messages = BoxStream<'static, Result<Vec<u8>, String>>;
+
+#[derive(Debug, Clone, Copy, ComponentType, Lift)]
+#[component(enum)]
+#[repr(u8)]
+#[allow(dead_code, reason = "guests make the values, and we only print them")]
+enum HandlerError {
+    #[component(name = "success")]
+    Success,
+    #[component(name = "error")]
+    Error,
+}
+
+#[derive(Debug, ComponentType, Lift)]
+#[component(variant)]
+#[allow(dead_code, reason = "guests make the values, and we only print them")]
+enum AsyncHandlerError {
+    #[component(name = "invalid-address")]
+    InvalidAddress,
+    #[component(name = "too-many-connections")]
+    TooManyConnections,
+    #[component(name = "type-error")]
+    TypeError,
+    #[component(name = "other")]
+    Other(String),
+}
+
+/// Handles the messages of one subscription until the container stops.
+pub async fn run(container: Arc<Lifecycle>, trigger: MessageTrigger, subscribe: Subscribe) {
+    let source =
+        container.source_of(&trigger.component, ModuleKind::is_message).expect("each trigger has a source");
+    let (context, channel, stopping) = (&container.context, &trigger.channel, &container.stopping);
+    // No message could wake the pod, so a subscription counts as a request in flight.
+    context.network.observe(RequestEvent::Began);
+    let mut failures = 0;
+    while let Some(subscribed) = stopping.run_until_cancelled(subscribe(context, &trigger)).await {
+        let failed = match subscribed {
+            Ok(messages) => {
+                failures = 0;
+                context.log_line(&format!("subscribed to the channel {channel}"));
+                receive(&container, source, channel, messages).await.err()
+            }
+            Err(error) => Some(error),
+        };
+        if let Some(error) = failed {
+            context.warn(
+                "SubscriptionFailed",
+                format!("no messages from the channel {channel}, retrying: {error}"),
+            );
+        }
+        failures += 1;
+        stopping.run_until_cancelled(tokio::time::sleep(RECONNECT.after_failures(failures))).await;
+    }
+    context.network.observe(RequestEvent::Ended);
+}
+
+async fn receive(
+    container: &Arc<Lifecycle>,
+    source: usize,
+    channel: &str,
+    mut messages: Messages,
+) -> Result<(), String> {
+    while let Some(message) = container.stopping.run_until_cancelled(messages.next()).await {
+        let message = message.ok_or("the server closed the connection")??;
+        handle(container.clone(), source, format!("a message of {channel}"), message).await;
+    }
+    Ok(())
+}
+
+/// Calls the guest, and writes its failure to the log, where the call has this `name`.
+async fn handle(container: Arc<Lifecycle>, source: usize, name: String, message: Vec<u8>) {
+    let mut lease = match container.sources[source].lease().await {
+        Ok(lease) => lease,
+        Err(error) => return container.context.log_line(&format!("{name} was dropped: {error}")),
+    };
+    let (run, (running, finished)) = (lease.run(), oneshot::channel::<()>());
+    let guest = async move {
+        let source = &container.sources[source];
+        match container.killed.run_until_cancelled(call(&mut lease, source.kind, message)).await {
+            Some(Ok(Ok(()))) => source.release(lease),
+            Some(Ok(Err(error))) => {
+                container.context.log_line(&format!("{name}: the guest failed: {error:.1000}"));
+            }
+            Some(Err(error)) => container.report(&name, &error),
+            None => {}
+        }
+        drop(running);
+    };
+    run.clone().spawn(Metered::new(run, Box::pin(guest)));
+    let _ = finished.await;
+}
+
+async fn call(lease: &mut Lease, kind: ModuleKind, message: Vec<u8>) -> wasmtime::Result<Result<(), String>> {
+    if kind == ModuleKind::AsyncMessage {
+        let (result,): (Result<(), AsyncHandlerError>,) = lease.call(kind, (message,)).await?;
+        Ok(result.map_err(|error| format!("{error:?}")))
+    } else {
+        let (result,): (Result<(), HandlerError>,) = lease.call(kind, (message,)).await?;
+        Ok(result.map_err(|error| format!("{error:?}")))
+    }
+}

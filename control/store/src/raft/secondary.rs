@@ -28,7 +28,7 @@ pub struct InitialVoters {
     voters: BTreeMap<u64, Peer>,
 }
 
-/// What a member of the secondary group takes from the primary one.
+/// The settings that a member of the secondary group takes from the primary one.
 pub struct Primary {
     pub id: u64,
     pub initial_voters: BTreeMap<u64, Peer>,

@@ -134,13 +134,18 @@ impl Kubectl {
         if output.code == 0 { Ok(output.stdout) } else { Err(output.stderr) }
     }
 
-    /// Waits until a field of a pod is `expected`.
-    pub async fn eventually_field(&self, pod: &str, path: &str, expected: &str) {
-        eventually(&format!("{path} of pod {pod} is {expected}"), async || {
-            let value = self.pod_field(pod, path);
+    /// Waits until an object exists and its field is `expected`. A controller may not have created the object yet.
+    pub async fn eventually_is(&self, object: &str, path: &str, expected: &str) {
+        eventually(&format!("{path} of {object} is {expected}"), async || {
+            let value = self.try_field(object, path)?;
             if value == expected { Ok(()) } else { Err(value) }
         })
         .await;
+    }
+
+    /// [`Self::eventually_is`] for a pod.
+    pub async fn eventually_field(&self, pod: &str, path: &str, expected: &str) {
+        self.eventually_is(&format!("pod/{pod}"), path, expected).await;
     }
 
     /// The events of a pod, a line each: `REASON: MESSAGE`.

@@ -82,14 +82,6 @@ spec:
     )
 }
 
-async fn eventually_is(kubectl: &Kubectl, object: &str, path: &str, expected: &str) {
-    eventually(&format!("{path} of {object} is {expected}"), async || {
-        let value = kubectl.field(object, path);
-        if value == expected { Ok(()) } else { Err(value) }
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_pods_of_a_stateful_set_go_where_their_volumes_are() {
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
@@ -99,21 +91,21 @@ async fn the_pods_of_a_stateful_set_go_where_their_volumes_are() {
     let nodes: Vec<_> = nodes.split(' ').collect();
     kubectl.apply(&disks(&nodes[1..]));
     kubectl.apply(&database(2, "disks"));
-    eventually_is(&kubectl, "pvc/data-db-0", ".status.phase", "Bound").await;
-    eventually_is(&kubectl, "pod/db-0", ".spec.nodeName", nodes[1]).await;
+    kubectl.eventually_is("pvc/data-db-0", ".status.phase", "Bound").await;
+    kubectl.eventually_is("pod/db-0", ".spec.nodeName", nodes[1]).await;
     kubectl.run(&["rollout", "status", "sts/db", "--timeout=1s"]).refused();
     kubectl.eventually_event("db-1", "didn't find available persistent volumes to bind").await;
 
     // Another volume appears, and the waiting pod follows it.
     kubectl.apply(&disks(&nodes));
-    eventually_is(&kubectl, "pod/db-1", ".spec.nodeName", nodes[0]).await;
+    kubectl.eventually_is("pod/db-1", ".spec.nodeName", nodes[0]).await;
     let volumes = kubectl.run(&["get", "pv", "--no-headers"]).ok();
     assert!(volumes.lines().count() == 2 && volumes.lines().all(|line| line.contains("Bound")), "{volumes}");
 
     // A deleted claim releases its volume, which keeps the data for the administrator.
     kubectl.run(&["delete", "sts/db", "--cascade=foreground", "--timeout=60s"]).ok();
     kubectl.run(&["delete", "pvc", "--all", "--timeout=60s"]).ok();
-    eventually_is(&kubectl, &format!("pv/disk-{}", nodes[0]), ".status.phase", "Released").await;
+    kubectl.eventually_is(&format!("pv/disk-{}", nodes[0]), ".status.phase", "Released").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,7 +142,7 @@ metadata: {name: disk}
 spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /tmp}}
 ",
     );
-    eventually_is(&kubectl, "pvc/named", ".status.phase", "Bound").await;
+    kubectl.eventually_is("pvc/named", ".status.phase", "Bound").await;
 }
 
 /// A volume in a directory of the host, without a class.
@@ -188,7 +180,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     std::fs::write(path.join("old/files/secret"), "of the first claim").expect("a file");
     kubectl.apply(&dir("disk", &path, "Recycle"));
     kubectl.apply(&claim("first", "storageClassName: ''"));
-    eventually_is(&kubectl, "pvc/first", ".status.phase", "Bound").await;
+    kubectl.eventually_is("pvc/first", ".status.phase", "Bound").await;
     // An entry that cannot be deleted blocks recycling until it is gone.
     mount_disk(&path.join("busy"), "1m");
     kubectl.run(&["delete", "pvc", "first", "--timeout=60s"]).ok();
@@ -196,7 +188,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     assert_eq!(kubectl.field("pv/disk", ".status.phase"), "Failed");
     umount(&path.join("busy")).expect("unmounted");
     kubectl.apply(&claim("second", "storageClassName: ''"));
-    eventually_is(&kubectl, "pvc/second", ".status.phase", "Bound").await;
+    kubectl.eventually_is("pvc/second", ".status.phase", "Bound").await;
     assert_eq!(std::fs::read_dir(&path).expect("the directory stays").count(), 0);
     kubectl.eventually_event("disk", "VolumeRecycled: Volume recycled").await;
 }
@@ -310,7 +302,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
     // A volume can grow while it is used.
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
     kubectl.run(&["patch", "pvc", "data-files-0", "-p", larger]).ok();
-    eventually_is(&kubectl, "pvc/data-files-0", ".status.capacity.storage", "2Mi").await;
+    kubectl.eventually_is("pvc/data-files-0", ".status.capacity.storage", "2Mi").await;
     let volume = kubectl.field("pvc/data-files-0", ".spec.volumeName");
     assert_eq!(kubectl.field(&format!("pv/{volume}"), ".spec.capacity.storage"), "2Mi");
     let dir = std::path::PathBuf::from(kubectl.field(&format!("pv/{volume}"), ".spec.local.path"));
@@ -364,7 +356,7 @@ spec:
     umount(&dir(nodes[1], "volumes")).expect("unmounted");
     kubectl.apply(&claim("fits", ""));
     pod("modest", "fits", "");
-    eventually_is(&kubectl, "pod/modest", ".status.phase", "Running").await;
+    kubectl.eventually_is("pod/modest", ".status.phase", "Running").await;
     assert_eq!(kubectl.pod_field("modest", ".spec.nodeName"), nodes[1]);
 
     let fill = |dir: &Path| {

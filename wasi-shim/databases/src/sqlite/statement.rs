@@ -24,18 +24,20 @@ pub fn execute(
     if !matches!(statements.next(), Ok(None)) {
         return Err(DatabaseError::Server("a call can run only one statement".into()));
     }
+    let is_write = !statement.readonly();
     let mut cursor = statement.query(params_from_iter(parameters.iter().map(borrowed)))?;
     while let Some(row) = cursor.next()? {
-        memory.grow(size_of::<Row>())?;
-        let count = row.as_ref().column_count();
-        let mut values = Vec::with_capacity(count);
-        for index in 0..count {
-            // rusqlite panics if an allocation fails here. The length of a value is limited.
-            let value = owned(job::unlimited(|| row.get_ref(index))?);
-            memory.grow(value.size())?;
-            values.push(value);
+        match copy(row, &mut memory) {
+            Ok(row) => rows.push(row),
+            Err(error) => {
+                if is_write {
+                    // With `RETURNING`, the changes are made already. Dropping the cursor would commit them.
+                    connection.get_interrupt_handle().interrupt();
+                    let _ = cursor.next();
+                }
+                return Err(error);
+            }
         }
-        rows.push(Row { values });
     }
     drop(cursor);
     // The names are read last, because the first step prepares the statement again if the schema has changed.
@@ -45,6 +47,19 @@ pub fn execute(
         columns.push(name.to_owned());
     }
     Ok(Rows { columns, rows, memory })
+}
+
+fn copy(row: &rusqlite::Row<'_>, memory: &mut Reservation) -> Result<Row, DatabaseError> {
+    memory.grow(size_of::<Row>())?;
+    let count = row.as_ref().column_count();
+    let mut values = Vec::with_capacity(count);
+    for index in 0..count {
+        // rusqlite panics if an allocation fails here. The length of a value is limited.
+        let value = owned(job::unlimited(|| row.get_ref(index))?);
+        memory.grow(value.size())?;
+        values.push(value);
+    }
+    Ok(Row { values })
 }
 
 /// The statements in `sql`.

@@ -1,5 +1,6 @@
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
+use naru_wasm_engine::MemoryAccount;
 use naru_wasm_settings::{ContainerSettings, DataDir, Grant, Migration, SqliteSettings};
 use tempfile::TempDir;
 
@@ -201,4 +202,15 @@ async fn each_migration_is_applied_once_and_completely() {
     for replica in futures::future::join_all((0..2).map(|_| Container::start(dir.path(), &both))).await {
         replica.unwrap().check(&[("SELECT sum(a) FROM t", "Integer(11)")]).await;
     }
+}
+
+#[tokio::test]
+async fn a_write_whose_result_exceeds_the_memory_is_rolled_back() {
+    let (_dir, container) = Container::with_table().await;
+    let mut session = container.open().await;
+    // The result is charged to an account of its own, so that SQLite itself does not run out of memory first.
+    let memory = Reservation::new(&Arc::new(MemoryAccount::new(1 << 20)), 0).unwrap();
+    let insert = "INSERT INTO t VALUES (1), (2), (3) RETURNING zeroblob(600000)";
+    assert!(session.execute(insert.into(), vec![], memory).await.is_err());
+    container.check_on(&mut session, &[("SELECT count(*) FROM t", "Integer(0)")]).await;
 }

@@ -186,3 +186,15 @@ async fn a_full_store_refuses_only_growth_until_a_namespace_is_deleted() {
     assert!(values.snapshot().value_namespaces().eq(["shop"]));
     assert_eq!(fixture.run(batch).await, Ok(Response::Done));
 }
+
+#[tokio::test]
+async fn a_member_whose_directory_of_values_is_missing_does_not_start_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::open(dir.path(), u64::MAX).await;
+    fixture.run(set("key", "value")).await.unwrap();
+    fixture.close().await;
+    std::fs::remove_dir_all(dir.path().join("keyvalue")).unwrap();
+    let key_value = KeyValue::new(Store::open(dir.path()).await.unwrap(), Arc::new(NoOthers), u64::MAX);
+    let error = key_value.start(&Supervisor::default()).await.unwrap_err();
+    assert!(error.to_string().contains("is missing; restore a snapshot"), "{error}");
+}

@@ -55,6 +55,13 @@ impl Member {
         if has_others && joined.exists() && !directory::log_dir(&dir).exists() {
             return Err(directory::lost_among_others(&dir));
         }
+        if joined.exists() && !dir.exists() {
+            return Err(StoreError::Unusable(format!(
+                "the key-value store's directory {} is missing; restore a snapshot, or delete {} to start with an empty store",
+                dir.display(),
+                joined.display()
+            )));
+        }
         // After a restore, the initial voters are those of a cluster that no longer exists.
         let initial_voters = if has_others { initial.voters } else { self.voters().voters };
         let primary = Primary { id: self.id, initial_voters, metrics: self.metrics.clone() };

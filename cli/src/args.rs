@@ -293,6 +293,10 @@ pub struct UpArgs {
     pub linux: LinuxArgs,
     #[command(flatten)]
     pub eviction: EvictionArgs,
+    /// The most time that pods get to stop after Ctrl-C or SIGTERM. Within it, each has its own grace period. With 0s,
+    /// hooks do not run, and containers are killed after two seconds.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = period)]
+    pub shutdown_grace_period: Duration,
     /// Apply a manifest (a file, or - for standard input) as soon as the cluster is ready. May be repeated.
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     pub manifests: Vec<PathBuf>,
@@ -580,7 +584,7 @@ pub struct KeyValueArgs {
     /// The namespace of the store [default: that of the kubeconfig].
     #[arg(short, long, global = true, value_parser = name)]
     pub namespace: Option<String>,
-    /// The name of the store. A Spin application's store has the application's name.
+    /// The name of the store. A Spin application's store is named after it; `naru kv ls --stores` lists them.
     #[arg(short, long, value_name = "NAME", default_value = "default", global = true)]
     pub store: String,
     #[command(subcommand)]

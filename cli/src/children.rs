@@ -77,6 +77,11 @@ impl Runtime {
         }
     }
 
+    /// Waits until the runtime has exited.
+    pub async fn exited(&mut self) {
+        let _ = self.child.wait().await;
+    }
+
     /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`.
     pub async fn stop(&mut self, grace: Duration) {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
@@ -103,11 +108,7 @@ pub fn keep_runtime(spec: RuntimeSpec, supervisor: &Supervisor) {
     supervisor.keep_endless(TASK, move || {
         let spec = spec.clone();
         async move {
-            let exited = async {
-                ensure_runtime(&spec).await?;
-                until_exited(&spec).await
-            };
-            match exited.await {
+            match until_exited(&spec).await {
                 Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime exited unexpectedly"),
                 Err(error) => tracing::error!("{error:#}"),
             }
@@ -115,9 +116,16 @@ pub fn keep_runtime(spec: RuntimeSpec, supervisor: &Supervisor) {
     });
 }
 
-/// Waits until the runtime on the socket exits. Waits for ever if `naru` did not start it.
+/// Waits until the runtime on the socket exits, after starting one if there is none. Waits for ever if `naru` did not
+/// start it.
 async fn until_exited(spec: &RuntimeSpec) -> anyhow::Result<()> {
-    let server = UnixStream::connect(&spec.socket).await?.peer_cred()?.pid();
+    let Ok(connection) = UnixStream::connect(&spec.socket).await else {
+        let mut runtime = Runtime::start(spec.clone())?;
+        runtime.wait_for_socket().await?;
+        return runtime.child.wait().await.map(drop).context("the runtime cannot be watched");
+    };
+    let server = connection.peer_cred()?.pid();
+    drop(connection);
     let own = std::fs::read_to_string(spec.data_dir().join("runtime.pid")).unwrap_or_default();
     let pid = server.filter(|pid| own.trim() == pid.to_string());
     let Some(pid) = pid else { return std::future::pending().await };

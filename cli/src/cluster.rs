@@ -223,7 +223,11 @@ async fn find(kubeconfig: Option<&Path>, skipped: &[Distribution]) -> anyhow::Re
         cluster.config.cluster_url.to_string().trim_end_matches('/'),
         file.display()
     );
-    Err(if is_own { anyhow::Error::msg(NotRunning(silence)) } else { anyhow::Error::msg(silence) })
+    match is_own {
+        true => bail!(NotRunning(silence)),
+        false if own.exists() => bail!("{silence}, such as {}", own.display()),
+        false => bail!(silence),
+    }
 }
 
 /// The client settings for the current context of `kubeconfig`.

@@ -15,7 +15,7 @@ use naru_cni::Plugins;
 use naru_host_network::HostNetwork;
 use naru_linux_containers::Error;
 use naru_model::loopback::Block;
-use naru_tasks::Supervisor;
+use naru_tasks::{BackoffSchedule, Supervisor};
 
 use crate::{
     args::NodeArgs,
@@ -29,6 +29,10 @@ use crate::{
 const SERVERS_FILE: &str = "api-servers";
 /// Timeout for querying whether the runtime can run Linux containers.
 const INFO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for one attempt to reach the cluster at the start.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
+const CONTACT_BACKOFF: BackoffSchedule =
+    BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(5));
 
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
@@ -41,19 +45,14 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(data_dir)?;
     std::fs::create_dir_all(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
-    let mut servers = None;
-    let (config, certificate) = match args.join {
+    let (mut named_server, mut servers) = (None, None);
+    let (mut config, certificate) = match args.join {
         Some(url) => {
-            let (mut config, certificate) =
+            let (config, certificate) =
                 NodeCertificate::open(&url, args.token.as_deref(), &name, &data_dir).await?;
             let (host, port) = join::host_and_port(&url)?;
             let named = tokio::net::lookup_host((host, port)).await.ok().and_then(|mut found| found.next());
-            let known = ApiServers::open(named, data_dir.join(SERVERS_FILE));
-            // The server with which the node has joined may be gone.
-            if let Some(address) = known.responding().await.filter(|address| Some(*address) != named) {
-                config.cluster_url = format!("https://{address}").parse()?;
-            }
-            servers = Some(known);
+            (named_server, servers) = (named, Some(ApiServers::open(named, data_dir.join(SERVERS_FILE))));
             (config, Some(certificate))
         }
         None => {
@@ -62,11 +61,13 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
             (config.with_context(|| format!("cannot use {}", file.display()))?, None)
         }
     };
+    let reached = wait_for_cluster(&mut config, servers.as_ref(), named_server);
+    let Some(service_ip) = shutdown.run_until_cancelled(reached).await.transpose()? else { return Ok(()) };
     let socket = args.runtime_socket.unwrap_or_else(|| data_dir.join("runtime.sock"));
     let plugins = Plugins::new(args.cni_conf_dir, args.cni.cni_bin_dir);
     // A configuration that cannot be used counts, too: the runtime says what is wrong.
     let has_plugins = !matches!(plugins.network(), Ok(None));
-    let addresses = NodeAddresses::find(&config, &name, args.address, has_plugins).await?;
+    let addresses = NodeAddresses::find(&config, &service_ip, &name, args.address, has_plugins).await?;
     join::warn_of_other_clock(config.clone()).await;
     let runtime = RuntimeSpec {
         socket: socket.clone(),
@@ -109,6 +110,45 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     naru_agent::run(settings, supervisor).await.context("the node agent cannot run")
 }
 
+/// Waits until an API server responds, since a node may boot before its control plane. Points `config` at that server,
+/// and returns the address of the Service `kubernetes`. `named` is the address of the server that `config` names.
+///
+/// # Errors
+/// The cluster rejects the node's credentials.
+async fn wait_for_cluster(
+    config: &mut kube::Config,
+    servers: Option<&ApiServers>,
+    named: Option<SocketAddr>,
+) -> anyhow::Result<String> {
+    let (named_url, mut failures, mut last_reason) = (config.cluster_url.clone(), 0, String::new());
+    loop {
+        // The server with which the node has joined may be gone.
+        if let Some(servers) = servers {
+            config.cluster_url = match servers.responding().await.filter(|address| Some(*address) != named) {
+                Some(address) => format!("https://{address}").parse()?,
+                None => named_url.clone(),
+            };
+        }
+        let client =
+            Client::try_from(config.clone()).context("cannot create a client from the kubeconfig")?;
+        let services: Api<Service> = Api::namespaced(client, "default");
+        let reason = match tokio::time::timeout(CONTACT_TIMEOUT, services.get("kubernetes")).await {
+            Ok(Ok(service)) => return Ok(service.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default()),
+            Ok(Err(kube::Error::Api(status))) if matches!(status.code, 401 | 403) => {
+                return Err(kube::Error::Api(status)).context("the cluster rejects this node");
+            }
+            Ok(Err(error)) => output::sentence(&error.into()),
+            Err(_) => format!("no response within {CONTACT_TIMEOUT:?}"),
+        };
+        if reason != last_reason {
+            output::say(format_args!("waiting for the cluster at {}: {reason}", config.cluster_url))?;
+            last_reason = reason;
+        }
+        failures += 1;
+        tokio::time::sleep(CONTACT_BACKOFF.after_failures(failures)).await;
+    }
+}
+
 /// Prints why Linux containers cannot run, if so. The agent reports a runtime that does not respond.
 async fn tell_linux_obstacle(runtime: &Path) -> anyhow::Result<()> {
     match tokio::time::timeout(INFO_TIMEOUT, naru_runtime::linux_obstacle(runtime)).await {
@@ -142,15 +182,13 @@ impl NodeAddresses {
     /// With `has_plugins`, the addresses of pods are left to network plugins.
     async fn find(
         config: &kube::Config,
+        service_ip: &str,
         name: &str,
         wanted: Option<IpAddr>,
         has_plugins: bool,
     ) -> anyhow::Result<Self> {
         let client =
             Client::try_from(config.clone()).context("cannot create a client from the kubeconfig")?;
-        let services: Api<Service> = Api::namespaced(client.clone(), "default");
-        let kubernetes = services.get("kubernetes").await.context("cannot reach the cluster")?;
-        let service_ip = kubernetes.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default();
         let block = service_ip.parse().ok().and_then(Block::of);
         match (block, wanted) {
             (Some(block), _) if block.is_on_host() => {

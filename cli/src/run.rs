@@ -86,7 +86,8 @@ async fn run_in_new_cluster(
     // A token of its own: after Ctrl-C, the cluster must run until the program's objects are removed.
     let stop = CancellationToken::new();
     let (tell, ready) = oneshot::channel();
-    let mut cluster = pin!(up::serve(&up, &stop, |kubeconfig, _| {
+    let hurry = CancellationToken::new(); // A second signal terminates `naru run` at once.
+    let mut cluster = pin!(up::serve(&up, &stop, &hurry, |kubeconfig, _| {
         let _ = tell.send(kubeconfig.to_owned());
         Ok(())
     }));

@@ -12,27 +12,34 @@ const SAME_SIGNAL: Duration = Duration::from_secs(1);
 /// A token that the first Ctrl-C, SIGTERM or SIGHUP cancels. A second signal, at least a second later, terminates the
 /// process at once. A process that was started with `nohup` ignores SIGHUP.
 pub fn shutdown_token() -> anyhow::Result<CancellationToken> {
-    let token = CancellationToken::new();
+    tokens().map(|[token]| token)
+}
+
+/// Tokens that successive signals cancel, one each. The signal after those terminates the process at once.
+pub fn tokens<const N: usize>() -> anyhow::Result<[CancellationToken; N]> {
+    let tokens = std::array::from_fn(|_| CancellationToken::new());
     let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())?) };
     let mut signals = Signals {
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
         hangup,
     };
-    let cancelled = token.clone();
+    let cancelled: [CancellationToken; N] = tokens.clone();
     tokio::spawn(async move {
-        signals.next().await;
-        cancelled.cancel();
-        let _ = tokio::time::timeout(SAME_SIGNAL, async {
-            loop {
-                signals.next().await;
-            }
-        })
-        .await;
+        for token in cancelled {
+            signals.next().await;
+            token.cancel();
+            let _ = tokio::time::timeout(SAME_SIGNAL, async {
+                loop {
+                    signals.next().await;
+                }
+            })
+            .await;
+        }
         signals.next().await;
         std::process::exit(1);
     });
-    Ok(token)
+    Ok(tokens)
 }
 
 struct Signals {

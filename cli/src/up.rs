@@ -12,14 +12,14 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 use kube::config::Kubeconfig;
-use naru_agent::{AgentError, AgentSettings};
+use naru_agent::{AgentError, AgentSettings, PodShutdown};
 use naru_files::memory_dir;
 use naru_host_network::HostNetwork;
 use naru_linux_containers::{Error, Settings, find_runtime};
 use naru_model::loopback::Block;
 use naru_store::{Revision, Scope, Store};
 use naru_tasks::Supervisor;
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,17 +39,22 @@ use crate::{
 const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// The grace period for a runtime to stop its containers.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
+/// A shutdown that takes longer than this shows its progress.
+const PROGRESS_AFTER: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(args: UpArgs) -> anyhow::Result<()> {
     args.check().unwrap_or_else(|error| error.exit());
-    let shutdown = signals::shutdown_token()?;
-    serve(&args, &shutdown, |_, line| output::say(line)).await
+    let [shutdown, hurry] = signals::tokens()?;
+    serve(&args, &shutdown, &hurry, |_, line| output::say(line)).await
 }
 
 /// Runs a cluster until `shutdown`. When it is ready, `tell` gets its kubeconfig and a message for the user.
+/// After `hurry`, the shutdown no longer waits for the grace periods of pods.
 pub async fn serve(
     args: &UpArgs,
     shutdown: &CancellationToken,
+    hurry: &CancellationToken,
     tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let data_dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
@@ -69,6 +74,10 @@ pub async fn serve(
         outcome = running.start_and_serve(args, &data_dir, shutdown, tell) => outcome,
         () = shutdown.cancelled() => Ok(()),
     };
+    // After a failure, statuses may not be writable.
+    if outcome.is_ok() && !args.shutdown_grace_period.is_zero() {
+        hurry.run_until_cancelled(running.stop_pods(args.shutdown_grace_period)).await;
+    }
     running.stop().await;
     outcome
 }
@@ -80,6 +89,8 @@ struct Running {
     /// The runtimes, with their nodes' names.
     runtimes: Vec<(String, Runtime)>,
     agents: JoinSet<Result<(), AgentError>>,
+    /// One for each agent.
+    pod_shutdowns: Vec<PodShutdown>,
     /// The agents' data directories.
     agent_dirs: Vec<PathBuf>,
     /// Supervises the tasks of all agents, and the runtimes.
@@ -157,6 +168,7 @@ impl Running {
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
             self.agent_dirs.push(node.data_dir.clone());
+            self.pod_shutdowns.push(settings.pod_shutdown.clone());
             self.agents.spawn(naru_agent::run(settings, self.supervisor.clone()));
         }
         let ready = wait_until_ready(member.plane.client().store(), before, nodes.len());
@@ -209,6 +221,37 @@ impl Running {
                 Err(error) => Err(error).context("a node agent failed"),
             },
             _ = futures::future::join_all(runtimes) => unreachable!("they are kept running until dropped"),
+        }
+    }
+
+    /// Stops the pods of all nodes within `period`, and says which ones it waits for.
+    async fn stop_pods(&mut self, period: Duration) {
+        let nodes = self.pod_shutdowns.iter().zip(&mut self.runtimes);
+        let stopped = futures::future::join_all(nodes.map(|(pods, (_, runtime))| async move {
+            tokio::select! {
+                () = pods.run(period) => {}
+                // Nothing restarts it any more, and no pod can be stopped without it.
+                () = runtime.exited() => {}
+            }
+        }));
+        let progress = async {
+            let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_AFTER, PROGRESS_INTERVAL);
+            loop {
+                ticks.tick().await;
+                let pods: Vec<_> = self.pod_shutdowns.iter().flat_map(PodShutdown::running_pods).collect();
+                let waited_for = match &pods[..] {
+                    [] => continue,
+                    [pod] => format!("the pod {pod}"),
+                    [pod, others @ ..] => format!("the pod {pod} and {} more", others.len()),
+                };
+                let _ = output::say(format_args!(
+                    "waiting for {waited_for} to stop; press Ctrl-C again to hurry"
+                ));
+            }
+        };
+        tokio::select! {
+            _ = stopped => {}
+            () = progress => {}
         }
     }
 

@@ -80,7 +80,21 @@ impl Cluster {
     /// Starts `naru up` on this cluster's directory (again) and waits until it is ready.
     pub fn up(&mut self) {
         assert!(self.process.is_none(), "the cluster runs already");
+        let started = Instant::now();
+        // While this cluster was down, that of another test may have chosen its addresses.
+        while !self.try_up() {
+            assert!(
+                started.elapsed() < Duration::from_mins(3),
+                "another cluster keeps the addresses of this one"
+            );
+            std::thread::sleep(Duration::from_millis(500)); // Another process can only be polled.
+        }
+    }
+
+    /// Returns false, and leaves no trace in the log, if another cluster has the addresses of this one.
+    fn try_up(&mut self) -> bool {
         let log = File::options().create(true).append(true).open(self.log_file()).expect("a log file");
+        let earlier_log = self.log();
         let out = self.dir.path().join("out");
         let panics = self.options.may_fail.then(|| ("NARU_PANICS", self.panics()));
         let child = Command::new(naru_binary())
@@ -89,6 +103,7 @@ impl Cluster {
             .args(["--network", if self.options.is_on_host { "host" } else { "loopback" }])
             .args(self.kubelet_args())
             .args(self.eviction_args())
+            .args(self.shutdown_args())
             .args(&self.options.args)
             .env("HOME", self.dir.path())
             .envs(panics)
@@ -103,9 +118,14 @@ impl Cluster {
         loop {
             let text = std::fs::read_to_string(&out).unwrap_or_default();
             if text.lines().any(|line| line.starts_with("naru is ready")) {
-                return;
+                return true;
             }
             let exited = self.process.as_mut().and_then(|child| child.try_wait().ok().flatten());
+            if exited.is_some() && self.log().contains("are in use by another cluster") {
+                std::fs::write(self.log_file(), earlier_log).expect("a log file");
+                self.process = None;
+                return false;
+            }
             assert!(exited.is_none(), "naru up exited with {exited:?}:\n{}", self.log());
             assert!(started.elapsed() < Duration::from_mins(1), "naru up is not ready:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(5)); // Another process can only be polled.
@@ -116,6 +136,12 @@ impl Cluster {
     fn eviction_args(&self) -> &[&str] {
         let is_chosen = self.options.args.iter().any(|arg| arg == "--eviction-hard");
         if is_chosen { &[] } else { &ANY_DISK }
+    }
+
+    /// Flags that keep the shutdown short, unless a test sets its own period. Many Linux test pods ignore SIGTERM.
+    fn shutdown_args(&self) -> &[&str] {
+        let is_chosen = self.options.args.iter().any(|arg| arg == "--shutdown-grace-period");
+        if is_chosen { &[] } else { &["--shutdown-grace-period", "1s"] }
     }
 
     /// Single nodes on the host's network would share one kubelet directory by default.

@@ -23,7 +23,7 @@ pub struct PodTraffic {
     pub active: u64,
     /// The time until the response began, summed over all requests.
     pub response_micros: u64,
-    /// The time since the last request activity.
+    /// The time since the last request through a Service or gateway; 0 while one is in flight.
     pub idle_millis: u64,
 }
 
@@ -146,7 +146,7 @@ impl TrafficCounts {
 
 impl PodTraffic {
     pub fn idle(&self) -> Duration {
-        if self.active > 0 { Duration::ZERO } else { Duration::from_millis(self.idle_millis) }
+        Duration::from_millis(self.idle_millis)
     }
 }
 

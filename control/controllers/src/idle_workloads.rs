@@ -15,7 +15,10 @@ use std::{
 
 use futures::{StreamExt as _, future::BoxFuture};
 use k8s_openapi::{
-    api::core::v1::{Node, ObjectReference, Service},
+    api::{
+        core::v1::{Node, ObjectReference, Service},
+        networking::v1::{Ingress, IngressClass},
+    },
     jiff::{SignedDuration, Timestamp},
 };
 use naru_apimachinery::{
@@ -29,10 +32,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
-    common::until,
+    common::{tell, until},
     framework::{
         Action, Cache, Change, ClusterView, Controller, Effect, Event, Hub, Member, Plan, Report, Sleeper,
-        Write,
+        Write, decoded,
     },
 };
 
@@ -44,6 +47,9 @@ const RETRY: Duration = Duration::from_secs(5);
 /// How long [`Traffic`] remembers that connections have waited. A longer idle timeout counts from the start of the
 /// pods.
 const REMEMBER: SignedDuration = SignedDuration::from_hours(1);
+/// The annotations that make Traefik and ingress-nginx connect to a Service's cluster IP.
+const THROUGH_SERVICE: [&str; 2] =
+    ["traefik.ingress.kubernetes.io/service.nativelb", "nginx.ingress.kubernetes.io/service-upstream"];
 
 /// Scales workloads to zero and back.
 pub struct IdleWorkloads {
@@ -154,6 +160,15 @@ impl Controller for IdleWorkloads {
         if cache.sleeper(&change.entry.key).is_some() {
             self.traffic.is_needed.notify_one();
             enqueue(change.entry.key.clone());
+        } else if change.is::<Ingress>()
+            && let Some(ingress) = decoded::<Ingress>(change.entry)
+            && !is_served_by_naru(&ingress, cache)
+        {
+            for service in
+                backends(&ingress).filter_map(|name| cache.get::<Service>(ingress.namespace(), name))
+            {
+                cache.sleepers_of(&service).for_each(|sleeper| enqueue(sleeper.key.clone()));
+            }
         }
     }
 
@@ -180,7 +195,7 @@ impl Controller for IdleWorkloads {
                 let message = "A connection to one of its Services waits for a pod";
                 plan.then([scale_to(1, Event::normal("WokenUp", message))]);
             }
-            (0, false) => {}
+            (0, false) => plan.then(services().flat_map(|service| warn_of_ingresses(&service, view.cache))),
             (_, true) => plan.requeue_after(sleeper.idle_timeout),
             // Nothing would wake the workload. A Service may be created later.
             (_, false) if !services().any(|service| has_address(&service)) => {
@@ -203,6 +218,42 @@ impl Controller for IdleWorkloads {
         }
         plan
     }
+}
+
+/// Warning events for the Ingresses of other controllers that lead to a sleeping Service. Such controllers connect to pod
+/// addresses by default, which wakes nothing.
+fn warn_of_ingresses(service: &Service, cache: &Cache) -> Vec<Write> {
+    let warning = |ingress: Arc<Ingress>| {
+        let message = format!(
+            "The pods of the Service {:?} sleep, and only connections to its cluster IP wake them. Set this Ingress's \
+             controller to use that instead of pod addresses, or remove the workload's idle-timeout",
+            service.name()
+        );
+        tell(&*ingress, Event::warning("BackendSleeps", message))
+    };
+    let is_configured = |ingress: &Ingress| {
+        let mut annotations =
+            [&ingress.metadata, &service.metadata].into_iter().flat_map(|of| of.annotations.iter().flatten());
+        annotations.any(|(name, value)| THROUGH_SERVICE.contains(&name.as_str()) && value == "true")
+    };
+    (cache.list::<Ingress>(Some(service.namespace())))
+        .filter(|ingress| backends(ingress).any(|name| name == service.name()))
+        .filter(|ingress| !is_served_by_naru(ingress, cache) && !is_configured(ingress))
+        .map(warning)
+        .collect()
+}
+
+fn is_served_by_naru(ingress: &Ingress, cache: &Cache) -> bool {
+    let class = naru_routing::class_of(ingress).and_then(|name| cache.get::<IngressClass>("", name));
+    class.is_some_and(|class| naru_routing::is_own_class(&class))
+}
+
+/// The names of the Services to which an Ingress leads.
+fn backends(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    let of_paths = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
+    let all = of_paths.chain(ingress.spec.iter().flat_map(|spec| &spec.default_backend));
+    all.filter_map(|backend| Some(backend.service.as_ref()?.name.as_str()))
 }
 
 /// Whether the Service has a cluster IP; a headless Service has none.

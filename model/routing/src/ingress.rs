@@ -163,7 +163,8 @@ fn options(objects: &Objects) -> Options {
     Options::from_annotations(&annotations.unwrap_or_default())
 }
 
-fn class_of(ingress: &Ingress) -> Option<&str> {
+/// The name of an Ingress's class, from its field or from the older annotation.
+pub fn class_of(ingress: &Ingress) -> Option<&str> {
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     field.or_else(|| Some(ingress.metadata.annotations.as_ref()?.get(CLASS_ANNOTATION)?.as_str()))
 }

@@ -25,7 +25,7 @@ mod tests;
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::compile_regex;
 pub use hostnames::{covers, is_wildcard};
-pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, is_own_class, unknown_annotations};
+pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations};
 pub use listeners::leads_to_gateway;
 pub use objects::*;
 pub use references::{ca_config_maps, is_certificate};

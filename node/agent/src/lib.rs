@@ -26,6 +26,7 @@ mod runtime; // The container runtime.
 mod runtime_requests; // Events and tokens for the runtime.
 mod services;
 mod settings;
+mod shutdown; // Stops all pods before the node stops.
 mod status; // Statuses and events.
 mod volumes;
 
@@ -49,6 +50,7 @@ use runtime::{GrpcRuntime, Runtime};
 use runtime_requests::RuntimeRequests;
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings};
+pub use shutdown::PodShutdown;
 use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
 
 /// Runs a node's agent as tasks of `supervisor`, until their shutdown. Workloads keep running after it returns.
@@ -76,7 +78,10 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
     let directories = Directories::new(&settings.data_dir)
         .with_texts_in(in_memory.as_ref().map(|memory| memory.path.clone()));
     let cluster = Arc::new(client.clone());
-    let node = Arc::new(NodeContext::new(&settings.node_name, directories, runtime, cluster, &supervisor));
+    let node = Arc::new(NodeContext {
+        workers: settings.pod_shutdown.workers.clone(),
+        ..NodeContext::new(&settings.node_name, directories, runtime, cluster, &supervisor)
+    });
     let storage = Arc::new(NodeStorage::new(&settings, &node));
     let network = Arc::new(NetworkState::default());
     let api = NodeApi::bind(&settings, node.clone(), storage.clone()).await?;

@@ -62,6 +62,10 @@ impl RuntimeRequests {
     async fn record_warnings(&self) -> RuntimeResult<()> {
         let (mut warnings, events) = (self.node.runtime.warnings().await?, &self.node.events);
         while let Some(PodWarning { pod, container, reason, message }) = warnings.try_next().await? {
+            if pod.is_none() {
+                events.node(&self.node.node_name, EventKind::Warning, reason, message);
+                continue;
+            }
             let pod = identity(pod);
             let report = self.node.workers.by_uid(&pod.uid);
             match report.and_then(|report| Some(report.pod.container(&container)?.1)) {

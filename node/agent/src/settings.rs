@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time
 use naru_model::DiskThreshold;
 use rustls::client::ResolvesClientCert;
 
-use crate::cluster::ApiServers;
+use crate::{cluster::ApiServers, shutdown::PodShutdown};
 
 /// The settings of one agent. Several agents may run in one process, each with its own data directory and runtime
 /// socket.
@@ -47,6 +47,8 @@ pub struct AgentSettings {
     pub disk_threshold: DiskThreshold,
     /// The time between renewals of the node's Lease, which lasts four times as long.
     pub heartbeat: Duration,
+    /// Keep a clone to stop the node's pods. Otherwise they outlive the agent.
+    pub pod_shutdown: PodShutdown,
 }
 
 impl AgentSettings {
@@ -78,6 +80,7 @@ impl AgentSettings {
             has_other_hosts: false,
             disk_threshold: DiskThreshold::default(),
             heartbeat: Duration::from_secs(10),
+            pod_shutdown: PodShutdown::default(),
         }
     }
 }

@@ -24,7 +24,8 @@ pub async fn allow(range: IpNet) {
 /// Removes the rules of [`allow`], if they exist.
 pub async fn remove(range: IpNet) {
     for rule in rules(range) {
-        let _ = iptables(range, "--delete", &rule).await;
+        // Nodes on the same host may have restored a rule at the same time, so that it exists several times.
+        while iptables(range, "--delete", &rule).await.is_ok_and(|output| output.status.success()) {}
     }
 }
 

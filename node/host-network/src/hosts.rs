@@ -23,7 +23,7 @@ use ipnet::{IpNet, Ipv4Net};
 use naru_model::loopback::Block;
 
 use crate::{
-    HostNetwork, NetworkError, ipv6, ipv6_range,
+    HostNetwork, NetworkError, Tables, ipv6, ipv6_range,
     netlink::{Hop, HostRoute, Netlink, Tunnel, VXLAN_PORT},
     nft::{nft, remove_table},
 };
@@ -192,6 +192,11 @@ impl HostNetwork {
         self.set_host_routes(cluster, &wanted).await?;
         tunnel?;
         guarded.map(drop).map_err(NetworkError::io("cannot keep others out of the tunnel with nft"))
+    }
+
+    /// Whether the rules that [`HostNetwork::connect_nodes`] writes to keep outsiders out of the tunnel exist.
+    pub fn is_tunnel_guarded(cluster: Block, tables: &Tables) -> bool {
+        tables.has("ip", &tunnel_name(cluster))
     }
 
     /// Gives the tunnel this node's addresses, and entries for the other nodes. Stale entries of removed nodes do no

@@ -16,6 +16,7 @@ mod masquerade; // Source NAT for connections from pods to other hosts.
 mod namespace; // Network namespaces as files.
 mod netlink; // Requests to the kernel.
 mod nft; // Runs nftables commands.
+mod ruleset; // Observes the nftables ruleset.
 mod spoofing; // Drops packets with spoofed source addresses.
 
 use std::{
@@ -33,6 +34,7 @@ pub use masquerade::{policy_table_name, table_name};
 pub use namespace::Namespace;
 use netlink::Netlink;
 pub use nft::{nft, remove_table};
+pub use ruleset::{TableDeletions, Tables};
 
 /// The default gateway of every pod. No interface has this address: a neighbour entry maps it to the host end of the
 /// pod's veth pair.
@@ -113,16 +115,31 @@ impl HostNetwork {
 
     /// Makes all addresses of `range` local to this host.
     pub async fn claim(&self, range: Ipv4Net) -> Result<(), NetworkError> {
-        self.netlink.add_local_range(range.into()).await?;
-        if let Some(twin) = ipv6_range(range) {
-            self.netlink.add_local_range(twin.into()).await?;
-            forwarding::allow(twin.into()).await;
-        }
-        forwarding::allow(range.into()).await;
+        self.route_locally(range).await?;
         if let Err(error) = masquerade::start(range).await {
             tracing::warn!(%error, "Linux containers cannot reach other hosts");
         } else if let Err(error) = spoofing::prevent(range).await {
             tracing::warn!(%error, "Linux containers can send packets with the addresses of other pods");
+        }
+        Ok(())
+    }
+
+    /// Restores what [`HostNetwork::claim`] has set up, where it is missing. Returns whether it has restored nftables tables.
+    pub async fn repair_claim(&self, range: Ipv4Net, tables: &Tables) -> Result<bool, NetworkError> {
+        // `claim` has warned of a table that the kernel does not support.
+        let name = table_name(range.network());
+        let restored = [
+            !tables.has("inet", &name) && spoofing::prevent(range).await.is_ok(),
+            !tables.has("ip", &name) && masquerade::start(range).await.is_ok(),
+        ];
+        self.route_locally(range).await?;
+        Ok(restored.contains(&true))
+    }
+
+    async fn route_locally(&self, range: Ipv4Net) -> Result<(), NetworkError> {
+        for range in [Some(range.into()), ipv6_range(range).map(IpNet::from)].into_iter().flatten() {
+            self.netlink.add_local_range(range).await?;
+            forwarding::allow(range).await;
         }
         Ok(())
     }

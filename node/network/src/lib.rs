@@ -52,6 +52,7 @@ use tokio::net::TcpStream;
 
 pub use addresses::AddressError;
 pub use frontend::Frontend;
+pub use nftables::RulesCheck;
 pub use resolver::DnsView;
 pub use rules::Family;
 pub use table::{HostPort, Listen, Protocol};
@@ -178,6 +179,19 @@ impl Network {
         let message = format!("services are out of date, because nftables refuses: {error}");
         tracing::warn!("{message}");
         Some(message)
+    }
+
+    /// Writes the rules of NetworkPolicies and Services again if another program has deleted their tables. `None` if
+    /// this process has no rules yet.
+    ///
+    /// # Errors
+    /// nftables cannot list its tables, or refuses the rules. The next call tries again.
+    pub async fn repair_nftables(&self) -> io::Result<Option<RulesCheck>> {
+        let Some(nftables) = self.shared.nftables.get() else { return Ok(None) };
+        let Some(check) = nftables.check().await? else { return Ok(None) };
+        // Policies come first, so that no Service leads to an unprotected pod.
+        let errors = [self.enforce_policies().await, self.update_nftables().await];
+        errors.into_iter().flatten().next().map_or(Ok(Some(check)), |error| Err(io::Error::other(error)))
     }
 
     /// Whether the Service proxy is forwarding connections correctly.

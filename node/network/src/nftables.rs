@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use naru_host_network::{nft, policy_table_name, remove_table};
+use naru_host_network::{Tables, nft, policy_table_name, remove_table};
 use naru_model::network_policy::with_twin;
 use tokio::{
     process::Command,
@@ -55,6 +55,14 @@ pub(super) struct Nftables {
     /// receiver locked.
     lost_flows: mpsc::Sender<Vec<String>>,
     flows_to_end: Mutex<mpsc::Receiver<Vec<String>>>,
+}
+
+/// The result of comparing the node's rules with the kernel's.
+pub struct RulesCheck {
+    /// The tables that the kernel had.
+    pub tables: Tables,
+    /// Whether another program had deleted rules of Services or NetworkPolicies.
+    pub were_deleted: bool,
 }
 
 /// The UDP flows from a Service address to an endpoint that was removed.
@@ -209,6 +217,21 @@ impl Nftables {
         }
         policies.set_written(wanted);
         Ok(())
+    }
+
+    /// Compares the written rules with the kernel's tables. Those whose table is missing count as unwritten from now
+    /// on. `None` until the agent has sent the services.
+    pub(super) async fn check(&self) -> io::Result<Option<RulesCheck>> {
+        let mut policies = self.policies.lock().await;
+        let mut state = self.state.lock().await;
+        if !state.is_told {
+            return Ok(None);
+        }
+        let tables = Tables::list().await?;
+        let lacks_services = state.is_written && !state.rules.tables().all(|(ip, name)| tables.has(ip, name));
+        state.is_written &= !lacks_services;
+        let were_deleted = policies.forget_if_deleted(&tables) || lacks_services;
+        Ok(Some(RulesCheck { tables, were_deleted }))
     }
 
     /// Removes all rules.

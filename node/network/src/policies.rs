@@ -184,7 +184,7 @@ impl Network {
     }
 
     /// Writes changed policies to nftables; returns the error, if any.
-    async fn enforce_policies(&self) -> Option<String> {
+    pub(super) async fn enforce_policies(&self) -> Option<String> {
         if self.shared.nftables.get().is_none()
             && self.has_policies()
             && let Some((node, families)) = self.shared.host.get()

@@ -19,6 +19,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use naru_host_network::Tables;
 use naru_model::{
     loopback::{self, Block},
     network_policy::{AddressSet, PolicyTable, PortRange},
@@ -64,6 +65,13 @@ impl PolicyRules {
     /// Whether the installed nftables rules are up to date.
     pub(super) fn is_written(&self) -> bool {
         self.written.is_some()
+    }
+
+    /// Marks the rules as unwritten if one of their tables is missing. Returns whether it is.
+    pub(super) fn forget_if_deleted(&mut self, tables: &Tables) -> bool {
+        let is_deleted = (self.tables().zip(self.written.iter().flatten()))
+            .any(|((ip, name), rules)| !rules.frame.is_empty() && !tables.has(ip, name));
+        self.written.take_if(|_| is_deleted).is_some()
     }
 
     /// Commands that replace the rules by `wanted`. They count as unwritten until [`Self::set_written`].

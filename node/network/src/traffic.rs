@@ -3,6 +3,8 @@
 //! WebAssembly containers of this process report their requests, however they arrive. For connections that are
 //! forwarded to other servers, only the bytes are seen: a request begins when the client sends after the server, which
 //! is right for HTTP/1.1 and most request-response protocols.
+//!
+//! Only requests that could wake a workload keep it awake. Direct ones, to the pod's own address, are counted apart.
 
 use std::{
     collections::HashMap,
@@ -25,6 +27,9 @@ use super::Network;
 pub struct Traffic {
     begun: AtomicU64,
     ended: AtomicU64,
+    /// Direct requests, which are not part of `begun` and `ended`.
+    direct_begun: AtomicU64,
+    direct_ended: AtomicU64,
     errors: AtomicU64,
     response_micros: AtomicU64,
     /// The time of the last request activity, in milliseconds since [`START`]; 0 if there was none.
@@ -75,6 +80,15 @@ impl Traffic {
         self.touch_at(now);
     }
 
+    /// As [`Self::begin`], for a request that does not keep the pod awake.
+    pub fn begin_direct(&self) {
+        self.direct_begun.fetch_add(1, Relaxed);
+    }
+
+    pub fn end_direct(&self) {
+        self.direct_ended.fetch_add(1, Relaxed);
+    }
+
     /// Records that the pod is in use, without a new request.
     pub(super) fn touch(&self) {
         self.touch_at(Instant::now());
@@ -90,8 +104,9 @@ impl Traffic {
     }
 
     pub fn counts(&self) -> RequestCounts {
-        let ended = self.ended.load(Relaxed); // Read first, so that it never exceeds the requests begun.
-        let requests = self.begun.load(Relaxed);
+        // Read first, so that it never exceeds the requests begun.
+        let ended = self.ended.load(Relaxed) + self.direct_ended.load(Relaxed);
+        let requests = self.begun.load(Relaxed) + self.direct_begun.load(Relaxed);
         RequestCounts {
             requests,
             errors: self.errors.load(Relaxed),
@@ -115,8 +130,16 @@ impl Traffic {
             errors,
             active,
             response_micros,
-            idle_millis: (START.elapsed().as_millis() as u64).saturating_sub(self.last_seen()),
+            idle_millis: self.idle_millis(),
         }
+    }
+
+    /// The time since the last request that keeps the pod awake; 0 while one is in flight.
+    fn idle_millis(&self) -> u64 {
+        if self.ended.load(Relaxed) < self.begun.load(Relaxed) {
+            return 0;
+        }
+        (START.elapsed().as_millis() as u64).saturating_sub(self.last_seen())
     }
 }
 

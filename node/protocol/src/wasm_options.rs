@@ -1,6 +1,9 @@
 //! The options that a pod sets for a WebAssembly container.
 
-use naru_wasm_settings::AllowedHosts;
+use std::time::Duration;
+
+use naru_model::{duration::parse_go, quantity::Quantity};
+use naru_wasm_settings::{AllowedHosts, RequestLimits};
 use serde::{Deserialize, Serialize};
 
 /// A container annotation: its [`WasmOptions`] in JSON, unless they are the default ones. CRI has no field for them.
@@ -18,6 +21,7 @@ pub struct WasmOptions {
     pub key_value_store: Option<String>,
     /// Further stores of the cluster, which guests open by their names.
     pub key_value_stores: Vec<String>,
+    pub requests: RequestLimits,
 }
 
 impl WasmOptions {
@@ -47,12 +51,33 @@ impl WasmOptions {
         Ok(options)
     }
 
+    /// Checks that the suffix of each annotation names a container of the pod.
+    ///
+    /// # Errors
+    /// A user-facing message. A limit with a misspelt suffix would otherwise not apply.
+    pub fn check_suffixes<'a>(
+        names: impl IntoIterator<Item = &'a String>,
+        is_container: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        let mut suffixed = names.into_iter().filter_map(|name| name.strip_prefix(PREFIX)?.split_once('.'));
+        suffixed.find(|(_, container)| !is_container(container)).map_or(Ok(()), |(option, container)| {
+            Err(format!("annotation {PREFIX}{option}.{container}: the pod has no container \"{container}\""))
+        })
+    }
+
     fn set(&mut self, option: &str, text: &str) -> Result<(), String> {
         match option {
             "max-requests-per-instance" => {
                 let max = text.parse().map_err(|_| format!("\"{text}\" is not a number of requests"))?;
                 self.max_requests_per_instance = Some(max);
             }
+            "max-concurrent-requests" => {
+                let max = text.parse().map_err(|_| format!("\"{text}\" is not a number above zero"))?;
+                self.requests.concurrency = Some(max);
+            }
+            "request-memory-limit" => self.requests.memory_bytes = Some(bytes(text)?),
+            "request-cpu-limit" => self.requests.cpu_time = Some(duration(text)?),
+            "request-timeout" => self.requests.timeout = Some(duration(text)?),
             "allowed-outbound-hosts" => {
                 self.allowed_outbound_hosts =
                     Some(AllowedHosts::parse(items(text)).map_err(|error| error.to_string())?);
@@ -63,7 +88,8 @@ impl WasmOptions {
             }
             _ => {
                 return Err(
-                    "it is none of max-requests-per-instance, allowed-outbound-hosts and key-value-store(s)"
+                    "it is none of max-requests-per-instance, max-concurrent-requests, request-memory-limit, \
+                     request-cpu-limit, request-timeout, allowed-outbound-hosts and key-value-store(s)"
                         .into(),
                 );
             }
@@ -76,6 +102,19 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ', '\n']).filter(|item| !item.is_empty())
 }
 
+fn bytes(text: &str) -> Result<u64, String> {
+    let bytes = text.parse::<Quantity>().ok().and_then(|quantity| u64::try_from(quantity.value()).ok());
+    bytes
+        .filter(|bytes| *bytes > 0)
+        .ok_or_else(|| format!("\"{text}\" is not a size above zero, such as 64Mi"))
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_go(text).ok().and_then(|duration| Duration::try_from(duration).ok());
+    let duration = duration.filter(|duration| !duration.is_zero());
+    duration.ok_or_else(|| format!("\"{text}\" is not a duration above zero, such as 500ms or 30s"))
+}
+
 fn store_name(name: &str) -> Result<String, String> {
     naru_keyvalue_client::check_store_name(name).map_err(|error| error.to_string())?;
     Ok(name.to_owned())
@@ -86,6 +125,36 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+
+    #[test]
+    fn a_suffix_must_name_a_container() {
+        let check =
+            |name: &str| WasmOptions::check_suffixes([&name.to_owned()], |container| container == "web");
+        for name in ["wasm.naru.dev/request-timeout", "wasm.naru.dev/request-timeout.web", "example.com/a.b"]
+        {
+            assert_eq!(check(name), Ok(()));
+        }
+        assert!(
+            check("wasm.naru.dev/allowed-outbound-hosts.wbe").unwrap_err().ends_with("no container \"wbe\"")
+        );
+    }
+
+    #[test]
+    fn request_limits_have_units_and_are_above_zero() {
+        let parse = |option: &str, value: &str| {
+            let annotations = HashMap::from([(format!("{PREFIX}{option}"), value.to_owned())]);
+            WasmOptions::from_annotations(&annotations, "web").map(|options| options.requests)
+        };
+        assert_eq!(parse("request-memory-limit", "2Mi").unwrap().memory_bytes, Some(2 << 20));
+        assert_eq!(parse("request-cpu-limit", "50ms").unwrap().cpu_time, Some(Duration::from_millis(50)));
+        for option in
+            ["max-concurrent-requests", "request-memory-limit", "request-cpu-limit", "request-timeout"]
+        {
+            for value in ["0", "-1", "-1s", "much"] {
+                assert!(parse(option, value).unwrap_err().contains("above zero"), "{option}: {value}");
+            }
+        }
+    }
 
     #[test]
     fn an_annotation_for_one_container_overrides_that_of_the_pod() {

@@ -1,16 +1,11 @@
 //! The second service on the CRI socket: updates for the network, and images from the cluster's own store.
 
-use std::{
-    net::{IpAddr, Ipv4Addr},
-    pin::Pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
 use k8s_cri::v1::PodSandboxMetadata;
 use naru_gateway::Gateways;
-use naru_host_network::{HostNetwork, NodeRange};
+use naru_host_network::NodeRange;
 use naru_oci_fallback::{Image, PendingFile, PullError};
 use naru_protocol::dataplane::{
     self as wire, ConnectNodesRequest, ConnectNodesResponse, ImportImageRequest, ImportImageResponse,
@@ -23,7 +18,9 @@ use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{error::PodError, key_value::KeyValueBroker, pods::Pods, warnings::Warnings};
+use super::{
+    error::PodError, host_state::HostState, key_value::KeyValueBroker, pods::Pods, warnings::Warnings,
+};
 
 /// The limit of the cluster's image store, in bytes.
 const MAX_IMAGE: u64 = 16 << 30;
@@ -36,8 +33,8 @@ pub(super) struct DataPlaneService {
     pub gateways: Gateways,
     pub warnings: Warnings,
     pub key_value: KeyValueBroker,
-    /// As in [`RuntimeSettings`](super::RuntimeSettings).
-    pub host_address: Option<Ipv4Addr>,
+    /// `None` in network mode `loopback`.
+    pub host: Option<Arc<HostState>>,
     pub closing: CancellationToken,
 }
 
@@ -101,7 +98,7 @@ impl DataPlane for DataPlaneService {
         &self,
         request: Request<ConnectNodesRequest>,
     ) -> Result<Response<ConnectNodesResponse>, Status> {
-        let Some(address) = self.host_address else {
+        let Some(host) = &self.host else {
             return Err(Status::failed_precondition("this node's pods have loopback addresses"));
         };
         if self.pods.plugins().is_some() {
@@ -111,9 +108,7 @@ impl DataPlane for DataPlaneService {
         let own = own.as_ref().and_then(node_range);
         let own = own.ok_or_else(|| Status::invalid_argument("the node has no range of pod addresses"))?;
         let nodes: Vec<_> = nodes.iter().filter_map(node_range).collect();
-        let failed = |error: naru_host_network::NetworkError| Status::unavailable(error.to_string());
-        let network = HostNetwork::open(address).await.map_err(failed)?;
-        network.connect_nodes(own, &nodes).await.map_err(failed)?;
+        host.connect_nodes(own, nodes).await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ConnectNodesResponse {}))
     }
 

@@ -15,6 +15,7 @@ mod cri_pods; // CRI's RuntimeService.
 mod data_plane; // The data plane's gRPC service, for the agent.
 mod error; // Errors and their gRPC codes.
 mod events; // CRI's GetContainerEvents.
+mod host_state; // Repairs the host's rules and routes.
 mod image_cleanup; // Removes unused images from a full disk.
 mod key_value; // Pods' credentials for the cluster's key-value store.
 mod linux; // Linux containers.
@@ -40,6 +41,7 @@ use std::{
 use cri_images::CriImages;
 use cri_pods::CriPods;
 use data_plane::DataPlaneService;
+use host_state::HostState;
 use ipnet::Ipv4Net;
 use k8s_cri::v1::{image_service_server::ImageServiceServer, runtime_service_server::RuntimeServiceServer};
 use linux::{Linux, NodeAddress, PodPlugins};
@@ -164,12 +166,14 @@ pub async fn serve(
     let deadline = Instant::now() + timeout;
     let _data_lock =
         Lock::take(&settings.data_dir.join("runtime.lock"), &settings.data_dir, deadline).await?;
+    // The file comes first: an agent reads it as soon as it can connect.
+    write_pid(&settings.data_dir)?;
     let mut socket = Socket::bind(&settings.socket, deadline).await?;
     let listener = socket.listener.take().expect("a socket that was just bound has its listener");
-    write_pid(&settings.data_dir)?;
 
     let (pods, gateways, wasm) = open(&settings, &images_dir).await?;
     let closing = CancellationToken::new();
+    let host = settings.host_address.map(|address| Arc::new(HostState::new(address)));
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -185,7 +189,7 @@ pub async fn serve(
             gateways,
             warnings: wasm.warnings.clone(),
             key_value: wasm.key_value.clone(),
-            host_address: settings.host_address,
+            host: host.clone(),
             closing: closing.clone(),
         }))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.clone().cancelled_owned());
@@ -200,6 +204,7 @@ pub async fn serve(
             true
         }
         never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
+        Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         // Naru's agent instead requests a measurement for the containers whose files matter.
         never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},
     };

@@ -1,4 +1,4 @@
-//! Warnings about pods, which the agent turns into events.
+//! Warnings about pods and the node, which the agent turns into events.
 
 use std::sync::Arc;
 
@@ -35,6 +35,11 @@ impl Warnings {
         let PodSandboxMetadata { namespace, name, uid, .. } = pod.clone();
         let pod = Some(PodKey { namespace, name, uid });
         slot.send(PodWarning { pod, container: container.into(), reason: reason.into(), message });
+    }
+
+    /// Queues a warning about the node itself, without waiting.
+    pub fn send_for_node(&self, reason: &str, message: String) {
+        let _ = self.sender.try_send(PodWarning { reason: reason.into(), message, ..PodWarning::default() });
     }
 
     /// Takes the queued warnings, and all later ones until the stream is dropped.

@@ -272,6 +272,24 @@ async fn a_runtime_that_dies_is_started_again_by_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_boots_before_its_server_waits_for_it() {
+    linux::leave_network(); // No other test may take the server's port or addresses while it is down.
+    let mut cluster = SplitCluster::start(&[], &[]);
+    let config = std::fs::read_to_string(cluster.kubeconfig()).unwrap();
+    let address =
+        config.split("https://").nth(1).and_then(|rest| rest.split(['"', '\'', '\n']).next()).unwrap();
+    cluster.server.kill().unwrap();
+    cluster.server.wait().unwrap();
+    cluster.start_node("amber");
+    let node = cluster.nodes.get_mut("amber").unwrap();
+    wait_for_line(&cluster.dir.path().join("amber.out"), "waiting for the cluster at", node);
+
+    let args = ["server", "--network", "loopback", "--listen", address, "--data-dir", "server"];
+    cluster.server = spawn(cluster.dir.path(), "server", &args);
+    cluster.wait_for_nodes(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_agent_stops_no_request_through_a_gateway() {
     let mut cluster = SplitCluster::start(&["amber"], &[]);
     let kubectl = cluster.kubectl();

@@ -164,17 +164,13 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
         assert_eq!(kubectl.pod_field(pod, ".status.containerStatuses[0].restartCount"), "0", "{pod}");
     }
 
-    // A guest that exceeds its memory limit during a request is killed.
+    // A request that exceeds the memory limit fails alone.
     kubectl.apply(&(pod("bomber", "service:v1") + "    resources: {limits: {memory: 32Mi}}\n"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/bomber", "--timeout=60s"]).ok();
     let bomber = format!("http://{}:8080", kubectl.pod_field("bomber", ".status.podIP"));
-    // The container exits with the guest: the connection may break before the response is sent.
-    if let Ok(response) = http.get(format!("{bomber}/bomb")).send().await {
-        assert_eq!(response.status(), 500);
-    }
-    kubectl
-        .eventually_field("bomber", ".status.containerStatuses[0].state.terminated.reason", "OOMKilled")
-        .await;
+    assert_eq!(http.get(format!("{bomber}/bomb")).send().await.expect("a response").status(), 500);
+    kubectl.eventually_event("bomber", "RequestOutOfMemory").await;
+    assert_eq!(get(&bomber).await, "hello");
     assert!(get(&web).await.starts_with("Hello"));
 }
 

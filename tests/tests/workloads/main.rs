@@ -21,6 +21,7 @@ mod mounted_files;
 mod network_policy;
 mod pod_lifecycle;
 mod registry;
+mod request_limits;
 mod scale_to_zero;
 mod services;
 mod sets;

@@ -316,3 +316,31 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
     let response = http.get(&url).timeout(Duration::from_mins(1)).send().await.expect("a response from zero");
     assert!(response.status().is_success(), "{response:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn probes_and_scrapes_keep_no_workload_awake_and_other_ingress_controllers_get_a_warning() {
+    naru_test_needs::privileged_ports();
+    let cluster = Cluster::start();
+    cluster.import_samples(&["hello"]);
+    let kubectl = cluster.kubectl();
+    let probe = "image: 'hello:v1', readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}";
+    kubectl.apply(&web(1).replacen("image: 'hello:v1'", probe, 1));
+    kubectl.run(&["create", "ingress", "shop", "--class=traefik", "--rule=shop.test/*=web:80"]).ok();
+    kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
+    let metrics = kubectl.run(&["get", "--raw", "/api/v1/nodes/naru/proxy/metrics"]).ok();
+    let requests = metrics.lines().find(|line| line.starts_with("naru_pod_requests_total"));
+    assert!(requests.is_some_and(|line| line.ends_with(" 0")), "the probe is counted: {requests:?}");
+
+    let (http, pod) = (cluster.http(), kubectl.field("pods", ".items[0].status.podIP"));
+    let scraper = tokio::spawn(async move {
+        let mut interval = tokio::time::interval(Duration::from_millis(200));
+        loop {
+            interval.tick().await;
+            let _ = http.get(format!("http://{pod}:8080/metrics")).send().await;
+        }
+    });
+    kubectl.run(&["annotate", "deployment/web", "autoscaling.naru.dev/idle-timeout=3s"]).ok();
+    goes_to_sleep(&kubectl, "deployment/web").await;
+    scraper.abort();
+    kubectl.eventually_event("shop", "BackendSleeps: The pods of the Service \"web\" sleep").await;
+}

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     CpuAccount, Egress, HttpBody, LogStream, LogWriter, MemoryAccount, NetworkError, PodHost, PodNetwork,
-    descriptors::OpenFiles, instance_pool::PoolShares,
+    RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
 };
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +35,7 @@ pub struct ContainerContext {
     pub log: Arc<dyn LogWriter>,
     pub memory: Arc<MemoryAccount>,
     pub cpu: Arc<CpuAccount>,
+    pub queue: RequestQueue,
     pub open_files: Arc<OpenFiles>,
     /// Cancelled when the container exits. Tasks of backends must end then.
     pub killed: CancellationToken,
@@ -69,6 +70,7 @@ impl ContainerContext {
             Egress::new(network.clone(), host.clone(), open_files.clone(), settings.allowed_hosts.clone());
         Arc::new(Self {
             name,
+            queue: RequestQueue::new(settings.requests),
             settings,
             network,
             egress: Arc::new(egress),

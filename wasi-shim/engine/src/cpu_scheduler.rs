@@ -289,6 +289,8 @@ pub struct GuestRun {
     /// CPU time in nanoseconds, and the part of it that was charged to the container's share.
     computed: AtomicU64,
     charged: AtomicU64,
+    /// `computed` when the instance took its latest request.
+    last_request: AtomicU64,
     /// `computed` at the first check.
     first_check: AtomicU64,
     /// Whether the free slice is used up.
@@ -323,6 +325,7 @@ impl GuestRun {
             slot: Mutex::new(None),
             computed: AtomicU64::new(0),
             charged: AtomicU64::new(0),
+            last_request: AtomicU64::new(0),
             first_check: AtomicU64::new(NEVER),
             is_long: AtomicBool::new(false),
             must_detach: AtomicBool::new(false),
@@ -335,6 +338,7 @@ impl GuestRun {
     pub fn restart(&self) {
         self.computed.store(0, Relaxed);
         self.charged.store(0, Relaxed);
+        self.last_request.store(0, Relaxed);
         self.first_check.store(NEVER, Relaxed);
         self.is_long.store(false, Relaxed);
         self.must_detach.store(self.account.long_in_a_row.load(Relaxed) >= LONG_IN_A_ROW, Relaxed);
@@ -345,6 +349,12 @@ impl GuestRun {
     /// Gives a new free slice to an instance that takes another request while it is in use, unless it has become long.
     pub fn renew(&self) {
         self.first_check.store(NEVER, Relaxed);
+        self.last_request.store(self.computed.load(Relaxed), Relaxed);
+    }
+
+    /// The CPU time since the instance took its latest request.
+    pub(crate) fn since_last_request(&self) -> Duration {
+        Duration::from_nanos(self.computed.load(Relaxed).saturating_sub(self.last_request.load(Relaxed)))
     }
 
     /// Runs `task`, which polls this run's guest, on a task of its own. The task starts on the current runtime, and moves to

@@ -12,7 +12,7 @@ use wasmtime::{
     WasmBacktraceDetails,
 };
 
-use crate::{engine_kind::EngineKind, function_cache::FunctionCache};
+use crate::{address_space::Allocation, engine_kind::EngineKind, function_cache::FunctionCache};
 
 /// Memory mappings per instance: two for its stack, four for its memory and tables.
 const MAPPINGS_PER_INSTANCE: u64 = 6;
@@ -32,7 +32,7 @@ const MAX_INSTANCES: u32 = 16_000;
 /// The size of the pool if no other one is configured and the kernel permits it.
 const DEFAULT_INSTANCES: u32 = 12_000;
 
-/// The smallest pool that is tried. If the kernel refuses even that, the node does not start.
+/// The smallest pool that is tried. If the kernel refuses even that, instances are allocated on demand.
 const MIN_INSTANCES: u32 = 32;
 
 /// The stack limit for wasm code in bytes, as in other runtimes. Host functions run on the same stack, and get its
@@ -51,6 +51,10 @@ const MAX_CORE_INSTANCES: u32 = 1000;
 /// access.
 const MAX_REACH: u64 = (8 << 30) + (64 << 10);
 
+/// The bytes by which a memory that is allocated on demand can grow before it moves, and those of its guard region.
+const ON_DEMAND_GROWTH: u64 = 16 << 20;
+const ON_DEMAND_GUARD: u64 = 64 << 10;
+
 /// Bytes of memory that a free slot keeps from its last instance. Clearing them is faster than returning them to the
 /// kernel.
 const KEEP_MEMORY: usize = 256 << 10;
@@ -62,32 +66,47 @@ pub fn slots(memories: u32, tables: u32) -> u32 {
     memories.div_ceil(MEMORIES_PER_SLOT).max(tables.div_ceil(TABLES_PER_SLOT)).max(1)
 }
 
-/// Creates an engine. Also returns the size of its instance pool, which is smaller if the system grants little
-/// address space (`ulimit -v`, overcommit off).
+/// Creates an engine. Also returns the number of instances that it may have, which is smaller if the system grants little
+/// address space (see `address_space`; also with overcommit off).
 pub fn engine(
     kind: EngineKind,
     wanted: Option<u32>,
     functions: &Arc<FunctionCache>,
 ) -> wasmtime::Result<(Engine, u32)> {
-    let mut instances = instances(kind, wanted);
-    loop {
-        let mut config = config(kind, instances);
+    let create = |mut config: Config| {
         if kind != EngineKind::Baseline {
             config.enable_incremental_compilation(functions.clone())?;
         }
-        match Engine::new(&config) {
-            Ok(engine) => return Ok((engine, instances)),
-            Err(error) if instances <= MIN_INSTANCES => return Err(error),
-            Err(error) => {
-                tracing::warn!(
-                    instances,
-                    error = format!("{error:#}"),
-                    "no capacity for that many wasm instances"
-                );
-                instances /= 2;
+        Engine::new(&config)
+    };
+    let most = instances(kind, wanted);
+    if let Allocation::Pooled { percent } = Allocation::of_process() {
+        let scale = |count: u32| (count * percent).div_ceil(100);
+        // The standard pool has fewer than two memories for each instance, so these are scaled on their own.
+        let mut size = (scale(most), scale(memories(most)));
+        loop {
+            match create(pooled(kind, size)) {
+                Ok(engine) => return Ok((engine, size.0)),
+                Err(error) => {
+                    tracing::warn!(
+                        instances = size.0,
+                        error = format!("{error:#}"),
+                        "no capacity for a pool of that size"
+                    );
+                }
             }
+            if size.0 <= MIN_INSTANCES {
+                break;
+            }
+            size = (size.0 / 2, size.1 / 2);
         }
     }
+    Ok((create(on_demand(kind))?, most))
+}
+
+/// The number of memories in a pool.
+fn memories(instances: u32) -> u32 {
+    instances.saturating_mul(MEMORIES_PER_SLOT).min(MAX_INSTANCES.max(instances))
 }
 
 /// The size of the instance pool. Logs a warning if it is smaller than `wanted`.
@@ -131,13 +150,13 @@ fn mappings_in_use() -> Option<u64> {
     Some(std::fs::read_to_string("/proc/self/maps").ok()?.lines().count() as u64)
 }
 
-fn config(kind: EngineKind, instances: u32) -> Config {
+fn pooled(kind: EngineKind, (instances, memories): (u32, u32)) -> Config {
     let mut pool = PoolingAllocationConfig::new();
     // wasmtime uses PAGEMAP_SCAN if the kernel has it (Linux 6.7).
     pool.total_component_instances(instances)
         .total_core_instances(instances.saturating_mul(MAX_CORE_INSTANCES))
         .max_core_instances_per_component(MAX_CORE_INSTANCES)
-        .total_memories(instances.saturating_mul(MEMORIES_PER_SLOT).min(MAX_INSTANCES.max(instances)))
+        .total_memories(memories)
         .total_tables(instances.saturating_mul(TABLES_PER_SLOT))
         .total_stacks(instances)
         .total_gc_heaps(instances)
@@ -148,9 +167,30 @@ fn config(kind: EngineKind, instances: u32) -> Config {
         .table_keep_resident(KEEP_TABLE)
         .async_stack_keep_resident(KEEP_STACK)
         .pagemap_scan(Enabled::Auto);
+    let mut config = config(kind);
+    config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool));
+    if kind == EngineKind::PerRequest {
+        check_every_access(&mut config);
+    }
+    config
+}
+
+/// Memories that take little more address space than their size, and that move when they outgrow it.
+fn on_demand(kind: EngineKind) -> Config {
+    let mut config = config(kind);
+    config
+        .memory_reservation(0)
+        .memory_reservation_for_growth(ON_DEMAND_GROWTH)
+        .memory_guard_size(ON_DEMAND_GUARD)
+        .gc_heap_reservation(0)
+        .gc_heap_reservation_for_growth(ON_DEMAND_GROWTH)
+        .gc_heap_guard_size(ON_DEMAND_GUARD);
+    config
+}
+
+fn config(kind: EngineKind) -> Config {
     let mut config = Config::new();
     config
-        .allocation_strategy(InstanceAllocationStrategy::Pooling(pool))
         .memory_init_cow(true)
         .epoch_interruption(true)
         .max_wasm_stack(WASM_STACK)
@@ -159,9 +199,6 @@ fn config(kind: EngineKind, instances: u32) -> Config {
         .wasm_component_model(true)
         .concurrency_support(kind.is_concurrent())
         .wasm_component_model_async(kind.is_concurrent());
-    if kind == EngineKind::PerRequest {
-        check_every_access(&mut config);
-    }
     if kind == EngineKind::Baseline {
         config.strategy(Strategy::Winch);
     }

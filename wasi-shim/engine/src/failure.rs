@@ -1,5 +1,7 @@
 //! Converts wasmtime's errors into the reason why a guest exited.
 
+use std::time::Duration;
+
 use wasmtime::{Error, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
@@ -9,6 +11,11 @@ use crate::memory::OutOfMemory;
 #[derive(Debug, thiserror::Error)]
 #[error("the container was stopped")]
 pub struct Killed;
+
+/// The error that terminates a guest whose request has computed for longer than this limit.
+#[derive(Debug, thiserror::Error)]
+#[error("the request has used up its CPU time of {0:?}")]
+pub struct OutOfCpuTime(pub Duration);
 
 /// The result of a guest's call.
 #[derive(Debug, Clone, PartialEq, Eq)]

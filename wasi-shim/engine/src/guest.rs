@@ -11,6 +11,7 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use wasmtime::{
@@ -23,8 +24,8 @@ use crate::{
     Environment, LogStream,
     cpu_scheduler::{FREE_TICKS, GuestRun},
     descriptors::FileReservation,
-    failure::Killed,
-    memory::MemoryMeter,
+    failure::{Killed, OutOfCpuTime},
+    memory::{MemoryMeter, Reservation},
     output::Output,
 };
 
@@ -38,8 +39,9 @@ const FREE_HANDLE_BYTES: u64 = 1 << 20;
 /// The data of a wasmtime store.
 pub struct Guest {
     wasi: Wasi,
-
-    memory: MemoryMeter,
+    pub(crate) memory: MemoryMeter,
+    /// The CPU time that each request may take.
+    cpu_limit: Option<Duration>,
     run: Arc<GuestRun>,
     environment: Arc<Environment>,
     /// The number of this instance's sockets.
@@ -99,8 +101,8 @@ impl Guest {
     ) -> Store<Self> {
         let guest = Self {
             wasi,
-
             memory: MemoryMeter::new(environment.memory.clone()),
+            cpu_limit: None,
             run,
             environment: environment.clone(),
             sockets,
@@ -118,6 +120,13 @@ impl Guest {
         store
     }
 
+    /// Applies the container's limits for each request to this instance.
+    pub(crate) fn limit_for_requests(&mut self, reservation: Reservation) {
+        let limits = self.environment.context.settings.requests;
+        self.memory.limit_for_requests(reservation, limits.memory_bytes);
+        self.cpu_limit = limits.cpu_time;
+    }
+
     /// Called at an epoch deadline. Terminates a killed guest, and makes one that has used up its slice wait for the
     /// next.
     fn end_slice(&mut self) -> wasmtime::Result<UpdateDeadline> {
@@ -132,7 +141,11 @@ impl Guest {
                 .map(|handle| HANDLE_BYTES + weights.iter().map(|weigh| weigh(handle)).sum::<u64>());
             self.memory.set_in_host(bytes.sum::<u64>().saturating_sub(FREE_HANDLE_BYTES))?;
         }
-        if !self.run.is_slice_over() {
+        let is_slice_over = self.run.is_slice_over();
+        if let Some(limit) = self.cpu_limit.filter(|limit| self.run.since_last_request() > *limit) {
+            return Err(OutOfCpuTime(limit).into());
+        }
+        if !is_slice_over {
             return Ok(UpdateDeadline::Continue(1));
         }
         Ok(UpdateDeadline::YieldCustom(self.run.slice_ticks(), Box::pin(self.run.clone().next_slice())))

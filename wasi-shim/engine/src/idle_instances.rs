@@ -60,6 +60,10 @@ impl IdleInstances {
         // `put` checks `is_closed` while it holds the lock of a list. So it either sees this, or adds its instance
         // before the list is cleared.
         self.is_closed.store(true, SeqCst);
+        self.clear();
+    }
+
+    pub fn clear(&self) {
         self.lists.iter().for_each(|list| list.lock().clear());
     }
 

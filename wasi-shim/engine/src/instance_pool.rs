@@ -57,6 +57,12 @@ pub enum NoInstance {
     ShareInUse,
     #[error("no free instance on this node")]
     PoolInUse,
+    #[error("other requests use the container's memory, and too little became free")]
+    MemoryInUse,
+    #[error("the container has as many requests as it may, and none finished in time")]
+    ConcurrencyLimit,
+    #[error("too many requests wait for the container")]
+    QueueFull,
 }
 
 impl PoolShares {

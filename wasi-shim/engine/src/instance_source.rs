@@ -37,7 +37,11 @@ impl InstanceSource {
             Reuse::ByVersion if kind == ModuleKind::Http03 => DEFAULT_MAX_REQUESTS,
             Reuse::ByVersion | Reuse::Never => 1,
         };
-        Self { environment, kind, tiers, max_calls, idle: (max_calls > 1).then(Arc::default) }
+        let idle = (max_calls > 1).then(Arc::<IdleInstances>::default);
+        if let Some(idle) = idle.as_ref().map(Arc::downgrade) {
+            environment.context.queue.add_idle(move || idle.upgrade().iter().for_each(|idle| idle.clear()));
+        }
+        Self { environment, kind, tiers, max_calls, idle }
     }
 
     /// A source of single-use instances of the same module, in another environment.
@@ -45,17 +49,22 @@ impl InstanceSource {
         Self { environment, kind: self.kind, tiers: self.tiers.clone(), max_calls: 1, idle: None }
     }
 
-    /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota and a place in the pool.
+    /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota, memory and a place
+    /// in the pool.
+    ///
+    /// With `skips_queue`, it does not wait for memory, but uses the headroom that the queue leaves.
     ///
     /// # Errors
-    /// No place became free in time.
-    pub async fn lease(&self) -> Result<Lease, NoInstance> {
+    /// No memory or no place became free in time.
+    pub async fn lease(&self, skips_queue: bool) -> Result<Lease, NoInstance> {
         self.environment.cpu.wait_for_quota().await;
         if let Some(mut lease) = self.idle.as_ref().and_then(|idle| idle.take()) {
             lease.store.data().run().restart();
             lease.store.set_epoch_deadline(FREE_TICKS);
             return Ok(lease);
         }
+        let (queue, memory) = (&self.environment.context.queue, &self.environment.memory);
+        let reservation = if skips_queue { memory.reserve() } else { queue.reserve(memory).await? };
         let mut tier = self.tiers.current();
         let permit = match tier.share.try_permit(tier.module.linked.slots) {
             Some(permit) => permit,
@@ -72,7 +81,9 @@ impl InstanceSource {
             },
         };
         let run = GuestRun::on_io_thread(self.environment.cpu.clone());
-        Ok(Lease::new(tier, permit, &self.environment, run, self.max_calls))
+        let mut lease = Lease::new(tier, permit, &self.environment, run, self.max_calls);
+        lease.store.data_mut().limit_for_requests(reservation);
+        Ok(lease)
     }
 
     /// A new instance that must be polled on the guest threads. `None` if the pool has no place for it now.
@@ -87,7 +98,10 @@ impl InstanceSource {
     pub fn release(&self, lease: Lease) {
         let Some(idle) = self.idle.as_ref().filter(|_| lease.calls_left > 0) else { return };
         let tier = self.tiers.current();
-        if Arc::ptr_eq(&lease.tier, tier) && tier.share.has_spare(tier.module.linked.slots) {
+        if Arc::ptr_eq(&lease.tier, tier)
+            && !self.environment.context.queue.is_short_of_memory()
+            && tier.share.has_spare(tier.module.linked.slots)
+        {
             idle.put(lease, &self.environment);
         }
     }

@@ -60,6 +60,7 @@ impl Lease {
         };
         self.store.data_mut().component = Some(component.component().clone());
         let instance = component.instantiate_async(&mut self.store).await?;
+        self.store.data_mut().memory.set_instantiated();
         let function = instance.get_typed_func(&mut self.store, index)?;
         self.entry_point = Some(Box::new(function));
         Ok(function)

@@ -7,6 +7,7 @@
 //! Invariant: guests have access only to what their [`Environment`] lists, stay within their container's [`Limits`], and
 //! can be killed at any time.
 
+mod address_space;
 mod binary;
 mod capability;
 mod compile_cost;
@@ -43,6 +44,7 @@ mod network;
 mod output;
 mod pipe;
 mod pooled_engine;
+mod request_queue;
 mod tiers;
 
 pub use capability::{Capability, ConvertModule, Extensions, SettingsError};
@@ -52,14 +54,14 @@ pub use descriptors::Descriptors;
 pub use egress::{Connection, Egress};
 pub use engine::{Engine, EngineSettings, Reuse, check};
 pub use environment::{CapabilityStates, Environment, Program, Streams, WeighHandle};
-pub use failure::Termination;
+pub use failure::{OutOfCpuTime, Termination};
 pub use guest::Guest;
 pub use instance_pool::NoInstance;
 pub use instance_source::InstanceSource;
 pub use lease::Lease;
 pub use linkers::Linkers;
 pub use load_error::{LoadError, MissingImports};
-pub use memory::{HeldMemory, MemoryAccount};
+pub use memory::{HeldMemory, MemoryAccount, MemoryShortage, OutOfMemory};
 pub use missing_imports::{WASI_02, WASI_03};
 pub use module::Module;
 pub use module_kind::ModuleKind;
@@ -70,3 +72,4 @@ pub use network::{
 };
 pub use output::{LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
+pub use request_queue::{RequestQueue, Turn};

@@ -86,8 +86,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Called for each sender of datagrams that a guest receives. The guest may reply to it, even if
     /// [`PodNetwork::connect`] would otherwise reject the address.
     fn record_sender(&self, _sender: SocketAddr) {}
-    /// Called for every request that the pod gets.
+    /// Called for the requests that keep the pod awake: those through a Service or gateway, and subscriptions.
     fn observe(&self, _event: RequestEvent) {}
+    /// Called for the pod's other requests, except for probes.
+    fn observe_direct(&self, _event: RequestEvent) {}
 }
 
 /// The services that a container gets from its node, apart from network and log.

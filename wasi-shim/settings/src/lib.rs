@@ -8,7 +8,7 @@ mod secret;
 mod triggers;
 mod variables;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, num::NonZeroU32, path::PathBuf, time::Duration};
 
 pub use allowed_hosts::{AllowedHosts, InvalidHost};
 pub use secret::Secret;
@@ -28,6 +28,21 @@ pub struct ContainerSettings {
     pub key_value_stores: BTreeMap<String, KeyValueStore>,
     pub blob_store: BlobStore,
     pub sqlite: SqliteSettings,
+    pub requests: RequestLimits,
+}
+
+/// Limits on the requests to a container. `None` is no limit beyond the container's own.
+///
+/// Where an instance serves several requests at once, memory and CPU time are those of the instance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RequestLimits {
+    /// The number of HTTP requests in flight. Further ones wait.
+    pub concurrency: Option<NonZeroU32>,
+    pub memory_bytes: Option<u64>,
+    pub cpu_time: Option<Duration>,
+    /// The time from the start of an HTTP request's guest until its response begins.
+    pub timeout: Option<Duration>,
 }
 
 /// Settings of one component.

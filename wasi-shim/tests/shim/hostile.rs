@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use http::Request;
 use naru_wasi_shim::{Container, ContainerSpec, ExitReason, ExitStatus, LogStream};
+use naru_wasm_settings::RequestLimits;
 
 use crate::{
     commands::LOOPS,
@@ -80,34 +81,56 @@ async fn deep_recursion_is_a_trap() {
 }
 
 #[tokio::test]
-async fn a_service_out_of_memory_returns_500_and_exits() {
+async fn a_request_that_exceeds_the_memory_fails_alone() {
     let node = Node::new();
-    for name in ["service02"] {
-        let (container, log) = node.start(node.guest(name).await, |_| {}).await;
-        assert_eq!(get(&container, "/bomb").await.0, 500);
-        let status = within(container.wait()).await;
-        assert_eq!((status.code, status.reason), (137, ExitReason::OomKilled));
-        assert!(log.stream(LogStream::Stderr).contains("naru: GET /bomb: out of memory"));
+    let (container, log) = node.start(node.guest("service02").await, |_| {}).await;
+    // The second path makes the host hold the memory.
+    for path in ["/bomb", "/headers"] {
+        assert_eq!(get(&container, path).await.0, 500);
+        assert!(log.stream(LogStream::Stderr).contains(&format!("naru: GET {path}: out of memory")));
+        assert_eq!(get(&container, "/").await.0, 200);
     }
 }
 
 #[tokio::test]
-async fn the_memory_of_all_requests_counts_against_one_limit() {
+async fn a_service_whose_limit_fits_no_instance_is_oom_killed() {
     let node = Node::new();
-    let (container, _) =
-        node.start(node.guest("service02").await, |spec| spec.limits.memory_bytes = Some(4 * MIB)).await;
-    // Each request uses more than one MiB.
-    let spin = || Request::get("http://shop/spin").body(body("")).unwrap();
-    let _responses = futures::future::join_all((0..8).map(|_| within(container.handle(spin())))).await;
-    assert_eq!(within(container.wait()).await.reason, ExitReason::OomKilled);
+    for name in ["service02", "service03"] {
+        let (container, _) =
+            node.start(node.guest(name).await, |spec| spec.limits.memory_bytes = Some(MIB / 2)).await;
+        let _response = within(container.handle(Request::get("http://shop/").body(body("")).unwrap())).await;
+        assert_eq!(within(container.wait()).await.reason, ExitReason::OomKilled);
+    }
 }
 
 #[tokio::test]
-async fn host_memory_used_for_a_guest_counts_against_its_limit() {
+async fn requests_that_do_not_fit_together_wait_for_each_other() {
     let node = Node::new();
-    let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
-    let _response = get(&container, "/headers").await;
-    assert_eq!(within(container.wait()).await.reason, ExitReason::OomKilled);
+    // Each instance takes more than one MiB.
+    let (container, _) =
+        node.start(node.guest("service02").await, |spec| spec.limits.memory_bytes = Some(4 * MIB)).await;
+    let responses = futures::future::join_all((0..8).map(|_| get(&container, "/late"))).await;
+    assert!(responses.iter().all(|(status, _)| *status == 200), "{responses:?}");
+}
+
+#[tokio::test]
+async fn a_request_is_terminated_at_its_limit_of_cpu_time_or_at_its_timeout() {
+    let node = Node::new();
+    let limit = Some(Duration::from_millis(500));
+    let cases = [
+        (RequestLimits { cpu_time: limit, ..RequestLimits::default() }, 500, "used up its CPU time of 500ms"),
+        (RequestLimits { timeout: limit, ..RequestLimits::default() }, 504, "did not respond within 500ms"),
+    ];
+    for name in ["service02", "service03"] {
+        for (limits, status, message) in cases {
+            let (container, log) =
+                node.start(node.guest(name).await, |spec| spec.settings.requests = limits).await;
+            assert_eq!(get(&container, "/spin").await.0, status, "{name}");
+            assert!(log.text().contains(message), "{name}: {}", log.text());
+            eventually("the instance is gone", || container.stats().instances == 0).await;
+            assert!(container.exit_status().is_none());
+        }
+    }
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! One container. It runs one command, or calls its components for each request or message.
 //!
 //! How a container exits:
-//! - By itself: a command returns, exits or traps. A container that exceeds its memory limit exits as
-//!   [`ExitReason::OomKilled`]. That includes wasi:http containers, whose request gets a 500 response.
+//! - By itself: a command returns, exits or traps. A command that exceeds its memory limit exits as
+//!   [`ExitReason::OomKilled`]. A service does so only if not even one instance fits: otherwise the request fails alone.
 //! - By [`Container::stop`]. WebAssembly has no signals, so a command is terminated where it waits (a sleep, a poll, a
 //!   read), and exits with 143, as a program without a handler for SIGTERM does. While it computes, it may continue
 //!   until the grace period is over, and is then killed (137). A wasi:http container serves until no requests arrive

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::SystemTime};
 
-use naru_wasm_engine::{ContainerContext, Engine, InstanceSource, ModuleKind, Termination};
+use naru_wasm_engine::{
+    ContainerContext, Engine, InstanceSource, MemoryShortage, ModuleKind, OutOfMemory, Termination,
+};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -82,7 +84,8 @@ impl Lifecycle {
         self.sources.iter().for_each(InstanceSource::close);
     }
 
-    /// Writes the failure of a guest's `call` to the log. A guest that is out of memory terminates the container.
+    /// Writes the failure of a guest's `call` to the log. It terminates the container only if the memory limit is too low
+    /// for a single instance.
     pub fn report(&self, call: &str, error: &wasmtime::Error) {
         let termination = Termination::of_error(error);
         match &termination {
@@ -93,7 +96,13 @@ impl Lifecycle {
             }
             Termination::OutOfMemory(message) => {
                 self.context.log_line(&format!("{call}: {message}"));
-                self.terminate(&termination);
+                match error.downcast_ref::<OutOfMemory>().map(|error| error.cause) {
+                    Some(MemoryShortage::Instantiation) => self.terminate(&termination),
+                    _ => self.context.warn(
+                        "RequestOutOfMemory",
+                        "a request failed at a memory limit; the log has details",
+                    ),
+                }
             }
         }
     }

@@ -91,7 +91,7 @@ async fn receive(
 
 /// Calls the guest, and writes its failure to the log, where the call has this `name`.
 async fn handle(container: Arc<Lifecycle>, source: usize, name: String, message: Vec<u8>) {
-    let mut lease = match container.sources[source].lease().await {
+    let mut lease = match container.sources[source].lease(false).await {
         Ok(lease) => lease,
         Err(error) => return container.context.log_line(&format!("{name} was dropped: {error}")),
     };

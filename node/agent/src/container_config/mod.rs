@@ -212,6 +212,9 @@ impl ContainerInput<'_> {
         let image = container.image.clone().unwrap_or_default();
         let mut annotations = annotations(self.pod, container, self.restart_count);
         let of_pod = self.pod.pod().metadata.annotations.iter().flatten();
+        WasmOptions::check_suffixes(of_pod.clone().map(|(name, _)| name), |name| {
+            self.pod.container(name).is_some()
+        })?;
         let options = WasmOptions::from_annotations(of_pod, &container.name)?;
         if options != WasmOptions::default() {
             annotations.insert(WASM_OPTIONS.into(), json!(options).to_string());

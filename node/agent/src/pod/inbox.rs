@@ -1,12 +1,12 @@
 //! Updates for one pod's worker. Only the latest of each kind is kept, so nothing queues up.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::PodStatus;
 use naru_model::{json, pod};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::{
     observed_pod::ObservedPod,
@@ -29,6 +29,14 @@ pub struct Updates {
     pub retry: bool,
     /// Why the pod is evicted.
     pub eviction: Option<String>,
+    pub shutdown: Option<ShutdownRequest>,
+}
+
+/// A request to stop the pod because its node shuts down. The worker drops it when the pod has stopped.
+pub struct ShutdownRequest {
+    /// The limit on the pod's grace period.
+    pub max_grace_seconds: i64,
+    _stopped: oneshot::Sender<Infallible>,
 }
 
 /// The last known state of a pod, for the node API.
@@ -143,6 +151,16 @@ impl Inbox {
             state.updates.eviction = Some(why);
             state.grace_seconds.is_none()
         });
+    }
+
+    /// Stops the pod for the node's shutdown. The receiver is closed when it has stopped, and its status is written.
+    pub fn push_shutdown(&self, max_grace_seconds: i64) -> oneshot::Receiver<Infallible> {
+        let (sender, stopped) = oneshot::channel();
+        self.tell(|state| {
+            state.updates.shutdown = Some(ShutdownRequest { max_grace_seconds, _stopped: sender });
+            state.grace_seconds.is_none_or(|running| max_grace_seconds < running)
+        });
+        stopped
     }
 
     /// Makes the worker run another step.

@@ -95,6 +95,8 @@ pub enum Cause {
     DeadlineExceeded,
     /// The pod exceeded a limit for local storage.
     Evicted,
+    /// The node shuts down. Containers that their restart policy restarts run again when it is back.
+    NodeShutdown,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -2,7 +2,10 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 use parking_lot::RwLock;
@@ -19,6 +22,7 @@ type ByUid = HashMap<String, (PodIdentity, Arc<Inbox>)>;
 #[derive(Clone, Default)]
 pub struct Workers {
     by_uid: Arc<RwLock<ByUid>>,
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Workers {
@@ -75,7 +79,15 @@ impl Workers {
     }
 
     pub fn insert(&self, pod: PodIdentity, inbox: Arc<Inbox>) {
-        self.by_uid.write().insert(pod.uid.clone(), (pod, inbox));
+        self.by_uid.write().insert(pod.uid.clone(), (pod, inbox.clone()));
+        if self.is_closed.load(SeqCst) {
+            drop(inbox.push_shutdown(0));
+        }
+    }
+
+    /// Keeps the pods that are inserted from now on from starting.
+    pub fn close(&self) {
+        self.is_closed.store(true, SeqCst);
     }
 
     /// Forgets the workers of an earlier manager, whose tasks stopped with it.

@@ -18,6 +18,9 @@ use crate::pod::{
     first_unfit, init_role, is_started, resize, restart_all, unfit_size,
 };
 
+/// The `status.reason` of a pod that has failed because its node shut down.
+pub const SHUTDOWN_REASON: &str = "Terminated";
+
 /// For a terminated pod: marks containers whose exit was not observed as failed. Containers that never started because
 /// an init container failed stay waiting.
 fn terminate_lost(init_containers: &mut [ContainerStatus], containers: &mut [ContainerStatus]) {
@@ -138,7 +141,11 @@ impl Draft<'_> {
         let mut status = self.seen(container, latest);
         status.last_state = match records.find(|record| record.state == RunState::Exited) {
             Some(previous) => Some(self.state_of(previous)),
-            None => self.reported(&container.name).and_then(|old| old.last_state),
+            None => self.reported(&container.name).and_then(|old| {
+                // The runtime has forgotten the runs from before the node's shutdown.
+                let is_earlier_run = old.container_id != status.container_id;
+                old.state.filter(|state| is_earlier_run && state.terminated.is_some()).or(old.last_state)
+            }),
         };
         self.apply_start_error(container, &mut status);
         self.set_ready(container, latest, &mut status);
@@ -391,7 +398,12 @@ impl Draft<'_> {
             ("PodScheduled", ConditionValue::yes()),
         ];
         let restarting = self.restarting_all(status.phase.as_deref().unwrap_or_default());
-        let outcomes = outcomes.into_iter().chain(self.resizing()).chain(restarting);
+        // Jobs tell a disruption from a failure by this condition.
+        let disrupted = (status.reason.as_deref() == Some(SHUTDOWN_REASON)).then(|| {
+            let (reason, message) = (Some("TerminationByKubelet".into()), status.message.clone());
+            ("DisruptionTarget", ConditionValue { holds: true, reason, message })
+        });
+        let outcomes = outcomes.into_iter().chain(self.resizing()).chain(restarting).chain(disrupted);
         outcomes.map(|(kind, outcome)| self.condition(kind, outcome, now)).collect()
     }
 

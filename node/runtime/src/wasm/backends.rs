@@ -71,6 +71,7 @@ impl BackendMounts {
         let temporary = |name| DataDir { path: own_dir.join(name), is_temporary: true };
         let mut settings = ContainerSettings {
             allowed_hosts: options.allowed_outbound_hosts,
+            requests: options.requests,
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
             blob_store: BlobStore::Directory(temporary("blobs")),
             sqlite: SqliteSettings {

@@ -142,7 +142,12 @@ impl Outgoing {
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| !is_tls) {
             // The container counts its pod's requests itself.
             let address = Some(SocketAddr::new(pod.address, 0));
-            let caller = Caller { address, observer: service.as_ref().map(count_for), is_guest: true };
+            let caller = Caller {
+                address,
+                observer: service.as_ref().map(count_for),
+                is_guest: true,
+                is_nested: false,
+            };
             return container.handle_from(caller, request).await;
         }
         let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));

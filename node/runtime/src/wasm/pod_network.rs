@@ -169,6 +169,14 @@ impl PodNetwork for PodNet {
     fn observe(&self, event: RequestEvent) {
         count(&self.traffic, event);
     }
+
+    fn observe_direct(&self, event: RequestEvent) {
+        match event {
+            RequestEvent::Began => self.traffic.begin_direct(),
+            RequestEvent::Responded { .. } => count(&self.traffic, event),
+            RequestEvent::Ended => self.traffic.end_direct(),
+        }
+    }
 }
 
 impl NetworkNamespace for PodNet {

@@ -11,30 +11,47 @@ use std::{
     },
 };
 
-use naru_wasm_engine::{RequestEvent, RequestObserver};
-use tokio::sync::Notify;
+use http::{Request, header};
+use hyper::body::Body as _;
+use naru_wasm_engine::{HttpBody, RequestEvent, RequestObserver, Turn};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::lifecycle::Lifecycle;
 
 const CLOSED: usize = 1 << (usize::BITS - 1);
+/// The probes that skip the queue at the same time: one of each kind. Any client can send their header.
+const MAX_PROBES: usize = 3;
 
 /// The sender of a request.
 #[derive(Default)]
 pub struct Caller {
     pub address: Option<SocketAddr>,
-    /// Notified of the caller's requests.
+    /// Notified of the caller's requests. Only those who come through a Service or gateway have one.
     pub observer: Option<RequestObserver>,
     /// Whether the caller is a guest. The callee then gets a task of its own, or else guests could choose the depth of the
     /// host's stack.
     pub is_guest: bool,
+    /// Whether the caller is a component of the same container. Its request then does not queue behind those that wait
+    /// for the caller to finish.
+    pub is_nested: bool,
 }
 
 /// Counts the clients of a container.
-#[derive(Default)]
 pub struct Clients {
     /// The number of clients, plus [`CLOSED`] if no more are accepted.
     count: AtomicUsize,
     became_idle: Notify,
+    probes: Arc<Semaphore>,
+}
+
+impl Default for Clients {
+    fn default() -> Self {
+        Self {
+            count: AtomicUsize::new(0),
+            became_idle: Notify::new(),
+            probes: Arc::new(Semaphore::new(MAX_PROBES)),
+        }
+    }
 }
 
 /// A connection, or a caller in this process. A stopping container waits until all clients are dropped, and thus for the
@@ -49,7 +66,24 @@ pub struct Client {
 }
 
 /// A request in flight.
-pub struct InFlight(pub Arc<Client>);
+pub struct InFlight {
+    pub client: Arc<Client>,
+    pub counter: RequestCounter,
+    pub turn: Option<Turn>,
+    /// Held by a probe that skips the queue.
+    probe: Option<OwnedSemaphorePermit>,
+}
+
+/// The way in which a request is counted.
+#[derive(Clone, Copy)]
+pub enum RequestCounter {
+    /// It came through a Service or gateway, and keeps the pod awake.
+    Service,
+    /// It came to the pod's own address.
+    Direct,
+    /// Probes are no load to scale by.
+    Probe,
+}
 
 impl Clients {
     /// `None` if the container has exited.
@@ -80,8 +114,13 @@ impl Clients {
 
 impl Client {
     /// Reports a request event to the pod's network and to the caller's observer.
-    pub fn observe(&self, event: RequestEvent) {
-        self.container.context.network.observe(event);
+    pub fn observe(&self, counter: RequestCounter, event: RequestEvent) {
+        let network = &self.container.context.network;
+        match counter {
+            RequestCounter::Service => network.observe(event),
+            RequestCounter::Direct => network.observe_direct(event),
+            RequestCounter::Probe => {}
+        }
         if let Some(observer) = &self.caller.observer {
             observer(event);
         }
@@ -97,14 +136,37 @@ impl Drop for Client {
 }
 
 impl InFlight {
-    pub fn new(client: Arc<Client>) -> Self {
-        client.observe(RequestEvent::Began);
-        Self(client)
+    pub fn new(client: Arc<Client>, request: &Request<HttpBody>) -> Self {
+        let counter = if client.caller.observer.is_some() {
+            RequestCounter::Service
+        } else if is_probe(request) {
+            RequestCounter::Probe
+        } else {
+            RequestCounter::Direct
+        };
+        client.observe(counter, RequestEvent::Began);
+        let probe = match counter {
+            RequestCounter::Probe => client.all.probes.clone().try_acquire_owned().ok(),
+            _ => None,
+        };
+        Self { client, counter, turn: None, probe }
     }
+
+    /// Whether the request is served without waiting for memory or for its turn. A liveness probe that waited would get a
+    /// busy container restarted.
+    pub fn skips_queue(&self) -> bool {
+        self.client.caller.is_nested || self.probe.is_some()
+    }
+}
+
+/// A request with a body is no probe: its sender could keep it open.
+fn is_probe(request: &Request<HttpBody>) -> bool {
+    let agent = request.headers().get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/")) && request.body().is_end_stream()
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.observe(RequestEvent::Ended);
+        self.client.observe(self.counter, RequestEvent::Ended);
     }
 }

@@ -1,11 +1,11 @@
 //! Converts requests and responses between the host and wasmtime, and makes the host's own responses.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header, uri::Authority};
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
-use naru_wasm_engine::{Guest, HttpBody};
+use naru_wasm_engine::{Guest, HttpBody, MemoryShortage, OutOfMemory};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks};
 
 /// The authority of a request. HTTP/1.1 has it in a header that guests cannot see.
@@ -37,8 +37,31 @@ pub fn error_code(code: impl Debug) -> Response<WasiBody> {
 }
 
 /// The response for a guest that trapped or exited. The cause appears only in the container's log.
-pub fn failed() -> Response<HttpBody> {
+pub fn failed<E: 'static>() -> Response<UnsyncBoxBody<Bytes, E>> {
     plain(StatusCode::INTERNAL_SERVER_ERROR, "the guest failed before it responded")
+}
+
+/// The response for a request that may succeed when the container is less busy.
+pub fn overloaded<E: 'static>(reason: &str) -> Response<UnsyncBoxBody<Bytes, E>> {
+    let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    response
+}
+
+/// The error of a request whose response has not begun within this time.
+#[derive(Debug, thiserror::Error)]
+#[error("the guest did not respond within {0:?}")]
+pub struct TimedOut(pub Duration);
+
+/// The response for a guest that was terminated by `error` before it responded.
+pub fn failed_by<E: 'static>(error: &wasmtime::Error) -> Response<UnsyncBoxBody<Bytes, E>> {
+    if let Some(timed_out) = error.downcast_ref::<TimedOut>() {
+        return plain(StatusCode::GATEWAY_TIMEOUT, &timed_out.to_string());
+    }
+    match error.downcast_ref::<OutOfMemory>().map(|error| error.cause) {
+        Some(MemoryShortage::Contention) => overloaded("other requests use the container's memory"),
+        _ => failed(),
+    }
 }
 
 /// The state that wasmtime needs to convert incoming requests.

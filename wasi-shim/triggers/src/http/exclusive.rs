@@ -2,18 +2,12 @@
 //!
 //! The guest is polled by the future that waits for its response, and then by the response's body (see `guest_task`).
 
-use std::{
-    future::poll_fn,
-    mem,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-};
+use std::{future::poll_fn, mem, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use http::{Request, Response};
 use naru_wasm_engine::{HttpBody, Lease, Metered, ModuleKind, NoInstance};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use wasmtime_wasi_http::{
     WasiBody,
@@ -25,12 +19,14 @@ use wasmtime_wasi_http::{
 
 use super::{
     client::InFlight,
-    exchange, first_abi,
+    exchange::{self, TimedOut},
+    first_abi,
     guest_task::GuestTask,
     response_body::{BodyWriter as _, ResponseBody},
 };
 
-type Respond = oneshot::Sender<Response<WasiBody>>;
+/// The way to the client, for the first response: that of the guest, or the one for its failure.
+type Respond = Arc<Mutex<Option<oneshot::Sender<Response<WasiBody>>>>>;
 
 /// `source` is an index into the container's sources.
 pub async fn serve(
@@ -38,11 +34,11 @@ pub async fn serve(
     source: usize,
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
-    let client = in_flight.0.clone();
-    let lease = client.container.sources[source].lease().await?;
+    let client = in_flight.client.clone();
+    let lease = client.container.sources[source].lease(in_flight.skips_queue()).await?;
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();
-    let guest = run_guest(in_flight, source, lease, request, respond);
+    let guest = run_guest(in_flight, source, lease, request, Arc::new(Mutex::new(Some(respond))));
     let mut task = GuestTask::new(Metered::new(run, Box::pin(guest)), client);
     let response = poll_fn(|context| {
         task.poll(context);
@@ -59,54 +55,64 @@ async fn run_guest(
     request: Request<HttpBody>,
     respond: Respond,
 ) {
-    let container = &in_flight.0.container;
+    let container = &in_flight.client.container;
     let source = &container.sources[source];
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let mut respond = Some(respond);
     let result = tokio::select! {
         biased;
-        result = call(&mut lease, source.kind, request, &mut respond) => result,
+        result = call(&mut lease, source.kind, request, &respond) => result,
+        error = until_timeout(container.context.settings.requests.timeout, &respond) => Err(error.into()),
         () = container.killed.cancelled() => return cut_off_bodies(&mut lease),
     };
     match result {
         Ok(()) => source.release(lease),
-        // Log the error before dropping the instance and `respond`. Dropping them responds to the client, which may then
-        // read the log.
+        // The error is logged first: the client may read the log as soon as it has the response.
         Err(error) => {
             container.report(&format!("{method} {}", uri.path()), &error);
             cut_off_bodies(&mut lease);
+            drop(lease);
+            send(&respond, exchange::failed_by(&error));
         }
     }
 }
 
-/// Returns when the guest has returned. The response may have been sent before, and its body may still be read. Takes
-/// `respond` once there is a response, or the guest becomes responsible for sending one.
+/// Returns after `timeout` if the guest has not responded by then.
+async fn until_timeout(timeout: Option<Duration>, respond: &Respond) -> TimedOut {
+    if let Some(timeout) = timeout {
+        Box::pin(tokio::time::sleep(timeout)).await;
+        if respond.lock().is_some() {
+            return TimedOut(timeout);
+        }
+    }
+    std::future::pending().await
+}
+
+/// Returns when the guest has returned. The response may have been sent before, and its body may still be read.
 async fn call(
     lease: &mut Lease,
     kind: ModuleKind,
     request: Request<HttpBody>,
-    respond: &mut Option<Respond>,
+    respond: &Respond,
 ) -> wasmtime::Result<()> {
     if kind == ModuleKind::SpinHttp {
         let response = Box::pin(first_abi::call(lease, request)).await?;
-        send(respond.take(), response);
+        send(respond, response);
         return Ok(());
     }
     let mut http = exchange::view(lease.store.data_mut());
     let request = http.new_incoming_request(Scheme::Http, request.map(exchange::into_guest))?;
-    let has_responded = Arc::new(AtomicBool::new(false));
-    let (respond, responded) = (respond.take(), has_responded.clone());
+    let of_guest = respond.clone();
     let out = http.new_response_outparam_from_callback(move |response| {
-        responded.store(true, Relaxed);
-        send(respond, response.unwrap_or_else(exchange::error_code));
+        send(&of_guest, response.unwrap_or_else(exchange::error_code));
     })?;
     lease.call::<_, ()>(kind, (request, out)).await?;
     // The guest may have kept the `response-outparam`. The client would then wait as long as the instance exists.
-    wasmtime::ensure!(has_responded.load(Relaxed), "the guest returned without a response");
+    wasmtime::ensure!(respond.lock().is_none(), "the guest returned without a response");
     Ok(())
 }
 
-fn send(respond: Option<Respond>, response: Response<WasiBody>) {
+fn send(respond: &Respond, response: Response<WasiBody>) {
+    let respond = respond.lock().take();
     if let Some(respond) = respond {
         let _ = respond.send(response); // The client may be gone.
     }

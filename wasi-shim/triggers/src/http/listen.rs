@@ -169,7 +169,7 @@ pub fn serve(
     stream: TcpStream,
     observer: Option<RequestObserver>,
 ) -> Result<(), TcpStream> {
-    let caller = Caller { address: stream.peer_addr().ok(), observer, is_guest: false };
+    let caller = Caller { address: stream.peer_addr().ok(), observer, ..Caller::default() };
     let Ok(client) = server.client(caller) else { return Err(stream) };
     let (streams, own) = (Streams(Handle::current()), server.clone());
     let served = server

@@ -9,12 +9,12 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, header};
-use naru_wasm_engine::{Application, HttpBody, ModuleKind, NetworkError, RequestEvent};
+use naru_wasm_engine::{Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent};
 use naru_wasm_settings::Triggers;
 
 use super::{
     client::{Caller, Client, Clients, InFlight},
-    exchange::{full, plain},
+    exchange::{full, overloaded, plain},
     exclusive,
     router::{self, Router, Target},
     shared::SharedInstances,
@@ -89,29 +89,42 @@ impl HttpServer {
         request: Request<HttpBody>,
     ) -> Response<HttpBody> {
         let count = self.requests.fetch_add(1, Relaxed);
-        let (began, in_flight) = (Instant::now(), InFlight::new(client.clone()));
+        let (began, in_flight) = (Instant::now(), InFlight::new(client.clone(), &request));
+        let counter = in_flight.counter;
         let served = match target {
             Target::Response(response) => Ok(response.map(full)),
             Target::Component(source) => {
                 self.container.sources[source].record_request(count);
-                match &self.shared[source] {
-                    Some(shared) => shared.serve(in_flight, source, request).await,
-                    None => exclusive::serve(in_flight, source, request).await,
-                }
+                self.call_component(in_flight, source, request).await
             }
         };
         let response = served.unwrap_or_else(|error| {
             self.container.context.log_line(&format!("a request was refused: {error}"));
-            plain(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())
+            overloaded(&error.to_string())
         });
         let is_error = response.status().is_server_error();
-        client.observe(RequestEvent::Responded { after: began.elapsed(), is_error });
+        client.observe(counter, RequestEvent::Responded { after: began.elapsed(), is_error });
         if self.clients.are_several() {
             // Let the guests of other connections run first, so that all responses are sent one after another. Waking a
             // client once for several responses takes less time on this thread.
             tokio::task::yield_now().await;
         }
         response
+    }
+
+    async fn call_component(
+        &self,
+        mut in_flight: InFlight,
+        source: usize,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NoInstance> {
+        if !in_flight.skips_queue() {
+            in_flight.turn = Some(self.container.context.queue.turn().await?);
+        }
+        match &self.shared[source] {
+            Some(shared) => shared.serve(in_flight, source, request).await,
+            None => exclusive::serve(in_flight, source, request).await,
+        }
     }
 }
 
@@ -122,7 +135,7 @@ impl Application for HttpServer {
         component: Option<&str>,
         mut request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let client = self.client(Caller { is_guest: true, ..Caller::default() })?;
+        let client = self.client(Caller { is_guest: true, is_nested: true, ..Caller::default() })?;
         let Some(component) = component else { return Ok(self.serve(&client, request).await) };
         let source = self.container.source_of(component, ModuleKind::is_http);
         let source = source.ok_or_else(|| NetworkError::NoSuchName(format!("{component}.spin.internal")))?;

@@ -10,6 +10,7 @@ use std::{
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
@@ -25,13 +26,15 @@ use wasmtime_wasi_http::{
 
 use super::{
     client::{Client, InFlight},
-    exchange,
+    exchange::{self, TimedOut},
     guest_task::{GRACE, OutOfTime},
     response_body::{BodyWriter, ResponseBody},
 };
 
 /// The most requests that an instance serves at once, as in Spin and `wasmtime serve`.
 const MAX_CONCURRENT: u32 = 16;
+/// How often a request that waits for a new instance looks for a busy one with capacity.
+const REJOIN_INTERVAL: Duration = Duration::from_millis(100);
 
 type Handler = TypedFunc<(Resource<p3::Request>,), (Result<Resource<p3::Response>, ErrorCode>,)>;
 
@@ -56,6 +59,8 @@ struct InboxState {
     /// How often the instance has looked for requests. It stands still while the guest computes or blocks.
     turns: u64,
     is_blocked: bool,
+    /// Whether a request has timed out. The instance is terminated as soon as the others have their responses.
+    has_timed_out: bool,
 }
 
 struct Job {
@@ -73,6 +78,18 @@ enum Reply {
 struct Reader(Arc<Inbox>);
 
 impl BodyWriter for (Reader, InFlight) {}
+
+impl Reader {
+    /// Gives up on a request. One task of an instance cannot be terminated, so the instance takes no more requests.
+    fn time_out(self, client: &Client, timeout: Duration) -> Response<HttpBody> {
+        let mut state = self.0.state.lock();
+        (state.has_timed_out, state.calls_left) = (true, 0);
+        drop(state);
+        let error = TimedOut(timeout).into();
+        client.container.report("a request", &error);
+        exchange::failed_by(&error)
+    }
+}
 
 impl Drop for Reader {
     fn drop(&mut self) {
@@ -102,15 +119,29 @@ impl SharedInstances {
         source: usize,
         mut request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NoInstance> {
-        in_flight.0.container.context.cpu.wait_for_quota().await;
+        let context = &in_flight.client.container.context;
+        context.cpu.wait_for_quota().await;
         loop {
             let (reply, replied) = oneshot::channel();
             let mut job = Some(Job { request, reply });
-            let reader = match self.join(&mut job) {
+            let reader = match self.join(event_loops::own(), &mut job) {
                 Some(reader) => reader,
-                None => self.start(&in_flight.0, source, job.expect("no instance took it")).await?,
+                None => tokio::select! {
+                    biased;
+                    lease = in_flight.client.container.sources[source].lease(in_flight.skips_queue()) => {
+                        self.start(&in_flight.client, source, lease?, job.expect("no instance took it"))
+                    }
+                    reader = self.join_any(&mut job) => reader,
+                },
             };
-            match replied.await {
+            let reply = match context.settings.requests.timeout {
+                None => replied.await,
+                Some(timeout) => match Box::pin(tokio::time::timeout(timeout, replied)).await {
+                    Ok(reply) => reply,
+                    Err(_) => return Ok(reader.time_out(&in_flight.client, timeout)),
+                },
+            };
+            match reply {
                 Ok(Reply::Response(response)) => {
                     return Ok(ResponseBody::response(response, (reader, in_flight)));
                 }
@@ -120,9 +151,19 @@ impl SharedInstances {
         }
     }
 
+    /// Waits until a busy instance of any event loop takes the job. There may be no memory for another instance.
+    async fn join_any(&self, job: &mut Option<Job>) -> Reader {
+        loop {
+            Box::pin(tokio::time::sleep(REJOIN_INTERVAL)).await;
+            if let Some(reader) = (0..self.0.len()).find_map(|event_loop| self.join(event_loop, job)) {
+                return reader;
+            }
+        }
+    }
+
     /// Gives the job to a busy instance that has capacity.
-    fn join(&self, job: &mut Option<Job>) -> Option<Reader> {
-        let mut inboxes = self.0[event_loops::own()].lock();
+    fn join(&self, event_loop: usize, job: &mut Option<Job>) -> Option<Reader> {
+        let mut inboxes = self.0[event_loop].lock();
         inboxes.retain(|inbox| inbox.state.lock().calls_left > 0);
         inboxes.iter().find_map(|inbox| {
             let mut state = inbox.state.lock();
@@ -138,15 +179,14 @@ impl SharedInstances {
         })
     }
 
-    async fn start(&self, client: &Arc<Client>, source: usize, job: Job) -> Result<Reader, NoInstance> {
-        let lease = client.container.sources[source].lease().await?;
+    fn start(&self, client: &Arc<Client>, source: usize, lease: Lease, job: Job) -> Reader {
         let state = InboxState { calls_left: lease.calls_left - 1, readers: 1, ..InboxState::default() };
         let inbox = Arc::new(Inbox { state: Mutex::new(state), ..Inbox::default() });
         self.0[event_loops::own()].lock().push(inbox.clone());
         let run = lease.run();
         let guest = run_instance(client.clone(), source, lease, job, inbox.clone());
         run.clone().spawn(Metered::new(run, Box::pin(guest)));
-        Ok(Reader(inbox))
+        Reader(inbox)
     }
 }
 
@@ -158,18 +198,23 @@ async fn run_instance(client: Arc<Client>, source: usize, mut lease: Lease, firs
     let (mut first, mut pending) = (Some(first), PendingReplies::new());
     let result = tokio::select! {
         biased;
-        result = inbox.supervise(call_all(&mut lease, &mut first, &inbox, &mut pending)) => Some(result),
+        result = inbox.supervise(call_all(&mut lease, &mut first, &inbox, &mut pending)) => result,
         () = container.killed.cancelled() => None,
     };
     let waiting = inbox.close();
     match result {
         Some(Ok(())) => container.sources[source].release(lease),
         Some(Err(error)) => {
-            let first = first.iter().map(|job| (job.request.method(), job.request.uri()));
-            let requests = first.chain(pending.iter().flatten().map(|(method, uri, _)| (method, uri)));
+            let of_first = first.iter().map(|job| (job.request.method(), job.request.uri()));
+            let requests = of_first.chain(pending.iter().flatten().map(|(method, uri, _)| (method, uri)));
             let names: Vec<_> = requests.map(|(method, uri)| format!("{method} {}", uri.path())).collect();
             container
                 .report(&if names.is_empty() { "after a response".into() } else { names.join(", ") }, &error);
+            drop(lease);
+            let taken = pending.into_iter().flatten().map(|(.., reply)| reply);
+            for reply in first.map(|job| job.reply).into_iter().chain(taken) {
+                let _ = reply.send(Reply::Response(exchange::failed_by(&error)));
+            }
             give_back(waiting);
         }
         None => {}
@@ -178,17 +223,20 @@ async fn run_instance(client: Arc<Client>, source: usize, mut lease: Lease, firs
 
 impl Inbox {
     /// Polls the instance. Returns the requests that it is too busy to take, and terminates it if all clients have been gone
-    /// for the grace period.
-    async fn supervise(&self, instance: impl Future<Output = wasmtime::Result<()>>) -> wasmtime::Result<()> {
+    /// for the grace period. `None` if it is terminated after a timeout, which is logged already.
+    async fn supervise(
+        &self,
+        instance: impl Future<Output = wasmtime::Result<()>>,
+    ) -> Option<wasmtime::Result<()>> {
         let (mut instance, mut deadline) = (pin!(instance), None);
         poll_fn(|context| {
             self.waker.register(context.waker());
             let turns = self.state.lock().turns;
             if let Poll::Ready(result) = instance.as_mut().poll(context) {
-                return Poll::Ready(result);
+                return Poll::Ready(Some(result));
             }
             let mut state = self.state.lock();
-            let has_readers = state.readers > 0;
+            let (has_readers, has_timed_out) = (state.readers > 0, state.has_timed_out);
             // Requests do wait for an instance that is being made: another one would take no less time.
             state.is_blocked = turns > 0 && state.turns == turns;
             let returned = if state.is_blocked { mem::take(&mut state.waiting) } else { Vec::new() };
@@ -198,8 +246,11 @@ impl Inbox {
                 deadline = None;
                 return Poll::Pending;
             }
+            if has_timed_out {
+                return Poll::Ready(None);
+            }
             let deadline = deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(GRACE)));
-            deadline.as_mut().poll(context).map(|()| Err(OutOfTime.into()))
+            deadline.as_mut().poll(context).map(|()| Some(Err(OutOfTime.into())))
         })
         .await
     }

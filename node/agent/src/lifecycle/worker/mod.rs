@@ -29,12 +29,15 @@ use crate::{
     container_config::field_path::Addresses,
     identity::PodIdentity,
     pod::{
-        Backoff, Inbox, Packed, PodView, ProbeKind, Rejection, Updates,
+        Backoff, Inbox, Packed, PodView, ProbeKind, Rejection, ShutdownRequest, Updates,
         observed_pod::ObservedPod,
         reconcile::{Cause, Memory, PodFailure, Termination, reconcile},
         resize,
     },
-    status::{EventKind, pod_status::is_final},
+    status::{
+        EventKind,
+        pod_status::{SHUTDOWN_REASON, is_final},
+    },
     volumes::VolumePaths,
 };
 
@@ -77,6 +80,8 @@ pub struct Worker {
     pre_stopped: HashSet<String>,
     backoff_told: HashMap<String, Timestamp>,
     reported_resize: resize::Reported,
+    /// Held until the pod has stopped for its node's shutdown.
+    shutdown: Option<ShutdownRequest>,
     refresh_wanted: bool,
     has_containers: bool,
     /// Whether the node lacked resources for the pod when it arrived.
@@ -114,6 +119,7 @@ impl Worker {
             observed: Arc::default(),
             is_stale: !sandbox_ids.is_empty(),
             has_containers: !sandbox_ids.is_empty(),
+            shutdown: None,
             refresh_wanted: false,
             sandbox_ids,
             may_have_unknown_sandbox: false,
@@ -240,7 +246,8 @@ impl Worker {
         self.record_held(&plan, now);
         self.update_probes();
         self.record_resized();
-        let status = self.status(plan.is_terminated, now);
+        let may_resume = self.memory.termination.as_ref().is_some_and(|it| it.cause == Cause::NodeShutdown);
+        let status = self.status(plan.is_terminated && !may_resume, now);
         if is_final(&status) && self.memory.termination.is_none() {
             self.begin_termination(Cause::Finished, now);
             return Step::Again;
@@ -254,6 +261,7 @@ impl Worker {
             if self.finish(status).await {
                 return Step::Done;
             }
+            self.shutdown = None;
         } else {
             self.report(status);
             self.leave_out_held(&mut plan, now);
@@ -294,7 +302,8 @@ impl Worker {
     }
 
     fn take_updates(&mut self) {
-        let Updates { pod, is_gone, dirty_at, probes, refresh_volumes, retry, eviction } = self.inbox.take();
+        let Updates { pod, is_gone, dirty_at, probes, refresh_volumes, retry, eviction, shutdown } =
+            self.inbox.take();
         let mut refresh = refresh_volumes;
         if let Some(pod) = pod {
             self.has_unchecked_status = true;
@@ -319,7 +328,27 @@ impl Worker {
             self.evict(why);
         }
         self.notice_deletion();
+        if let Some(request) = shutdown {
+            self.shut_down(request);
+        }
         self.refresh_wanted |= refresh;
+    }
+
+    /// Stops the pod for its node's shutdown, or shortens a termination in progress.
+    fn shut_down(&mut self, request: ShutdownRequest) {
+        let now = Timestamp::now();
+        if self.memory.termination.is_none() {
+            // A pod that cannot resume fails, with the kubelet's words: a Job's work is not done, whatever the exit code.
+            let message = "Pod was terminated in response to imminent node shutdown.".into();
+            self.memory.failure = Some(PodFailure { reason: SHUTDOWN_REASON.into(), message });
+            self.begin_termination(Cause::NodeShutdown, now);
+        }
+        if let Some(termination) = &mut self.memory.termination {
+            let elapsed = now.duration_since(termination.since).as_secs();
+            termination.grace_seconds = termination.grace_seconds.min(elapsed + request.max_grace_seconds);
+            self.inbox.set_grace(Some(termination.grace_seconds));
+        }
+        self.shutdown = Some(request);
     }
 
     /// Terminates the pod at once, unless it is already terminating.

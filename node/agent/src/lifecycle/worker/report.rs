@@ -74,6 +74,14 @@ impl Worker {
             self.probers.clear();
             return self.clean_up().await;
         }
+        if cause == Cause::NodeShutdown {
+            // The volumes stay for the node's next start.
+            self.report(status.clone());
+            if self.shutdown.is_some() {
+                self.context.statuses.publish_and_wait(&self.pod.identity, self.pod.status(), status).await;
+            }
+            return false;
+        }
         if cause != Cause::Deleted {
             self.report(status);
             self.remove_volumes().await;

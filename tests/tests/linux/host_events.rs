@@ -1,0 +1,125 @@
+//! Events on a node's host that pods must survive: a firewall reload, and a shutdown.
+
+use std::{collections::BTreeSet, path::Path};
+
+use naru_tests::{
+    Kubectl, eventually,
+    linux::{LinuxCluster, image, run},
+    signal,
+};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::{ready, start_pod};
+
+#[tokio::test]
+async fn services_and_network_policies_are_restored_after_a_firewall_reload() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    start_pod(&kubectl, "visitor", &json!({}), &json!({}));
+    for name in ["shop", "safe"] {
+        kubectl.run(&["run", name, "--image", &image("nginx"), "--port=80", "--expose"]).ok();
+        ready(&kubectl, name);
+    }
+    let reaches = |address: &str| {
+        let wget = ["exec", "visitor", "--", "timeout", "3", "wget", "-qO-", &format!("http://{address}/")];
+        kubectl.run(&wget).code == 0
+    };
+    let (shop, safe) =
+        (kubectl.field("service/shop", ".spec.clusterIP"), kubectl.pod_field("safe", ".status.podIP"));
+    eventually("the pod is open without a policy", async || reaches(&safe).then_some(()).ok_or("closed"))
+        .await;
+    kubectl.apply(
+        "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: safe}, \
+         spec: {podSelector: {matchLabels: {run: safe}}, policyTypes: [Ingress]}}",
+    );
+    let rules_hold = async || match (reaches(&shop), reaches(&safe)) {
+        (true, false) => Ok(()),
+        other => Err(format!("shop and safe are reached: {other:?}")),
+    };
+    eventually("the rules hold", rules_hold).await;
+    let state = || {
+        let text = run("nft", &["list", "tables"]) + &run("iptables", &["-S", "FORWARD"]);
+        text.lines().map(str::to_owned).collect::<BTreeSet<_>>()
+    };
+    let before = state();
+
+    for _ in 0..2 {
+        run("nft", &["flush", "ruleset"]);
+        eventually("the tables are back", async || {
+            let now = state();
+            if now == before { Ok(()) } else { Err(format!("{now:?} instead of {before:?}")) }
+        })
+        .await;
+    }
+    eventually("the rules hold again", rules_hold).await;
+    kubectl.eventually_event("naru", "FirewallRulesRestored").await;
+}
+
+/// Starts a pod that writes the steps of its stop to the file `journal` in `dir`. It takes `seconds` to close.
+fn start_database(kubectl: &Kubectl, dir: &Path, name: &str, seconds: u32, spec: serde_json::Value) {
+    let write = |step: &str| format!("echo {name} {step} >>/db/journal");
+    let (term, closed) = (write("term"), write("closed"));
+    let script = format!(
+        "trap '{term}; sleep {seconds}; {closed}; exit 0' TERM; touch /db/{name}; while :; do sleep 0.2; done"
+    );
+    let main = json!({
+        "command": ["sh", "-c", script],
+        "lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", write("hook")]}}},
+        "readinessProbe": {"exec": {"command": ["test", "-e", format!("/db/{name}")]}, "periodSeconds": 1},
+        "volumeMounts": [{"name": "db", "mountPath": "/db"}],
+    });
+    let usual = json!({"terminationGracePeriodSeconds": 1000, "volumes": [{"name": "db", "hostPath": {"path": dir}}]});
+    start_pod(kubectl, name, &crate::with(usual, spec), &main);
+}
+
+fn journal(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("journal")).unwrap_or_default().lines().collect::<Vec<_>>().join(", ")
+}
+
+#[tokio::test]
+async fn a_shutdown_stops_pods_by_priority_with_their_hooks_and_grace_periods() {
+    let mut linux = LinuxCluster::start_with(&["--shutdown-grace-period", "2m"], |_| ()).await;
+    let (kubectl, dir) = (linux.cluster.kubectl(), linux.cluster.temp_dir().join("db"));
+    kubectl.run(&["create", "priorityclass", "high", "--value=1000"]).ok();
+    start_database(&kubectl, &dir, "db", 4, json!({"priorityClassName": "high"}));
+    start_database(&kubectl, &dir, "batch", 1, json!({"restartPolicy": "Never"}));
+
+    assert_eq!(linux.cluster.stop(), 0);
+    assert_eq!(journal(&dir), "batch hook, batch term, batch closed, db hook, db term, db closed");
+    let output = std::fs::read_to_string(linux.cluster.temp_dir().join("out")).expect("the output");
+    assert!(output.contains("waiting for the pod default/"), "{output}");
+
+    linux.cluster.up();
+    let kubectl = linux.cluster.kubectl();
+    kubectl.eventually_field("db", ".status.containerStatuses[0].restartCount", "1").await;
+    assert_eq!(
+        kubectl.pod_field("db", ".status.containerStatuses[0].lastState.terminated.reason"),
+        "Completed"
+    );
+    // Its exit code was 0, but it has not done its work.
+    assert_eq!(kubectl.pod_field("batch", ".status.phase"), "Failed");
+    assert_eq!(kubectl.pod_field("batch", ".status.reason"), "Terminated");
+    let disruption = ".status.conditions[?(@.type==\"DisruptionTarget\")].reason";
+    assert_eq!(kubectl.pod_field("batch", disruption), "TerminationByKubelet");
+    assert_eq!(kubectl.pod_field("batch", ".status.containerStatuses[0].state.terminated.exitCode"), "0");
+    kubectl.run(&["delete", "pod", "db", "--grace-period=1"]).ok();
+}
+
+#[tokio::test]
+async fn a_second_signal_hurries_the_shutdown() {
+    let mut linux = LinuxCluster::start_with(&["--shutdown-grace-period", "10m"], |_| ()).await;
+    let dir = linux.cluster.temp_dir().join("db");
+    start_database(&linux.cluster.kubectl(), &dir, "db", 1000, json!({}));
+    signal(linux.cluster.pid(), Signal::TERM);
+    // The first line comes late enough for the next signal not to count as a copy of the first.
+    let output = linux.cluster.temp_dir().join("out");
+    eventually("the shutdown shows its progress", async || {
+        let text = std::fs::read_to_string(&output).unwrap_or_default();
+        if text.contains("waiting for the pod default/db to stop") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    signal(linux.cluster.pid(), Signal::TERM);
+    assert_eq!(linux.cluster.exited().await, 0);
+    assert_eq!(linux.leftovers(), BTreeSet::new());
+}

@@ -4,7 +4,7 @@
 //! that the next pod can be placed without waiting for the API. **Invariant:** a pod is counted on at most
 //! one node.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use ahash::AHashMap;
 use k8s_openapi::api::core::v1::Node;
@@ -18,6 +18,13 @@ struct Placed {
     is_assumed: bool,
 }
 
+/// A pod that is taken out of the cache for a trial.
+pub struct Lifted {
+    pub footprint: Arc<Footprint>,
+    node: Arc<str>,
+    is_assumed: bool,
+}
+
 #[derive(Default)]
 pub struct Cache {
     /// The nodes, in no particular order. Searches go through them round-robin.
@@ -26,6 +33,8 @@ pub struct Cache {
     pods: AHashMap<PodKey, Placed>,
     /// The pods with inter-pod affinity or anti-affinity. They are few, and also constrain pods that have neither.
     with_affinity: AHashMap<PodKey, Arc<Footprint>>,
+    /// The number of pods of each priority.
+    priorities: BTreeMap<i32, u32>,
 }
 
 impl Cache {
@@ -89,9 +98,34 @@ impl Cache {
     pub fn remove_pod(&mut self, key: &str) -> Option<Arc<str>> {
         let placed = self.pods.remove(key)?;
         self.with_affinity.remove(key);
-        self.node_mut(&placed.node).remove_pod(key);
+        if let Some(pod) = self.node_mut(&placed.node).remove_pod(key)
+            && let Some(count) = self.priorities.get_mut(&pod.priority)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.priorities.remove(&pod.priority);
+            }
+        }
         self.drop_if_unused(&placed.node);
         Some(placed.node)
+    }
+
+    /// Removes a pod until [`Self::put_back`].
+    pub fn lift(&mut self, key: &str) -> Option<Lifted> {
+        let (footprint, is_assumed) = (self.pod(key)?.clone(), self.pods.get(key)?.is_assumed);
+        Some(Lifted { footprint, node: self.remove_pod(key)?, is_assumed })
+    }
+
+    /// Undoes [`Self::lift`], unless that is done already.
+    pub fn put_back(&mut self, pod: &Lifted) {
+        if !self.pods.contains_key(&pod.footprint.key) {
+            self.place(pod.footprint.clone(), &pod.node, pod.is_assumed);
+        }
+    }
+
+    /// The lowest priority among all bound and assumed pods.
+    pub fn lowest_priority(&self) -> Option<i32> {
+        self.priorities.keys().next().copied()
     }
 
     /// The pod's footprint, if it is bound or assumed.
@@ -110,6 +144,7 @@ impl Cache {
     }
 
     fn place(&mut self, pod: Arc<Footprint>, node: &str, is_assumed: bool) {
+        *self.priorities.entry(pod.priority).or_default() += 1;
         if pod.pod_affinity.is_some() {
             self.with_affinity.insert(pod.key.clone(), pod.clone());
         }

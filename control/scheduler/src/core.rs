@@ -11,10 +11,12 @@ use naru_store::{Meta, Snapshot};
 use super::{
     Footprint, PodInfo, PodKey,
     cache::Cache,
-    choose::{Search, fits_on_any},
+    choose::{Misfit, Search, fits_on_any},
     claims::{VolumeRequest, requests},
     framework::{ClusterView, Profile},
     is_ours, key_of,
+    nominations::{Nomination, Nominations},
+    preemption::{Candidate, Preemption, stored},
     preparations::{Preparations, Progress},
     queue::{Moment, Queue},
 };
@@ -34,8 +36,14 @@ pub enum Decision {
     Prepare { pod: Arc<PodInfo>, node: Arc<str>, requests: Vec<VolumeRequest> },
     /// The pod did not get its volumes, and is tried again.
     NotPrepared { pod: Arc<PodInfo>, message: String },
-    /// No node fits. `message` has the reasons.
-    Unschedulable { pod: Arc<PodInfo>, message: String },
+    /// No node fits. `message` has the reasons. With `nominated`, the pod waits for preempted pods to leave that node. The
+    /// caller must delete the `victims`, and call [`Core::preemption_failed`] if it cannot.
+    Unschedulable {
+        pod: Arc<PodInfo>,
+        message: String,
+        nominated: Option<Arc<str>>,
+        victims: Vec<Arc<Footprint>>,
+    },
 }
 
 /// The result of a bind.
@@ -56,6 +64,7 @@ pub struct Core {
     /// Nodes that may now accept pods that they refused before.
     changed_nodes: AHashSet<Arc<str>>,
     preparations: Preparations,
+    nominations: Nominations,
     /// Whether a volume-related change may have made a pod with claims schedulable.
     have_volumes_changed: bool,
     /// Unschedulable pods whose placement depends on other pods, and whether those pods' rules kept them off a node.
@@ -75,6 +84,7 @@ impl Core {
             search: Search::new(seed),
             changed_nodes: AHashSet::default(),
             preparations: Preparations::default(),
+            nominations: Nominations::default(),
             have_volumes_changed: false,
             near: AHashMap::default(),
             helped: Vec::new(),
@@ -106,6 +116,7 @@ impl Core {
 
     pub fn node_removed(&mut self, name: &str) {
         self.cache.remove_node(name);
+        self.helped.extend(self.nominations.on_node(name).map(|nomination| nomination.pod.key.clone()));
         self.domains_changed();
     }
 
@@ -149,8 +160,7 @@ impl Core {
         let key = PodKey::from(format!("{}/{}", meta.namespace, meta.name));
         let known = self.cache.pod(&key).filter(|known| known.is_at(&meta.uid, meta.generation));
         let Some(known) = known.cloned() else { return false };
-        self.queue.remove(&key);
-        self.preparations.end(&key);
+        self.stop_waiting(&key);
         if !self.cache.is_confirmed_on(&key, node) {
             self.cache.set_pod(known, node);
         }
@@ -171,7 +181,11 @@ impl Core {
                 }
                 self.remove_from_node(&key); // A pod with the same name was deleted before.
             }
-            self.queue.put(Arc::new(PodInfo::new(pod.clone())), &*self.profile.queue_sort, now);
+            let pod = Arc::new(PodInfo::new(pod.clone()));
+            if self.queue.get(&key).is_none_or(|known| known.uid() != pod.uid()) {
+                self.nominate(&pod, pod.nominated_node().map(Arc::from), Vec::new());
+            }
+            self.queue.put(pod, &*self.profile.queue_sort, now);
         } else {
             self.pod_removed(&key);
         }
@@ -179,8 +193,7 @@ impl Core {
 
     /// Removes a pod that was deleted or has finished.
     pub fn pod_removed(&mut self, key: &str) {
-        self.queue.remove(key);
-        self.preparations.end(key);
+        self.stop_waiting(key);
         self.remove_from_node(key);
     }
 
@@ -218,25 +231,108 @@ impl Core {
         }
         let pod = self.queue.pop(&*self.profile.queue_sort, now)?;
         self.cache.forget(&pod.key, pod.uid()); // Left over from a bind with an unknown result.
-        let cluster = ClusterView { objects, cache: &self.cache, preparations: &self.preparations };
-        match self.search.choose(&pod, cluster, &self.profile) {
-            Ok(at) => {
-                let node = self.cache.nodes()[at].name.clone();
-                let requests = requests(&pod, &self.cache.nodes()[at], cluster);
-                self.cache.assume(pod.footprint.clone(), &node);
-                self.neighbor_changed(pod.labels());
-                let Some(requests) = requests else { return Some(Decision::Bind { pod, node }) };
-                self.preparations.start(pod.clone(), node.clone(), &requests, now);
-                Some(Decision::Prepare { pod, node, requests })
-            }
-            Err(misfit) => {
-                self.queue.set_unschedulable(&pod.key, now);
-                if misfit.is_repelled() || pod.has_rules_about_pods() {
-                    self.near.insert(pod.key.clone(), misfit.is_repelled());
-                }
-                Some(Decision::Unschedulable { pod, message: misfit.message() })
-            }
+        let nominated = self.nominations.assume_for(&pod, &mut self.cache);
+        let chosen = self.choose(&pod, objects);
+        let is_waiting = chosen.is_err() && self.waits_for_victims(&pod, objects);
+        let candidate =
+            (chosen.is_err() && !is_waiting).then(|| self.preemption(&pod, objects).find()).flatten();
+        for other in &nominated {
+            self.cache.forget(&other.key, other.uid());
         }
+        let misfit = match chosen {
+            // The pod's affinity must not rest on a nominated pod, which may never come.
+            Ok(node) if nominated.is_empty() || self.fits(&pod, &node, objects) => {
+                return Some(self.assume(pod, node, now, objects));
+            }
+            Ok(_) => {
+                let rejection = Some("waiting for a nominated pod".into());
+                Misfit { nodes: self.cache.nodes().len(), rejection, ..Misfit::default() }
+            }
+            Err(misfit) => misfit,
+        };
+        self.queue.set_unschedulable(&pod.key, now);
+        if misfit.is_repelled() || pod.has_rules_about_pods() {
+            self.near.insert(pod.key.clone(), misfit.is_repelled());
+        }
+        let victims = if is_waiting { Vec::new() } else { self.preempt(&pod, candidate) };
+        let nominated = self.nominations.get(&pod.key).map(|nomination| nomination.node.clone());
+        Some(Decision::Unschedulable { pod, message: misfit.message(), nominated, victims })
+    }
+
+    /// The best node for the pod. Its nominated node comes first, since pods were deleted there for it.
+    fn choose(&mut self, pod: &PodInfo, objects: &Snapshot) -> Result<Arc<str>, Misfit> {
+        if let Some(own) = self.nominations.get(&pod.key).filter(|own| self.fits(pod, &own.node, objects)) {
+            return Ok(own.node.clone());
+        }
+        let cluster = ClusterView { objects, cache: &self.cache, preparations: &self.preparations };
+        let at = self.search.choose(pod, cluster, &self.profile)?;
+        Ok(self.cache.nodes()[at].name.clone())
+    }
+
+    fn fits(&self, pod: &PodInfo, node: &str, objects: &Snapshot) -> bool {
+        let cluster = ClusterView { objects, cache: &self.cache, preparations: &self.preparations };
+        fits_on_any(pod, Vec::from_iter(self.cache.node(node)), cluster, &self.profile)
+    }
+
+    fn assume(&mut self, pod: Arc<PodInfo>, node: Arc<str>, now: Moment, objects: &Snapshot) -> Decision {
+        let cluster = ClusterView { objects, cache: &self.cache, preparations: &self.preparations };
+        let requests = self.cache.node(&node).and_then(|node| requests(&pod, node, cluster));
+        self.nominate(&pod, None, Vec::new());
+        self.cache.assume(pod.footprint.clone(), &node);
+        self.neighbor_changed(pod.labels());
+        let Some(requests) = requests else { return Decision::Bind { pod, node } };
+        self.preparations.start(pod.clone(), node.clone(), &requests, now);
+        Decision::Prepare { pod, node, requests }
+    }
+
+    fn preemption<'a>(&'a mut self, pod: &'a PodInfo, objects: &'a Snapshot) -> Preemption<'a> {
+        Preemption {
+            pod,
+            cache: &mut self.cache,
+            objects,
+            preparations: &self.preparations,
+            profile: &self.profile,
+        }
+    }
+
+    /// Whether the pod's nominated node still has terminating pods of lower priority. It then preempts no others.
+    fn waits_for_victims(&self, pod: &PodInfo, objects: &Snapshot) -> bool {
+        let Some(own) = self.nominations.get(&pod.key) else { return false };
+        let Some(node) = self.cache.node(&own.node).filter(|node| node.node.is_some()) else { return false };
+        let is_terminating = |other: &Arc<Footprint>| {
+            other.priority < pod.priority
+                && stored(objects, other).is_some_and(|other| other.meta.deletion_timestamp.is_some())
+        };
+        own.has_victims(&self.cache) || node.pods.values().any(is_terminating)
+    }
+
+    /// Nominates the candidate's node, or none, and returns the pods to delete.
+    fn preempt(&mut self, pod: &PodInfo, candidate: Option<Candidate>) -> Vec<Arc<Footprint>> {
+        let Some(Candidate { node, victims, .. }) = candidate else {
+            self.nominate(pod, None, Vec::new());
+            return Vec::new();
+        };
+        // Nominated pods of lower priority may have lost their place.
+        let lower = self.nominations.on_node(&node).filter(|other| other.pod.priority < pod.priority);
+        for key in lower.map(|other| other.pod.key.clone()).collect::<Vec<_>>() {
+            self.nominations.remove(&key);
+            self.helped.push(key);
+        }
+        self.nominate(pod, Some(node), victims.clone());
+        victims
+    }
+
+    fn nominate(&mut self, pod: &PodInfo, node: Option<Arc<str>>, victims: Vec<Arc<Footprint>>) {
+        self.changed_nodes.extend(self.nominations.remove(&pod.key));
+        if let Some(node) = node {
+            self.nominations.insert(Nomination { pod: pod.footprint.clone(), node, victims });
+        }
+    }
+
+    /// Reports that not all victims of the pod could be deleted. It is tried again after its back-off.
+    pub fn preemption_failed(&mut self, pod: &PodInfo) {
+        self.nominate(pod, None, Vec::new());
+        self.helped.push(pod.key.clone());
     }
 
     /// Reports that the pod's volume requests were written. The pod is bound once its volumes are ready.
@@ -299,8 +395,7 @@ impl Core {
     }
 
     fn update_bound_pod(&mut self, pod: &Arc<Pod>, key: &PodKey, node: &str) {
-        self.queue.remove(key);
-        self.preparations.end(key);
+        self.stop_waiting(key);
         let before = self.cache.pod(key).cloned();
         if self.cache.is_confirmed_on(key, node) && before.as_ref().is_some_and(|known| known.is_of(pod)) {
             // Only status or metadata changed, which is frequent, and matters only during a resize.
@@ -313,8 +408,20 @@ impl Core {
         self.cache.set_pod(footprint, node);
     }
 
+    /// Forgets a pod that is bound or gone as one that waits.
+    fn stop_waiting(&mut self, key: &str) {
+        self.queue.remove(key);
+        self.preparations.end(key);
+        self.changed_nodes.extend(self.nominations.remove(key));
+    }
+
     fn remove_from_node(&mut self, key: &str) {
-        self.changed_nodes.extend(self.cache.remove_pod(key));
+        let Some(node) = self.cache.remove_pod(key) else { return };
+        // A pod whose victims are gone may have to preempt again, if another has taken their place.
+        let waiting =
+            self.nominations.on_node(&node).filter(|nomination| !nomination.has_victims(&self.cache));
+        self.helped.extend(waiting.map(|nomination| nomination.pod.key.clone()));
+        self.changed_nodes.insert(node);
     }
 
     /// Retries the unschedulable pods that fit on one of the changed nodes, and those with claims if volumes
@@ -343,6 +450,11 @@ impl Core {
         for key in hopeful {
             self.queue.retry_now(&key, &*self.profile.queue_sort);
         }
+        // The change may also let a preemption succeed.
+        let Some(lowest) = self.cache.lowest_priority() else { return };
+        let may_preempt =
+            |pod: &&Arc<PodInfo>| pod.priority > lowest && self.nominations.get(&pod.key).is_none();
+        self.helped.extend(self.queue.unschedulable().filter(may_preempt).map(|pod| pod.key.clone()));
     }
 }
 

@@ -5,9 +5,14 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::select_all};
-use k8s_openapi::api::core::v1::{Node, Pod};
-use naru_model::PodBrief;
+use k8s_openapi::{
+    api::core::v1::{Node, Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+    jiff::Timestamp,
+};
+use naru_model::{ApiError, PodBrief, condition};
 use naru_store::{Event, EventKind, Lagged, Scope, Watch};
+use serde_json::json;
 use tokio::{
     task::{self, JoinError, JoinSet},
     time::{Instant, MissedTickBehavior},
@@ -15,9 +20,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    BindFailure, Cluster, PodInfo, VolumeRequest,
+    BindFailure, Cluster, Footprint, PodInfo, VolumeRequest,
     core::{BindResult, Core, Decision},
     plugins::default_profile,
+    preemption::stored,
     report::{Report, Reporter},
 };
 
@@ -58,8 +64,17 @@ struct Driver<C> {
 struct Binding {
     pod: Arc<PodInfo>,
     node: Arc<str>,
-    /// Whether the task only requests the pod's volumes, with the bind to follow later.
-    is_preparation: bool,
+    step: BindStep,
+}
+
+/// What a task of `binds` writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BindStep {
+    /// The deletions of the pod's victims.
+    Preempt,
+    /// The requests for the pod's volumes.
+    Prepare,
+    Bind,
 }
 
 /// Schedules pods until `shutdown`, or until the task that writes reports fails.
@@ -175,8 +190,11 @@ impl<C: Cluster> Driver<C> {
                 Some(Decision::NotPrepared { pod, message }) => {
                     self.reporter.send(Report::BindFailed { pod, message });
                 }
-                Some(Decision::Unschedulable { pod, message }) => {
-                    self.reporter.send(Report::Unschedulable { pod, message });
+                Some(Decision::Unschedulable { pod, message, nominated, victims }) => {
+                    if let Some(node) = nominated.clone().filter(|_| !victims.is_empty()) {
+                        self.preempt(pod.clone(), node, victims);
+                    }
+                    self.reporter.send(Report::Unschedulable { pod, message, nominated });
                 }
             }
         }
@@ -185,7 +203,7 @@ impl<C: Cluster> Driver<C> {
 
     fn bind(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
         let cluster = self.cluster.clone();
-        let about = Binding { pod: pod.clone(), node: node.clone(), is_preparation: false };
+        let about = Binding { pod: pod.clone(), node: node.clone(), step: BindStep::Bind };
         let task = self.binds.spawn(async move { cluster.bind(&pod, &node).await });
         self.binding.insert(task.id(), about);
     }
@@ -200,15 +218,38 @@ impl<C: Cluster> Driver<C> {
             }
             Ok(())
         });
-        self.binding.insert(task.id(), Binding { pod, node, is_preparation: true });
+        self.binding.insert(task.id(), Binding { pod, node, step: BindStep::Prepare });
+    }
+
+    fn preempt(&mut self, pod: Arc<PodInfo>, node: Arc<str>, victims: Vec<Arc<Footprint>>) {
+        let (cluster, reporter) = (self.cluster.clone(), self.reporter.clone());
+        let message = format!("Preempted by pod {} on node {node}", pod.uid());
+        let task = self.binds.spawn(async move {
+            for victim in victims {
+                match delete_victim(&*cluster, &victim).await {
+                    Ok(()) => reporter.send(Report::Preempted { victim, message: message.clone() }),
+                    Err(_) if is_gone(&*cluster, &victim) => (),
+                    Err(error) => return Err(BindFailure::Refused(error.to_string())),
+                }
+            }
+            Ok(())
+        });
+        self.binding.insert(task.id(), Binding { pod, node, step: BindStep::Preempt });
     }
 
     fn bound(&mut self, joined: Joined) {
         let (id, result) =
             joined.unwrap_or_else(|panic| (panic.id(), Err(BindFailure::Unknown(panic.to_string()))));
-        let Some(Binding { pod, node, is_preparation }) = self.binding.remove(&id) else { return };
-        if is_preparation && result.is_ok() {
-            return self.core.requested(&pod);
+        let Some(Binding { pod, node, step }) = self.binding.remove(&id) else { return };
+        match (step, &result) {
+            (BindStep::Prepare, Ok(())) => return self.core.requested(&pod),
+            (BindStep::Preempt, Ok(())) => return,
+            (BindStep::Preempt, Err(BindFailure::Unknown(error) | BindFailure::Refused(error))) => {
+                self.core.preemption_failed(&pod);
+                let message = format!("preemption on {node} failed: {error}");
+                return self.reporter.send(Report::BindFailed { pod, message });
+            }
+            _ => (),
         }
         let outcome = match &result {
             Ok(()) => BindResult::Done,
@@ -290,6 +331,20 @@ impl<C: Cluster> Driver<C> {
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
+}
+
+/// Deletes a pod after giving it the condition by which Jobs tell a disruption from a failure.
+async fn delete_victim(cluster: &impl Cluster, victim: &Footprint) -> Result<(), ApiError> {
+    let message = "default-scheduler: preempting to accommodate a higher priority pod";
+    let mut target = condition::pod("DisruptionTarget", true, Some("PreemptionByScheduler"), Some(message));
+    target.last_transition_time = Some(Time(Timestamp::now()));
+    let patch = json!({"metadata": {"uid": victim.uid()}, "status": {"conditions": [target]}});
+    cluster.patch_pod_status(victim, patch).await?;
+    cluster.delete_pod(victim).await
+}
+
+fn is_gone(cluster: &impl Cluster, pod: &Footprint) -> bool {
+    stored(&cluster.store().snapshot(), pod).is_none_or(|stored| stored.meta.uid != pod.uid())
 }
 
 #[cfg(test)]

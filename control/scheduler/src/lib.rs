@@ -3,10 +3,9 @@
 //! Pods are placed one at a time, in order of priority. The rules (`framework`, one file each in
 //! `plugins/`) filter and score the nodes, and the best one is chosen. The pod is then assumed to be there,
 //! so the next decision need not wait for the bind. If no node fits, the pod gets the reasons in its status,
-//! and is tried again when a node changes such that it fits.
+//! and is tried again when a node changes such that it fits. If deleting pods of lower priority helps, it preempts them.
 //!
 //! **Invariant:** decisions are pure ([`core`]); only the driver writes, and only through the API.
-//! Not here: preemption.
 
 mod cache; // The cluster's state, with recent decisions.
 mod choose; // Filters and scores nodes.
@@ -15,8 +14,10 @@ pub mod core; // Pure decisions, without clock and tasks.
 mod driver; // The main loop: watches and binds.
 mod framework; // The traits of rules.
 mod node_info;
+mod nominations; // Nodes on which pods wait for their victims.
 pub mod plugins; // The rules.
 mod pod_info;
+mod preemption; // Chooses victims.
 mod preparations; // Pods that wait for their volumes.
 mod queue; // Waiting pods.
 mod report; // Events and conditions of pods.
@@ -26,7 +27,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use naru_apimachinery::ApiClient;
-use naru_model::{ApiError, Object as _, Patch};
+use naru_model::{ApiError, Delete, Object as _, Patch};
 use naru_store::Store;
 use naru_tasks::Supervisor;
 
@@ -56,7 +57,9 @@ trait Cluster: Send + Sync + 'static {
     async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), BindFailure>;
     /// Reserves or requests a volume.
     async fn request_volume(&self, request: &VolumeRequest) -> Result<(), ApiError>;
-    async fn patch_pod_status(&self, pod: &PodInfo, patch: serde_json::Value) -> Result<(), ApiError>;
+    async fn patch_pod_status(&self, pod: &Footprint, patch: serde_json::Value) -> Result<(), ApiError>;
+    /// Deletes the pod with its grace period, unless it has been replaced by another of the same name.
+    async fn delete_pod(&self, pod: &Footprint) -> Result<(), ApiError>;
     async fn create_event(&self, event: &Event) -> Result<(), ApiError>;
     async fn patch_event(
         &self,
@@ -93,8 +96,17 @@ impl Cluster for ApiClient {
         written.map(drop)
     }
 
-    async fn patch_pod_status(&self, pod: &PodInfo, patch: serde_json::Value) -> Result<(), ApiError> {
+    async fn patch_pod_status(&self, pod: &Footprint, patch: serde_json::Value) -> Result<(), ApiError> {
         self.patch::<Pod>(pod.namespace(), pod.name(), "status", Patch::Strategic(patch)).await.map(drop)
+    }
+
+    async fn delete_pod(&self, pod: &Footprint) -> Result<(), ApiError> {
+        self.delete::<Pod>(
+            pod.namespace(),
+            pod.name(),
+            Delete { uid: Some(pod.uid().into()), ..Delete::default() },
+        )
+        .await
     }
 
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {

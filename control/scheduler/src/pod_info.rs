@@ -27,6 +27,7 @@ pub struct Footprint {
     /// `metadata.generation`. While it stays the same and the pod is not resized, this footprint is valid.
     generation: Option<i64>,
     is_resizing: bool,
+    pub priority: i32,
     pub requests: Amounts,
     /// The CPU (in millicores) and memory used for scoring, with defaults for containers without requests.
     pub scored_cpu: i64,
@@ -52,6 +53,7 @@ impl Footprint {
             uid: pod.uid().into(),
             generation: pod.metadata.generation,
             is_resizing: pod::is_resizing(pod),
+            priority: spec.priority.unwrap_or(0),
             scored_cpu: requests.milli_cpu + DEFAULT_MILLI_CPU * lacks("cpu") as i64,
             scored_memory: requests.memory + DEFAULT_MEMORY * lacks("memory") as i64,
             requests,
@@ -72,6 +74,10 @@ impl Footprint {
         self.key.split_once('/').map_or("", |(namespace, _)| namespace)
     }
 
+    pub fn name(&self) -> &str {
+        self.key.split_once('/').map_or("", |(_, name)| name)
+    }
+
     /// Whether the footprint is still valid for `pod`, because the spec has not changed.
     pub fn is_of(&self, pod: &Pod) -> bool {
         self.is_at(pod.uid(), pod.metadata.generation) && !pod::is_resizing(pod)
@@ -88,7 +94,6 @@ impl Footprint {
 #[derive(Debug)]
 pub struct PodInfo {
     pub pod: Arc<Pod>,
-    pub priority: i32,
     pub footprint: Arc<Footprint>,
 }
 
@@ -102,12 +107,12 @@ impl Deref for PodInfo {
 
 impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Self {
-        let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-        Self { priority, footprint: Arc::new(Footprint::of(&pod)), pod }
+        Self { footprint: Arc::new(Footprint::of(&pod)), pod }
     }
 
-    pub fn name(&self) -> &str {
-        self.pod.name()
+    /// `status.nominatedNodeName`.
+    pub fn nominated_node(&self) -> Option<&str> {
+        self.pod.status.as_ref()?.nominated_node_name.as_deref().filter(|node| !node.is_empty())
     }
 
     pub fn labels(&self) -> Option<&BTreeMap<String, String>> {

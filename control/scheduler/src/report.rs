@@ -17,7 +17,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-use super::{Cluster, PodInfo};
+use super::{Cluster, Footprint, PodInfo};
 
 const QUEUE: usize = 8_192;
 const AT_ONCE: usize = 32;
@@ -27,7 +27,8 @@ const COUNT_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub enum Report {
     Scheduled { pod: Arc<PodInfo>, node: Arc<str> },
-    Unschedulable { pod: Arc<PodInfo>, message: String },
+    Unschedulable { pod: Arc<PodInfo>, message: String, nominated: Option<Arc<str>> },
+    Preempted { victim: Arc<Footprint>, message: String },
     BindFailed { pod: Arc<PodInfo>, message: String },
 }
 
@@ -88,6 +89,8 @@ struct Writes {
     /// The event's namespace, its name and its new count.
     counted: Option<(String, String, i32)>,
     condition: Option<(Arc<PodInfo>, String)>,
+    /// The node that is written with the condition.
+    nominated: Option<Arc<str>>,
     now: Option<Timestamp>,
 }
 
@@ -100,9 +103,12 @@ fn plan(report: Report, told: &mut HashMap<String, WrittenEvent>, now: Timestamp
             writes.event = Some(Box::new(event(&pod, "Normal", "Scheduled", message, now)));
         }
         Report::BindFailed { pod, message } => refused(&pod, message, told, now, &mut writes),
-        Report::Unschedulable { pod, message } => {
-            if !has_condition_message(&pod, &message) {
-                writes.condition = Some((pod.clone(), message.clone()));
+        Report::Preempted { victim, message } => {
+            writes.event = Some(Box::new(event(&victim, "Normal", "Preempted", message, now)));
+        }
+        Report::Unschedulable { pod, message, nominated } => {
+            if !has_condition_message(&pod, &message) || pod.nominated_node() != nominated.as_deref() {
+                (writes.condition, writes.nominated) = (Some((pod.clone(), message.clone())), nominated);
             }
             refused(&pod, message, told, now, &mut writes);
         }
@@ -148,7 +154,7 @@ async fn write<C: Cluster>(cluster: Arc<C>, writes: Writes) {
     let now = writes.now.unwrap_or_default();
     let mut results = Vec::new();
     if let Some((pod, message)) = writes.condition {
-        let patch = json!({"status": {"conditions": [{
+        let patch = json!({"status": {"nominatedNodeName": writes.nominated.as_deref(), "conditions": [{
             "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
             "lastProbeTime": null, "lastTransitionTime": transition(&pod, now), "observedGeneration": pod.pod.metadata.generation,
         }]}});
@@ -173,7 +179,7 @@ fn transition(pod: &PodInfo, now: Timestamp) -> Time {
     stands.and_then(|found| found.last_transition_time.clone()).unwrap_or(Time(now))
 }
 
-fn event(pod: &PodInfo, kind: &str, reason: &str, message: String, now: Timestamp) -> Event {
+fn event(pod: &Footprint, kind: &str, reason: &str, message: String, now: Timestamp) -> Event {
     let name = format!("{}.{:x}", pod.name(), now.as_nanosecond());
     Event {
         metadata: ObjectMeta {
@@ -187,7 +193,7 @@ fn event(pod: &PodInfo, kind: &str, reason: &str, message: String, now: Timestam
             name: Some(pod.name().into()),
             namespace: Some(pod.namespace().into()),
             uid: Some(pod.uid().into()),
-            resource_version: pod.pod.metadata.resource_version.clone(),
+            resource_version: None,
             field_path: None,
         },
         type_: Some(kind.into()),
@@ -221,7 +227,11 @@ mod tests {
         message: &str,
         second: i64,
     ) -> (Option<String>, Option<i32>, bool) {
-        let writes = plan(Report::Unschedulable { pod: pod(), message: message.into() }, told, at(second));
+        let writes = plan(
+            Report::Unschedulable { pod: pod(), message: message.into(), nominated: None },
+            told,
+            at(second),
+        );
         let message = writes.event.and_then(|event| event.message);
         (message, writes.counted.map(|(.., count)| count), writes.condition.is_some())
     }

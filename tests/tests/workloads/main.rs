@@ -20,6 +20,7 @@ mod main_job;
 mod mounted_files;
 mod network_policy;
 mod pod_lifecycle;
+mod preemption;
 mod registry;
 mod request_limits;
 mod scale_to_zero;

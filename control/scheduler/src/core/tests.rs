@@ -11,6 +11,8 @@ use crate::{
     plugins::{default_profile, testing::snapshot},
 };
 
+mod preemption;
+
 /// A scheduler with a clock that the test controls.
 struct Simulation {
     core: Core,
@@ -67,7 +69,12 @@ impl Simulation {
             }
             Some(Decision::NotPrepared { pod, message }) => format!("{}: {message}", pod.name()),
             Some(Decision::Bind { pod, node }) => format!("{} -> {node}", pod.name()),
-            Some(Decision::Unschedulable { pod, message }) => format!("{}: {message}", pod.name()),
+            Some(Decision::Unschedulable { pod, nominated: Some(node), victims, .. }) => {
+                let mut victims: Vec<_> = victims.iter().map(|victim| victim.name()).collect();
+                victims.sort_unstable();
+                format!("{} preempts {victims:?} on {node}", pod.name())
+            }
+            Some(Decision::Unschedulable { pod, message, .. }) => format!("{}: {message}", pod.name()),
         }
     }
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::run;
-use crate::{BindFailure, Cluster, PodInfo, VolumeRequest};
+use crate::{BindFailure, Cluster, Footprint, PodInfo, VolumeRequest};
 
 /// A store without an API server. Writes go directly to it.
 struct Bare {
@@ -81,11 +81,19 @@ impl Cluster for Bare {
         Ok(())
     }
 
-    async fn patch_pod_status(&self, pod: &PodInfo, patch: Value) -> Result<(), ApiError> {
-        let mut value = serde_json::to_value(&*pod.pod).expect("it serializes");
+    async fn patch_pod_status(&self, pod: &Footprint, patch: Value) -> Result<(), ApiError> {
+        let key = naru_store::Key::new("pods", pod.namespace(), pod.name());
+        let Some(stored) = self.store.snapshot().get(&key).and_then(|entry| entry.typed::<Pod>().ok()) else {
+            return Ok(());
+        };
+        let mut value = serde_json::to_value(&*stored).expect("it serializes");
         json_patch::merge(&mut value, &patch);
         self.put("pods", pod.namespace(), value).await;
         Ok(())
+    }
+
+    async fn delete_pod(&self, _pod: &Footprint) -> Result<(), ApiError> {
+        unreachable!("all pods have the same priority")
     }
 
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {

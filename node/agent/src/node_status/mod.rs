@@ -58,6 +58,9 @@ pub struct NodeStatus {
     labels: BTreeMap<String, String>,
     pod_cidr: Option<String>,
     capacity: BTreeMap<String, Quantity>,
+    /// The extended resources that others have added to the Node's capacity. `None` for one that they have removed, and that is
+    /// still allocatable.
+    extended: BTreeMap<String, Option<Quantity>>,
     /// The maximum number of pods, if the node's range has addresses for them.
     max_pods: u32,
     api_port: u16,
@@ -86,6 +89,7 @@ impl NodeStatus {
             labels: settings.labels.clone(),
             pod_cidr: settings.pod_cidr.clone(),
             capacity: capacity(settings),
+            extended: BTreeMap::new(),
             max_pods: settings.max_pods,
             api_port,
             heartbeat: settings.heartbeat,
@@ -199,7 +203,10 @@ impl NodeStatus {
         self.context.admission.set_node(node.clone());
         if let Some(told) = &mut self.told {
             adopt_conditions(told, node);
+            let stored = node.status.clone().unwrap_or_default();
+            (told.addresses, told.daemon_endpoints) = (stored.addresses, stored.daemon_endpoints);
         }
+        self.extended = extended_resources(node);
         let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()) else { return };
         if self.configured_cidr.as_deref() == Some(&cidr) {
             return;
@@ -229,7 +236,10 @@ impl NodeStatus {
         }
         let is_news = !self.told.as_ref().is_some_and(|told| says_the_same(told, &status));
         if is_news || is_due {
-            let patch = json!({ "status": patch_of(&status) });
+            let mut patch = json!({ "status": patch_of(&status) });
+            for (name, amount) in &self.extended {
+                patch["status"]["allocatable"][name] = json!(amount);
+            }
             match self.client.patch_status::<Node>(None, &self.name, &patch).await {
                 Ok(()) => self.told = Some(status),
                 Err(error) => {
@@ -254,12 +264,14 @@ impl NodeStatus {
         };
         let internal = self.addresses.iter().map(|address| ("InternalIP", address.clone()));
         let addresses = internal.chain([("Hostname", self.name.clone())]);
+        let extended =
+            self.extended.iter().filter_map(|(name, amount)| Some((name.clone(), amount.clone()?)));
         ApiNodeStatus {
             addresses: Some(
                 addresses.map(|(kind, address)| NodeAddress { address, type_: kind.into() }).collect(),
             ),
             capacity: Some(self.capacity.clone()),
-            allocatable: Some(self.capacity.clone()),
+            allocatable: Some(self.capacity.clone().into_iter().chain(extended).collect()),
             conditions: Some(self.conditions(ready, &of_runtime.unwrap_or_default())),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: self.api_port.into() }),
@@ -344,6 +356,15 @@ fn adopt_conditions(told: &mut ApiNodeStatus, node: &Node) {
             *told = now.clone();
         }
     }
+}
+
+/// The extended resources in the Node's status, each with its capacity.
+fn extended_resources(node: &Node) -> BTreeMap<String, Option<Quantity>> {
+    let Some(ApiNodeStatus { capacity, allocatable, .. }) = &node.status else { return BTreeMap::new() };
+    let names = [capacity, allocatable].into_iter().flatten().flat_map(BTreeMap::keys);
+    let with_capacity =
+        |name: &String| (name.clone(), capacity.as_ref().and_then(|all| all.get(name)).cloned());
+    names.filter(|name| name.contains('/') && !name.contains("kubernetes.io/")).map(with_capacity).collect()
 }
 
 fn is_ready(status: &ApiNodeStatus) -> bool {

@@ -396,22 +396,8 @@ pub struct ServerArgs {
 
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// A kubeconfig with which the node can join the cluster.
-    #[arg(long, value_name = "FILE", required_unless_present = "join")]
-    pub kubeconfig: Option<PathBuf>,
-    /// The URL of a server of the cluster, such as https://10.0.0.1:6443. The node keeps its credentials in --data-dir.
-    #[arg(long, value_name = "URL", conflicts_with = "kubeconfig")]
-    pub join: Option<String>,
-    /// A token for nodes, from `naru token create`. Only needed until the node has joined.
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        requires = "join",
-        conflicts_with = "kubeconfig",
-        env = "NARU_TOKEN",
-        hide_env_values = true
-    )]
-    pub token: Option<String>,
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
     /// The node's name [default: the host's name].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
@@ -444,6 +430,31 @@ pub struct NodeArgs {
     pub linux: LinuxArgs,
     #[command(flatten)]
     pub eviction: EvictionArgs,
+}
+
+/// The cluster that a node joins, and its credentials there.
+#[derive(Debug, Default, Args)]
+pub struct CredentialArgs {
+    /// A kubeconfig with the node's credentials. Its certificate and server are read again when they change.
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["join", "bootstrap_kubeconfig"])]
+    pub kubeconfig: Option<PathBuf>,
+    /// The URL of a server of the cluster, such as https://10.0.0.1:6443. The node keeps its credentials in --data-dir.
+    #[arg(long, value_name = "URL", conflicts_with = "kubeconfig")]
+    pub join: Option<String>,
+    /// A token for nodes, from `naru token create`. Only needed until the node has joined.
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        requires = "join",
+        conflicts_with = "kubeconfig",
+        env = "NARU_TOKEN",
+        hide_env_values = true
+    )]
+    pub token: Option<String>,
+    /// A kubeconfig with which the node requests a certificate of its own, which it keeps in --data-dir. A server writes
+    /// one for its host: `bootstrap-kubeconfig` in its data directory. Ignored with --join or --kubeconfig.
+    #[arg(long, value_name = "FILE")]
+    pub bootstrap_kubeconfig: Option<PathBuf>,
 }
 
 /// Settings for a host's network plugins (CNI).
@@ -791,6 +802,8 @@ mod tests {
         let url = "https://10.0.0.1:6443";
         assert_eq!(parse(&["--kubeconfig", "a"]), Ok(()));
         assert_eq!(parse(&["--join", url]), Ok(()));
+        assert_eq!(parse(&["--bootstrap-kubeconfig", "a"]), Ok(()));
+        assert_eq!(parse(&["--bootstrap-kubeconfig", "a", "--join", url]), Ok(()));
         assert_eq!(parse(&["--join", url, "--token", "t"]), Ok(()));
         assert_eq!(parse(&[]), Err(ErrorKind::MissingRequiredArgument));
         assert_eq!(parse(&["--token", "t"]), Err(ErrorKind::MissingRequiredArgument));

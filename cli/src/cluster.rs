@@ -148,17 +148,10 @@ async fn distribution(mut kubeconfig: Kubeconfig) -> Distribution {
     else {
         return Distribution::Unknown;
     };
-    let has_ca = |name: &str| {
-        config
-            .root_cert
-            .iter()
-            .flatten()
-            .any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
-    };
-    if has_ca(CA_COMMON_NAME) {
+    if has_ca(&config, CA_COMMON_NAME) {
         return Distribution::Naru;
     }
-    if OTHER_CA_NAMES.into_iter().any(has_ca) {
+    if OTHER_CA_NAMES.into_iter().any(|name| has_ca(&config, name)) {
         return Distribution::Other;
     }
     // Naru may be behind a load balancer with another certificate.
@@ -169,6 +162,11 @@ async fn distribution(mut kubeconfig: Kubeconfig) -> Distribution {
         Ok(Ok(_)) => Distribution::Other,
         _ => Distribution::Unknown,
     }
+}
+
+/// Whether `config` trusts a CA with this common name.
+pub fn has_ca(config: &kube::Config, name: &str) -> bool {
+    config.root_cert.iter().flatten().any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
 }
 
 /// Connects to the cluster of `--kubeconfig`, else to the first Naru cluster of `KUBECONFIG`, `~/.kube/config` and

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::{Api, Client};
-use naru_agent::{AgentSettings, ApiServers};
+use naru_agent::AgentSettings;
 use naru_cni::Plugins;
 use naru_host_network::HostNetwork;
 use naru_linux_containers::Error;
@@ -21,12 +21,10 @@ use crate::{
     args::NodeArgs,
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     cluster, join, kubelet_dir,
-    node_certificate::NodeCertificate,
+    node_credentials::NodeCredentials,
     output, signals,
 };
 
-/// The file in the node's data directory with the addresses of the API servers.
-const SERVERS_FILE: &str = "api-servers";
 /// Timeout for querying whether the runtime can run Linux containers.
 const INFO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one attempt to reach the cluster at the start.
@@ -45,24 +43,9 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(data_dir)?;
     std::fs::create_dir_all(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
-    let (mut named_server, mut servers) = (None, None);
-    let (mut config, certificate) = match args.join {
-        Some(url) => {
-            let (config, certificate) =
-                NodeCertificate::open(&url, args.token.as_deref(), &name, &data_dir).await?;
-            let (host, port) = join::host_and_port(&url)?;
-            let named = tokio::net::lookup_host((host, port)).await.ok().and_then(|mut found| found.next());
-            (named_server, servers) = (named, Some(ApiServers::open(named, data_dir.join(SERVERS_FILE))));
-            (config, Some(certificate))
-        }
-        None => {
-            let file = args.kubeconfig.context("name the cluster with --join or --kubeconfig")?;
-            let config = cluster::client_config(cluster::read(&file)?).await;
-            (config.with_context(|| format!("cannot use {}", file.display()))?, None)
-        }
-    };
-    let reached = wait_for_cluster(&mut config, servers.as_ref(), named_server);
-    let Some(service_ip) = shutdown.run_until_cancelled(reached).await.transpose()? else { return Ok(()) };
+    let credentials = NodeCredentials::open(args.credentials, &name, &data_dir).await?;
+    let reached = shutdown.run_until_cancelled(wait_for_cluster(&credentials)).await;
+    let Some((config, service_ip)) = reached.transpose()? else { return Ok(()) };
     let socket = args.runtime_socket.unwrap_or_else(|| data_dir.join("runtime.sock"));
     let plugins = Plugins::new(args.cni_conf_dir, args.cni.cni_bin_dir);
     // A configuration that cannot be used counts, too: the runtime says what is wrong.
@@ -85,7 +68,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
         tell_linux_obstacle(&socket).await?;
     }
     let mut settings = AgentSettings::new(config, name, data_dir, socket);
-    settings.api_servers = servers;
+    settings.api_servers = credentials.servers();
     settings.heartbeat = args.heartbeat_interval.map_or(settings.heartbeat, Duration::from_secs);
     settings.listen = (addresses.all[0], 0).into();
     settings.disk_threshold = args.eviction.eviction_hard;
@@ -98,10 +81,8 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     }
     let supervisor = Supervisor::new(shutdown);
     keep_runtime(runtime, &supervisor);
-    if let Some(certificate) = certificate {
-        settings.client_certificate = Some(certificate.clone());
-        supervisor.keep_endless("node certificate", move || certificate.clone().keep_renewed());
-    }
+    settings.client_certificate = Some(credentials.clone());
+    supervisor.keep_endless("node credentials", move || credentials.clone().keep_current());
     output::say(format_args!(
         "the node {0} joins the cluster at {1}; `kubectl get node {0}` shows when it is ready",
         settings.node_name,
@@ -110,30 +91,27 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     naru_agent::run(settings, supervisor).await.context("the node agent cannot run")
 }
 
-/// Waits until an API server responds, since a node may boot before its control plane. Points `config` at that server,
-/// and returns the address of the Service `kubernetes`. `named` is the address of the server that `config` names.
+/// Waits until an API server responds, since a node may boot before its control plane. Returns the settings for that
+/// server, and the address of the Service `kubernetes`.
 ///
 /// # Errors
 /// The cluster rejects the node's credentials.
-async fn wait_for_cluster(
-    config: &mut kube::Config,
-    servers: Option<&ApiServers>,
-    named: Option<SocketAddr>,
-) -> anyhow::Result<String> {
-    let (named_url, mut failures, mut last_reason) = (config.cluster_url.clone(), 0, String::new());
+async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube::Config, String)> {
+    let (mut failures, mut last_reason, mut may_replace) = (0, String::new(), credentials.can_bootstrap());
     loop {
-        // The server with which the node has joined may be gone.
-        if let Some(servers) = servers {
-            config.cluster_url = match servers.responding().await.filter(|address| Some(*address) != named) {
-                Some(address) => format!("https://{address}").parse()?,
-                None => named_url.clone(),
-            };
-        }
+        let config = credentials.config().await?;
         let client =
             Client::try_from(config.clone()).context("cannot create a client from the kubeconfig")?;
         let services: Api<Service> = Api::namespaced(client, "default");
         let reason = match tokio::time::timeout(CONTACT_TIMEOUT, services.get("kubernetes")).await {
-            Ok(Ok(service)) => return Ok(service.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default()),
+            Ok(Ok(service)) => {
+                return Ok((config, service.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default()));
+            }
+            Ok(Err(kube::Error::Api(status))) if status.code == 401 && may_replace => {
+                may_replace = false;
+                credentials.bootstrap().await.context("the cluster rejects this node's certificate")?;
+                continue;
+            }
             Ok(Err(kube::Error::Api(status))) if matches!(status.code, 401 | 403) => {
                 return Err(kube::Error::Api(status)).context("the cluster rejects this node");
             }

@@ -194,6 +194,7 @@ impl Member {
             data_dir: data_dir.join("server"),
             backup,
             admin_kubeconfig: kubeconfig.clone(),
+            bootstrap_kubeconfig: data_dir.join("bootstrap-kubeconfig"),
             listen: contact.listen,
             advertised: contact.advertised,
             name: contact.name,

@@ -83,6 +83,8 @@ pub struct PlaneSettings {
     /// The file for the administrator's kubeconfig. It is written at start, and when the certificate in it is
     /// renewed.
     pub admin_kubeconfig: PathBuf,
+    /// The file for the kubeconfig with which a node on this host requests its own certificate. It is written likewise.
+    pub bootstrap_kubeconfig: PathBuf,
     /// The address for HTTPS; port 0 picks a free one.
     pub listen: SocketAddr,
     pub cluster: ClusterSettings,
@@ -342,14 +344,14 @@ impl ControlPlane {
         supervisor.keep("work of the leader", move |shutdown| {
             duties.clone().run(root_supervisor.clone(), shutdown)
         });
-        let admin = certificates::AdminKubeconfig {
+        let kubeconfigs = Arc::new(certificates::Kubeconfigs {
             pki: pki.clone(),
             url: url(address),
-            path: settings.admin_kubeconfig.clone(),
-        };
-        admin.write()?;
-        let admin = Arc::new(admin);
-        supervisor.keep_endless("certificates", move || certificates::keep_renewed(admin.clone()));
+            admin: settings.admin_kubeconfig.clone(),
+            node_bootstrap: settings.bootstrap_kubeconfig.clone(),
+        });
+        kubeconfigs.write()?;
+        supervisor.keep_endless("certificates", move || certificates::keep_renewed(kubeconfigs.clone()));
         unless_started.disarm();
         Ok(Self { address, pki, client, audit, supervisor })
     }

@@ -1,8 +1,8 @@
 //! The cluster's certificates: its CA, and the certificates of the server and its first clients.
 //!
-//! They are files in `DATA_DIR/pki`; only their owner can read the keys. At start and once a day, certificates are
-//! reissued if they are missing, expire soon, come from another CA or lack one of the server's names. Other files are
-//! not written, as the disk may be full. CAs last ten years, and are only replaced at a start.
+//! They are files in `DATA_DIR/pki`; only their owner can read the keys. Certificates are reissued if they are
+//! missing, expire soon, are not valid yet, come from another CA or lack one of the server's names. Other files are not
+//! written, as the disk may be full. CAs last ten years, and are only replaced at a start.
 
 use std::{
     fmt, fs, io,
@@ -28,7 +28,7 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use super::signing::CertificateAuthority;
+use super::{JoinPurpose, signing::CertificateAuthority};
 
 /// The common name of every cluster's CA.
 pub const CA_COMMON_NAME: &str = "naru-ca";
@@ -65,6 +65,8 @@ pub struct Pki {
     ca_pem: String,
     /// A client certificate of the group `system:masters`.
     pub admin: Arc<RenewedIdentity>,
+    /// A client certificate with the permissions of a join token for nodes.
+    pub node_bootstrap: Arc<RenewedIdentity>,
     /// The client certificate of the API server for requests to node agents.
     pub kubelet_client: Arc<RenewedIdentity>,
     /// The server certificate of the API server; issued again when its addresses change.
@@ -96,8 +98,11 @@ impl Pki {
             ca: proxy_issuer,
             ..certificate("front-proxy-client", "front-proxy-client", None, &[])
         };
+        let bootstrappers = Some(JoinPurpose::Node.group());
         Ok(Self {
             admin: client("admin", "kubernetes-admin").open()?,
+            node_bootstrap: certificate("node-bootstrap", "naru-node-bootstrap", bootstrappers, &[])
+                .open()?,
             kubelet_client: client("kubelet-client", "kube-apiserver-kubelet-client").open()?,
             server: certificate("server", "kube-apiserver", None, names).open()?,
             proxy_client: proxy_client.open()?,
@@ -107,13 +112,21 @@ impl Pki {
         })
     }
 
-    /// Reissues certificates that expire soon. TLS connections use them from then on.
+    fn identities(&self) -> [&RenewedIdentity; 5] {
+        [&self.admin, &self.node_bootstrap, &self.kubelet_client, &self.server, &self.proxy_client]
+    }
+
+    /// Whether a certificate in use expires soon, or is not valid yet. Reads no file.
+    pub fn needs_renewal(&self) -> bool {
+        !self.identities().iter().all(|identity| is_fresh(&identity.current.load().identity.certificate))
+    }
+
+    /// Reissues certificates that expire soon, or are not valid yet. TLS connections use them from then on.
     ///
     /// # Errors
     /// The error of the first certificate that cannot be renewed. The others are renewed nevertheless.
     pub fn renew(&self) -> Result<(), PkiError> {
-        let identities = [&self.admin, &self.kubelet_client, &self.server, &self.proxy_client];
-        identities.map(|identity| identity.renew()).into_iter().collect()
+        self.identities().map(RenewedIdentity::renew).into_iter().collect()
     }
 
     /// The cluster's CA certificate as PEM.
@@ -194,7 +207,7 @@ impl Certificate {
             Err(PkiError::File { path, source })
                 if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
-                // Not fatal: another one is issued at the next start, or tomorrow.
+                // Not fatal: another one is issued at the next start.
                 tracing::warn!(path = %path.display(), "the disk is full: a new certificate is not stored");
                 Ok(identity)
             }
@@ -357,7 +370,10 @@ fn name_of(name: &GeneralName<'_>) -> Option<String> {
 fn open_ca(dir: &Path, file: &str, name: &str) -> Result<(String, Arc<Issuer<'static, KeyPair>>), PkiError> {
     let path = dir.join(file);
     let ca = match load(&path)? {
-        Some(identity) if is_fresh(&identity.certificate) => identity,
+        // A CA that is not valid yet stays: a host that boots with its clock in the past must not lose the cluster's.
+        Some(identity) if der(&identity.certificate).is_ok_and(|ca| is_valid_for(&ca, RENEWAL_DAYS)) => {
+            identity
+        }
         _ => store(&path, make_ca(name)?)?,
     };
     let damaged = |extension: &str, why: rcgen::Error| PkiError::Damaged {
@@ -372,6 +388,8 @@ fn open_ca(dir: &Path, file: &str, name: &str) -> Result<(String, Arc<Issuer<'st
 fn make_ca(name: &str) -> Result<Identity, PkiError> {
     let failed = |source| PkiError::Issue { subject: format!("the CA {name}"), source };
     let mut params = params(name, CA_DAYS);
+    // Unlike other certificates, a CA cannot be replaced if the clock turns out to have been ahead.
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -399,7 +417,14 @@ fn der(pem: &str) -> Result<CertificateDer<'static>, rustls::pki_types::pem::Err
 }
 
 fn is_fresh(pem: &str) -> bool {
-    der(pem).is_ok_and(|certificate| is_valid_for(&certificate, RENEWAL_DAYS))
+    der(pem)
+        .is_ok_and(|certificate| is_valid_for(&certificate, RENEWAL_DAYS) && !is_not_yet_valid(&certificate))
+}
+
+/// Whether the validity of the certificate (in DER) starts in the future, by this host's clock.
+pub fn is_not_yet_valid(certificate: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
+    certificate.validity().not_before.timestamp() > Timestamp::now().as_second()
 }
 
 /// Whether the certificate (in DER) remains valid for more than `days` days.
@@ -556,6 +581,33 @@ mod tests {
         assert_eq!(shown(), renewed.to_rustls().expect("usable").0);
         assert_eq!(dir.open().server.identity(), renewed, "it is stored");
         assert_eq!(pki.admin.identity(), admin, "it is valid for long");
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_is_replaced_but_no_ca() {
+        let dir = TestDir::new("future");
+        let pki = dir.open();
+        assert!(!pki.needs_renewal());
+        // Gives the certificate in `file` the validity that it would have from a clock in the year 2200.
+        let postdate = |file: &str| {
+            let path = dir.0.join(file);
+            let key = load(&path).expect("readable").expect("stored").key;
+            let mut params = params(CA_COMMON_NAME, 0);
+            params.not_before = rcgen::date_time_ymd(2200, 1, 1);
+            params.not_after = rcgen::date_time_ymd(2201, 1, 1);
+            params.use_authority_key_identifier_extension = true;
+            let certificate = params.signed_by(&KeyPair::from_pem(&key).expect("a key"), &*pki.ca);
+            store(&path, Identity { certificate: certificate.expect("signed").pem(), key }).expect("stored")
+        };
+        let future = postdate("admin");
+        assert!(is_good(&future, pki.ca(), &[]), "only its validity is wrong");
+        pki.admin.current.store(Arc::new(Current::new(future.clone()).expect("usable")));
+        assert!(pki.needs_renewal());
+        pki.renew().expect("renewed");
+        assert!(!pki.needs_renewal() && pki.admin.identity() != future);
+
+        let ca = postdate("ca");
+        assert_eq!(dir.open().ca(), ca.certificate);
     }
 
     #[test]

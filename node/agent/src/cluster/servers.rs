@@ -34,6 +34,8 @@ pub const SERVER_NAME: &str = "kubernetes";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of connections that are tracked so that they can be closed. A node has one or two.
 const MAX_CONNECTIONS: usize = 8;
+/// The number of addresses beyond which a new one replaces the last. A control plane has nine members at most.
+const MAX_SERVERS: usize = 16;
 /// The delay before a watch that has ended is restarted.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -46,7 +48,7 @@ struct ApiServersInner {
     /// The server that responded last comes first.
     addresses: Mutex<Vec<SocketAddr>>,
     /// The server that the user specified, which may be a load balancer.
-    first: Option<SocketAddr>,
+    first: Mutex<Option<SocketAddr>>,
     file: PathBuf,
     /// The most recent connections, kept so that they can be closed from here.
     connections: Mutex<VecDeque<std::net::TcpStream>>,
@@ -61,10 +63,21 @@ impl ApiServers {
             .extend(known.lines().filter_map(|line| line.parse().ok()).filter(|known| Some(*known) != first));
         Self(Arc::new(ApiServersInner {
             addresses: Mutex::new(addresses),
-            first,
+            first: Mutex::new(first),
             file,
             connections: Mutex::default(),
         }))
+    }
+
+    /// Replaces the server that the user specified, as when its name resolves to another address. The previous one
+    /// stays until the cluster's list changes.
+    pub fn set_first(&self, first: SocketAddr) {
+        let mut addresses = self.addresses();
+        *self.0.first.lock() = Some(first);
+        if !addresses.contains(&first) {
+            addresses.truncate(MAX_SERVERS - 1);
+            addresses.push(first);
+        }
     }
 
     fn addresses(&self) -> parking_lot::MutexGuard<'_, Vec<SocketAddr>> {
@@ -109,7 +122,15 @@ impl ApiServers {
     /// Fails over to the next server. Used when the current one responds but cannot write, because the other servers
     /// cannot reach it.
     pub fn leave(&self) {
-        self.addresses().rotate_left(1);
+        let mut addresses = self.addresses();
+        let current = addresses.len().min(1);
+        addresses.rotate_left(current);
+        drop(addresses);
+        self.reconnect();
+    }
+
+    /// Closes the connections of the node's API clients, which then open new ones.
+    pub fn reconnect(&self) {
         for connection in self.connections().drain(..) {
             let _ = connection.shutdown(Shutdown::Both);
         }
@@ -139,7 +160,7 @@ impl ApiServers {
         if named.is_empty() {
             return;
         }
-        named.extend(self.0.first.filter(|first| !named.contains(first)));
+        named.extend(self.0.first.lock().filter(|first| !named.contains(first)));
         let mut new: Vec<_> = addresses.iter().filter(|known| named.contains(known)).copied().collect();
         new.extend(named.iter().filter(|named| !addresses.contains(named)));
         if *addresses == new {

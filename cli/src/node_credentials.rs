@@ -1,0 +1,509 @@
+//! A node's credentials, and the API servers at which it uses them.
+//!
+//! A node that joins with a token or a bootstrap kubeconfig requests, keeps and renews a certificate as a kubelet does. It is in
+//! the `kubeconfig` of the node's data directory. With `--kubeconfig`, somebody else renews the certificate, and the node reads
+//! it again.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow, bail};
+use k8s_openapi::{
+    ByteString,
+    api::{
+        certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec},
+        core::v1::Node,
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use kube::{Api, Client, api::PostParams, client::ConfigExt as _, runtime::wait::await_condition};
+use naru_access::auth::{
+    JoinToken, NODES,
+    pki::{self, Identity},
+};
+use naru_agent::ApiServers;
+use naru_model::condition;
+use parking_lot::Mutex;
+use rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::CertificateDer, sign::CertifiedKey};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    args::CredentialArgs,
+    cluster,
+    join::{self, Invitation},
+    output,
+};
+
+/// The file in the node's data directory with the addresses of the API servers.
+const SERVERS_FILE: &str = "api-servers";
+const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+/// Timeout for the cluster to issue a certificate.
+const ISSUE_DEADLINE: Duration = Duration::from_mins(1);
+/// Timeout for a whole renewal.
+const RENEWAL_DEADLINE: Duration = Duration::from_mins(2);
+/// Interval between checks of the kubeconfig, and of the certificate's validity.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// The least time between two attempts at a renewal, and between two look-ups of the server's name.
+const RETRY_AFTER: Duration = Duration::from_mins(1);
+/// The least time between two renewals. A cluster may issue certificates that expire soon.
+const RENEW_AFTER: Duration = Duration::from_hours(1);
+
+/// The credentials of a node. New connections use the current certificate.
+pub struct NodeCredentials {
+    node: String,
+    source: CredentialSource,
+    /// The file with the credentials in use.
+    kubeconfig: PathBuf,
+    /// `None` if the cluster is not Naru: its servers' own addresses and names may not be meant for nodes.
+    servers: Option<ApiServers>,
+    current: Mutex<LoadedKubeconfig>,
+}
+
+/// Where a node gets its credentials.
+enum CredentialSource {
+    /// The user's kubeconfig has them.
+    Kubeconfig,
+    /// The node requests them from the server at `url`. It needs no token while it has a valid certificate.
+    Join { url: String, token: Option<String> },
+    /// The node requests them with this kubeconfig.
+    BootstrapKubeconfig(PathBuf),
+}
+
+#[derive(Clone)]
+struct LoadedKubeconfig {
+    config: kube::Config,
+    /// The client certificate, in the form that TLS connections use.
+    certificate: Arc<dyn ResolvesClientCert>,
+    /// The result of [`contents`] before it was loaded.
+    contents: Vec<Vec<u8>>,
+}
+
+impl NodeCredentials {
+    /// Opens the credentials of the node with the data directory `dir`. Requests a certificate if it needs one.
+    pub async fn open(args: CredentialArgs, node: &str, dir: &Path) -> anyhow::Result<Arc<Self>> {
+        let own = dir.join("kubeconfig");
+        let (source, kubeconfig) = match (args.join, args.kubeconfig, args.bootstrap_kubeconfig) {
+            (Some(url), ..) => {
+                join::host_and_port(&url)?;
+                (CredentialSource::Join { url, token: args.token }, own)
+            }
+            (_, Some(file), _) => (CredentialSource::Kubeconfig, file),
+            (.., Some(file)) => (CredentialSource::BootstrapKubeconfig(file), own),
+            _ => bail!("name the cluster with --join, --kubeconfig or --bootstrap-kubeconfig"),
+        };
+        if !source.is_usable(&kubeconfig, node).await? {
+            source.bootstrap(None, node, &kubeconfig).await?;
+        }
+        let current = load(&kubeconfig).await?;
+        let named = address_of(&source.url(&current.config).await?).await;
+        let servers = cluster::has_ca(&current.config, pki::CA_COMMON_NAME)
+            .then(|| ApiServers::open(named, dir.join(SERVERS_FILE)));
+        Ok(Arc::new(Self { node: node.into(), source, kubeconfig, servers, current: Mutex::new(current) }))
+    }
+
+    pub fn servers(&self) -> Option<ApiServers> {
+        self.servers.clone()
+    }
+
+    /// The settings for a server that accepts connections now, or else for the one that the user has named.
+    pub async fn config(&self) -> anyhow::Result<kube::Config> {
+        if let Err(error) = self.reload().await {
+            tracing::debug!(error = output::sentence(&error), "the node keeps its credentials");
+        }
+        let mut config = self.current().config;
+        config.cluster_url = self.source.url(&config).await?;
+        let named = self.resolve_server().await;
+        if let Some(servers) = &self.servers
+            && let Some(other) = servers.responding().await.filter(|address| Some(*address) != named)
+        {
+            config.cluster_url = format!("https://{other}").parse()?;
+        }
+        Ok(config)
+    }
+
+    /// Whether the node can get a certificate without having a valid one.
+    pub fn can_bootstrap(&self) -> bool {
+        !matches!(self.source, CredentialSource::Kubeconfig | CredentialSource::Join { token: None, .. })
+    }
+
+    /// Replaces a certificate that the cluster rejects.
+    pub async fn bootstrap(&self) -> anyhow::Result<()> {
+        let url = self.config().await?.cluster_url;
+        self.source.bootstrap(Some(url), &self.node, &self.kubeconfig).await?;
+        self.reload().await
+    }
+
+    /// Renews the node's own certificate, and follows changes of the kubeconfig and of the server's address. Never returns.
+    pub async fn keep_current(self: Arc<Self>) {
+        let (mut renew_at, mut resolve_at, mut last_error) = (Instant::now(), Instant::now(), None);
+        loop {
+            let error = self.reload().await.err().map(|error| output::sentence(&error));
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!(error, "the node keeps its credentials");
+            }
+            last_error = error;
+            if resolve_at <= Instant::now() {
+                self.resolve_server().await;
+                resolve_at = Instant::now() + RETRY_AFTER;
+            }
+            if renew_at <= Instant::now() && self.needs_renewal() {
+                let renewed = timeout(RENEWAL_DEADLINE, self.renew()).await;
+                let renewed = renewed.unwrap_or_else(|_| bail!("no response within {RENEWAL_DEADLINE:?}"));
+                renew_at = Instant::now() + if renewed.is_ok() { RENEW_AFTER } else { RETRY_AFTER };
+                if let Err(error) = renewed {
+                    let error = output::sentence(&error);
+                    tracing::warn!(
+                        error,
+                        "the node's certificate is not renewed; the next attempt is in a minute"
+                    );
+                }
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    fn needs_renewal(&self) -> bool {
+        let is_fresh = |certificate: CertificateDer<'_>| {
+            pki::is_valid_for(&certificate, pki::RENEWAL_DAYS) && !pki::is_not_yet_valid(&certificate)
+        };
+        !matches!(self.source, CredentialSource::Kubeconfig) && !leaf(self).is_some_and(is_fresh)
+    }
+
+    /// Requests a certificate with the current one. If the cluster rejects that, bootstraps again.
+    async fn renew(&self) -> anyhow::Result<()> {
+        let mut config = self.config().await?;
+        config.default_retry = false;
+        match request(&Client::try_from(config.clone())?, &self.node).await {
+            Ok(identity) => store(&self.kubeconfig, &config, &self.node, &identity)?,
+            Err(error) if is_unauthorized(&error) => return self.bootstrap().await,
+            Err(error) => return Err(error),
+        }
+        self.reload().await
+    }
+
+    /// Loads the kubeconfig again if it has changed.
+    async fn reload(&self) -> anyhow::Result<()> {
+        let old = self.current();
+        if contents(&self.kubeconfig, &old.config) == old.contents {
+            return Ok(());
+        }
+        let new = load(&self.kubeconfig).await?;
+        let tokens = [&old, &new].map(|of| serde_json::json!(of.config.auth_info)["token"].take());
+        if new.config.root_cert != old.config.root_cert || tokens[0] != tokens[1] {
+            let path = self.kubeconfig.display();
+            tracing::warn!("{path} has another CA or token; restart the node to use it");
+        }
+        let has_new_certificate = leaf(&*new.certificate) != leaf(&*old.certificate);
+        *self.current.lock() = new;
+        self.resolve_server().await;
+        if has_new_certificate {
+            tracing::info!("the node has a new certificate");
+            // A server identifies its client once per connection, and may have rejected the previous certificate.
+            self.servers.iter().for_each(ApiServers::reconnect);
+        }
+        Ok(())
+    }
+
+    /// Looks up the server that the user has named, and makes sure that its address is among the servers.
+    async fn resolve_server(&self) -> Option<SocketAddr> {
+        let servers = self.servers.as_ref()?;
+        let address = address_of(&self.source.url(&self.current().config).await.ok()?).await?;
+        servers.set_first(address);
+        Some(address)
+    }
+
+    fn current(&self) -> LoadedKubeconfig {
+        self.current.lock().clone()
+    }
+}
+
+impl std::fmt::Debug for NodeCredentials {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "the credentials in {}", self.kubeconfig.display())
+    }
+}
+
+impl ResolvesClientCert for NodeCredentials {
+    fn resolve(&self, ca_certs: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.current.lock().certificate.resolve(ca_certs, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        self.current.lock().certificate.has_certs()
+    }
+}
+
+impl CredentialSource {
+    /// The server that the user has named. It may have moved since the node stored `own`, its kubeconfig.
+    async fn url(&self, own: &kube::Config) -> anyhow::Result<http::Uri> {
+        Ok(match self {
+            Self::Kubeconfig => own.cluster_url.clone(),
+            Self::Join { url, .. } => url.parse()?,
+            Self::BootstrapKubeconfig(file) => {
+                read_config(file).await.as_ref().unwrap_or(own).cluster_url.clone()
+            }
+        })
+    }
+
+    /// Whether the node can start with the credentials in `kubeconfig`. A certificate that is not valid yet is left to
+    /// the cluster to judge, because this host's clock may be behind.
+    ///
+    /// # Errors
+    /// If the file belongs to another node or cluster.
+    async fn is_usable(&self, kubeconfig: &Path, node: &str) -> anyhow::Result<bool> {
+        if matches!(self, Self::Kubeconfig) {
+            return Ok(true);
+        }
+        if !kubeconfig.exists() {
+            return Ok(false);
+        }
+        let LoadedKubeconfig { config, certificate, .. } = load(kubeconfig).await?;
+        let path = kubeconfig.display();
+        let certificate = leaf(&*certificate).with_context(|| format!("{path} has no client certificate"))?;
+        let (user, _) = pki::subject(&certificate).unwrap_or_default();
+        if user != user_of(node) {
+            bail!("{path} is of {user}, not of the node {node}: choose another directory with --data-dir");
+        }
+        let is_of_other_ca = match self {
+            // A token that cannot be read does not matter here: it is not needed.
+            Self::Join { token: Some(token), .. } => {
+                let token = token.parse::<JoinToken>().ok();
+                if token.is_some_and(|token| !config.root_cert.iter().flatten().any(|ca| token.is_of(ca))) {
+                    bail!(
+                        "{path} is for another cluster than the token: choose another directory with --data-dir"
+                    );
+                }
+                false
+            }
+            // The server on this host has made a new CA.
+            Self::BootstrapKubeconfig(file) => {
+                read_config(file).await.is_ok_and(|bootstrap| bootstrap.root_cert != config.root_cert)
+            }
+            _ => false,
+        };
+        Ok(!is_of_other_ca && pki::is_valid_for(&certificate, 0))
+    }
+
+    /// Requests a certificate without the node's own, and stores it in `kubeconfig`. `server` replaces the one that the
+    /// user has named.
+    async fn bootstrap(
+        &self,
+        server: Option<http::Uri>,
+        node: &str,
+        kubeconfig: &Path,
+    ) -> anyhow::Result<()> {
+        let config = match self {
+            Self::Join { url, token: Some(token) } => {
+                let url = server.map_or_else(|| url.clone(), |server| server.to_string());
+                let config = Invitation::accept(&url, token).await?.config()?;
+                if !kubeconfig.exists() {
+                    refuse_taken_name(&Client::try_from(config.clone())?, node).await?;
+                }
+                config
+            }
+            Self::BootstrapKubeconfig(file) => {
+                let mut config = read_config(file).await?;
+                config.cluster_url = server.unwrap_or(config.cluster_url);
+                config
+            }
+            _ => bail!("{node} has no valid certificate: join with --token, from `naru token create`"),
+        };
+        let identity = request(&Client::try_from(config.clone())?, node).await?;
+        store(kubeconfig, &config, node, &identity)
+    }
+}
+
+async fn address_of(url: &http::Uri) -> Option<SocketAddr> {
+    let host = url.host()?.trim_matches(['[', ']']);
+    let found: Vec<_> = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443))).await.ok()?.collect();
+    // `localhost` has both families, and servers listen on IPv4 by default.
+    found.iter().find(|address| address.is_ipv4()).or(found.first()).copied()
+}
+
+fn is_unauthorized(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 401)
+}
+
+fn user_of(node: &str) -> String {
+    format!("system:node:{node}")
+}
+
+async fn read_config(kubeconfig: &Path) -> anyhow::Result<kube::Config> {
+    let config = cluster::client_config(cluster::read(kubeconfig)?).await;
+    config.with_context(|| format!("cannot use {}", kubeconfig.display()))
+}
+
+async fn load(kubeconfig: &Path) -> anyhow::Result<LoadedKubeconfig> {
+    // The contents are read before the settings, so that a change in between causes another reload.
+    let contents = contents(kubeconfig, &read_config(kubeconfig).await?);
+    let config = read_config(kubeconfig).await?;
+    let tls =
+        config.rustls_client_config().with_context(|| format!("cannot use {}", kubeconfig.display()))?;
+    Ok(LoadedKubeconfig { config, certificate: tls.client_auth_cert_resolver, contents })
+}
+
+/// The contents of a kubeconfig, and of the files with the certificate and key that it names in `config`.
+fn contents(kubeconfig: &Path, config: &kube::Config) -> Vec<Vec<u8>> {
+    let named = [&config.auth_info.client_certificate, &config.auth_info.client_key];
+    let files = named.into_iter().flatten().map(Path::new).chain([kubeconfig]);
+    files.map(|file| std::fs::read(file).unwrap_or_default()).collect()
+}
+
+/// Writes the node's kubeconfig, with the server and CA of `config`.
+fn store(kubeconfig: &Path, config: &kube::Config, node: &str, identity: &Identity) -> anyhow::Result<()> {
+    let ca: String = config.root_cert.iter().flatten().map(|der| pki::to_pem(der)).collect();
+    let url = config.cluster_url.to_string();
+    let text = pki::kubeconfig(url.trim_end_matches('/'), &ca, &user_of(node), identity);
+    Ok(pki::write_file(kubeconfig, &text, 0o600)?)
+}
+
+fn leaf(certificate: &dyn ResolvesClientCert) -> Option<CertificateDer<'static>> {
+    certificate.resolve(&[], &[])?.cert.first().cloned()
+}
+
+/// Refuses the name of a node that is Ready, as `kubeadm join` does: with one name, two agents would run the same pods.
+async fn refuse_taken_name(client: &Client, node: &str) -> anyhow::Result<()> {
+    let found = Api::<Node>::all(client.clone()).get_opt(node).await.context("cannot join as a node")?;
+    let status = found.and_then(|node| node.status);
+    if status.is_some_and(|status| condition::is_true(status.conditions.as_ref(), "Ready")) {
+        bail!(
+            "the cluster has a node {node} already, and it is Ready: choose another name with --name, or delete that node"
+        );
+    }
+    Ok(())
+}
+
+/// Requests a client certificate for the node, and waits until the cluster has issued it.
+async fn request(client: &Client, node: &str) -> anyhow::Result<Identity> {
+    let (key, request) = pki::request(&user_of(node), NODES)?;
+    let request = CertificateSigningRequest {
+        metadata: ObjectMeta { generate_name: Some("node-csr-".into()), ..ObjectMeta::default() },
+        spec: CertificateSigningRequestSpec {
+            request: ByteString(request.into_bytes()),
+            signer_name: SIGNER.into(),
+            usages: Some(["digital signature", "client auth"].map(str::to_owned).into()),
+            ..CertificateSigningRequestSpec::default()
+        },
+        status: None,
+    };
+    let requests = Api::<CertificateSigningRequest>::all(client.clone());
+    let created = requests.create(&PostParams::default(), &request).await;
+    let name =
+        created.context("cannot request a certificate for the node")?.metadata.name.unwrap_or_default();
+    let is_decided = |request: Option<&CertificateSigningRequest>| {
+        request.is_none_or(|request| outcome(request).is_some())
+    };
+    let deciding = await_condition(requests, &name, is_decided);
+    let Ok(decided) = timeout(ISSUE_DEADLINE, deciding).await else {
+        bail!("the cluster has not issued the certificate of the request {name} within {ISSUE_DEADLINE:?}");
+    };
+    let decided = decided.with_context(|| format!("cannot watch the certificate request {name}"))?;
+    let outcome = decided.as_ref().and_then(outcome).unwrap_or_else(|| Err("it was deleted".into()));
+    let certificate = outcome.map_err(|why| anyhow!("the certificate request {name} has failed: {why}"))?;
+    Ok(Identity { certificate, key })
+}
+
+/// The issued certificate as PEM, or why it was not issued. `None` while the request is pending.
+fn outcome(request: &CertificateSigningRequest) -> Option<Result<String, String>> {
+    let status = request.status.as_ref()?;
+    if let Some(certificate) = status.certificate.as_ref().filter(|certificate| !certificate.0.is_empty()) {
+        return Some(Ok(String::from_utf8_lossy(&certificate.0).into_owned()));
+    }
+    let mut conditions = status.conditions.iter().flatten();
+    let refused = conditions.find(|condition| matches!(&*condition.type_, "Denied" | "Failed"))?;
+    Some(Err(refused.message.clone().unwrap_or_else(|| refused.type_.clone())))
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_access::auth::pki::Pki;
+    use rustls::pki_types::pem::PemObject as _;
+    use serde_json::json;
+
+    use super::*;
+
+    const URL: &str = "https://127.0.0.1:1";
+
+    fn pki(dir: &Path) -> Pki {
+        let _ = naru_trust::crypto_provider().install_default();
+        Pki::open(&dir.join("pki"), &["localhost".into()]).unwrap()
+    }
+
+    /// Writes a kubeconfig with a new certificate of the node amber, and returns the certificate.
+    fn write(file: &Path, pki: &Pki, url: &str) -> Option<CertificateDer<'static>> {
+        let identity = pki.issue_node("amber").unwrap();
+        std::fs::write(file, pki.kubeconfig(url, "amber", &identity)).unwrap();
+        identity.to_rustls().unwrap().0.first().cloned()
+    }
+
+    #[tokio::test]
+    async fn a_node_goes_on_with_its_own_certificate_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pki, kubeconfig) = (pki(dir.path()), dir.path().join("kubeconfig"));
+        let is_usable = async |token: Option<&str>, node: &str| {
+            let source = CredentialSource::Join { url: URL.into(), token: token.map(str::to_owned) };
+            source.is_usable(&kubeconfig, node).await.map_err(|error| error.to_string())
+        };
+        assert_eq!(is_usable(None, "amber").await, Ok(false), "there is none");
+
+        let certificate = write(&kubeconfig, &pki, "https://127.0.0.1:2");
+        let ca = CertificateDer::from_pem_slice(pki.ca().as_bytes()).unwrap();
+        let ours = JoinToken::random(&ca).to_string();
+        for token in [None, Some(&*ours), Some("an old one")] {
+            assert_eq!(is_usable(token, "amber").await, Ok(true), "{token:?}");
+        }
+        let refused = is_usable(Some(&ours), "birch").await.unwrap_err();
+        assert!(refused.contains("is of system:node:amber, not of the node birch"), "{refused}");
+        let theirs = JoinToken::random(b"another").to_string();
+        let refused = is_usable(Some(&theirs), "amber").await.unwrap_err();
+        assert!(refused.contains("is for another cluster than the token"), "{refused}");
+
+        // The address on the command line counts, not the stored one.
+        let args = CredentialArgs { join: Some(URL.into()), ..CredentialArgs::default() };
+        let credentials = NodeCredentials::open(args, "amber", dir.path()).await.unwrap();
+        assert_eq!(credentials.config().await.unwrap().cluster_url, URL.parse::<http::Uri>().unwrap());
+        assert_eq!(leaf(&*credentials), certificate);
+
+        let bootstrap = dir.path().join("bootstrap");
+        let source = CredentialSource::BootstrapKubeconfig(bootstrap.clone());
+        assert!(source.is_usable(&kubeconfig, "amber").await.unwrap(), "the file is not needed");
+        write(&bootstrap, &self::pki(&dir.path().join("other")), URL);
+        assert!(!source.is_usable(&kubeconfig, "amber").await.unwrap(), "the server has a new CA");
+    }
+
+    #[tokio::test]
+    async fn a_kubeconfig_is_read_again_unless_it_is_broken() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pki, file) = (pki(dir.path()), dir.path().join("given"));
+        let first = write(&file, &pki, URL);
+        let args = CredentialArgs { kubeconfig: Some(file.clone()), ..CredentialArgs::default() };
+        let credentials = NodeCredentials::open(args, "amber", dir.path()).await.unwrap();
+        std::fs::write(&file, "half a fi").unwrap();
+        credentials.reload().await.unwrap_err();
+        assert_eq!(leaf(&*credentials), first);
+
+        let second = write(&file, &pki, "https://127.0.0.1:2");
+        credentials.reload().await.unwrap();
+        assert_eq!(leaf(&*credentials), second);
+        assert!(credentials.servers().unwrap().list().contains(&"127.0.0.1:2".to_owned()));
+    }
+
+    #[test]
+    fn a_request_is_decided_when_it_has_a_certificate_or_is_refused() {
+        let check = |status: serde_json::Value, expected: Option<Result<&str, &str>>| {
+            let request = json!({ "spec": { "request": "", "signerName": SIGNER }, "status": status });
+            let found = outcome(&serde_json::from_value(request).unwrap());
+            let expected = expected.map(|outcome| outcome.map(str::to_owned).map_err(str::to_owned));
+            assert_eq!(found, expected);
+        };
+        check(json!(null), None);
+        check(json!({ "conditions": [{ "type": "Approved", "status": "True" }] }), None);
+        check(json!({ "certificate": ByteString(b"PEM".to_vec()) }), Some(Ok("PEM")));
+        let denied = json!({ "type": "Denied", "status": "True", "message": "who is that?" });
+        check(json!({ "conditions": [denied] }), Some(Err("who is that?")));
+    }
+}

@@ -247,6 +247,42 @@ pub struct ApiArgs {
     /// The number of days to keep old audit log files; 0 for no limit.
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
+    /// A further host name or IP address for the API server's certificate, such as that of a load balancer. May be
+    /// repeated. It is kept for later starts, and for members that join through this one.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = tls_san)]
+    pub tls_san: Vec<String>,
+    #[command(flatten, next_help_heading = "Snapshots")]
+    pub snapshots: SnapshotArgs,
+}
+
+/// Scheduled snapshots.
+#[derive(Debug, Clone, Args)]
+pub struct SnapshotArgs {
+    /// Save a snapshot of the cluster at this interval, such as 6h. Snapshots have all Secrets and keys in plain text
+    /// [default: never].
+    #[arg(long = "snapshot-interval", value_name = "DURATION", value_parser = duration)]
+    pub interval: Option<Duration>,
+    /// The number of scheduled snapshots to keep.
+    #[arg(long = "snapshot-retention", value_name = "N", default_value = "5", requires = "interval")]
+    pub retention: std::num::NonZeroUsize,
+    /// The directory for scheduled snapshots, best on another disk [default: `snapshots` in the data directory].
+    #[arg(long = "snapshot-dir", value_name = "DIR", requires = "interval")]
+    pub dir: Option<PathBuf>,
+}
+
+/// Parses an IP address or a host name, which may be a wildcard. Returns it as certificates have it.
+pub fn tls_san(text: &str) -> Result<String, String> {
+    if let Ok(address) = text.parse::<std::net::IpAddr>() {
+        return Ok(address.to_string());
+    }
+    let text = text.to_ascii_lowercase();
+    let is_valid = name(text.strip_prefix("*.").unwrap_or(&text)).is_ok();
+    is_valid.then_some(text).ok_or_else(|| "must be a host name or an IP address, without a port".into())
+}
+
+fn floating_address(text: &str) -> Result<std::net::IpAddr, String> {
+    let address = text.parse().ok().filter(|address| naru_routing::floating_address::is_usable(*address));
+    address.ok_or_else(|| "must be an unused IP address of the nodes' network, such as 10.0.0.100".into())
 }
 
 impl ApiArgs {
@@ -381,6 +417,10 @@ pub struct ServerArgs {
     /// The IP address at which other hosts reach this server [default: the address of --listen].
     #[arg(long, value_name = "ADDR")]
     pub advertise_address: Option<std::net::IpAddr>,
+    /// An unused IP address of the nodes' network for load balancers and the API. One node has it at a time, and another
+    /// takes over when that node fails. May be repeated. The cluster keeps it for later starts.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = floating_address)]
+    pub floating_address: Vec<std::net::IpAddr>,
     /// Seconds without a heartbeat after which a node counts as lost [default: 50].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub node_monitor_grace_period: Option<u64>,
@@ -556,6 +596,9 @@ pub enum SnapshotCommand {
         /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
+        /// Save the server's state even if it reaches no majority of the control plane, and so may lack the latest writes.
+        #[arg(long)]
+        allow_stale: bool,
     },
     /// Create a cluster's data directory from a snapshot. Start the cluster with `naru up`.
     Restore {
@@ -578,13 +621,23 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// List the members.
+    /// List the members. Fails if the control plane has no leader.
     #[command(alias = "list")]
-    Ls,
+    Ls {
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
+    },
     /// Print the command with which one other host becomes a member.
     Add,
     /// Remove a member, dead or alive.
     Rm { name: String },
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum OutputFormat {
+    Table,
+    Json,
 }
 
 #[derive(Debug, Args)]
@@ -781,6 +834,18 @@ mod tests {
         assert_eq!(flags["anonymous-auth"], "true");
         assert!(!flags.contains_key("token-auth-file"), "{flags:?}");
         assert!(flags_of(["naru"].map(OsString::from)).is_empty());
+    }
+
+    #[test]
+    fn names_for_the_certificate_are_normalized() {
+        for (given, expected) in
+            [("API.example", "api.example"), ("*.a.b", "*.a.b"), ("FD00:0::1", "fd00::1")]
+        {
+            assert_eq!(tls_san(given).as_deref(), Ok(expected));
+        }
+        for given in ["", "api.example:6443", "https://api.example", "a.*.b"] {
+            assert!(tls_san(given).is_err(), "{given}");
+        }
     }
 
     #[test]

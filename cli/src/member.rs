@@ -12,9 +12,10 @@ use naru_access::auth::{JoinAttempt, pki::write_file};
 use naru_plane::{Candidate, Welcome};
 use naru_store::{Encryptor, MemberStatus, Role, Store};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::{
-    args::{MemberArgs, MemberCommand},
+    args::{MemberArgs, MemberCommand, OutputFormat},
     cluster, join, output, token,
 };
 
@@ -27,14 +28,21 @@ const PATH: &str = "/naru/v1/members";
 pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
     let cluster = cluster::running(args.kubeconfig.as_deref()).await?.without_retries()?;
     match args.command {
-        MemberCommand::Ls => {
+        MemberCommand::Ls { output: format } => {
             let members: Members = cluster.client.request(Request::get(PATH).body(Vec::new())?).await?;
-            output::say(table(&members.items))
+            match format {
+                OutputFormat::Table => output::say(table(&members.items))?,
+                OutputFormat::Json => output::say(format_args!("{:#}", to_json(&members.items)))?,
+            }
+            leader(&members.items).map(drop).context(
+                "the control plane has no leader: more than half of the voters must reach each other; start those \
+                 that are away",
+            )
         }
         MemberCommand::Add => token::print_member_command(&cluster).await,
         MemberCommand::Rm { name } => {
             let request = Request::delete(format!("{PATH}/{name}")).body(Vec::new())?;
-            cluster.client.request::<serde_json::Value>(request).await?;
+            cluster.client.request::<Value>(request).await?;
             output::say(format_args!("removed {name}; its host can join again with another --data-dir"))
         }
     }
@@ -45,26 +53,33 @@ struct Members {
     items: Vec<MemberStatus>,
 }
 
-/// Formats the member table: one line per member, and an extra line if there is no leader.
+fn leader(members: &[MemberStatus]) -> Option<&str> {
+    members.iter().find(|member| member.role == Role::Leader).map(|member| member.name.as_str())
+}
+
+fn role(member: &MemberStatus) -> &'static str {
+    match member.role {
+        Role::Leader => "leader",
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+    }
+}
+
 fn table(members: &[MemberStatus]) -> String {
     let mut lines = vec![row("NAME", "ADDRESS", "ROLE", "REACHABLE")];
     lines.extend(members.iter().map(|member| {
-        let role = match member.role {
-            Role::Leader => "leader",
-            Role::Voter => "voter",
-            Role::Learner => "learner",
-        };
         let address = if member.address.is_empty() { "-" } else { &member.address };
-        row(&member.name, address, role, if member.is_reachable { "yes" } else { "no" })
+        row(&member.name, address, role(member), if member.is_reachable { "yes" } else { "no" })
     }));
-    if !members.iter().any(|member| member.role == Role::Leader) {
-        lines.push(
-            "the control plane has no leader: more than half of the voters must reach each other; start those \
-             that are away"
-                .into(),
-        );
-    }
     lines.join("\n")
+}
+
+fn to_json(members: &[MemberStatus]) -> Value {
+    let to_json = |member: &MemberStatus| {
+        let address = Some(&member.address).filter(|address| !address.is_empty());
+        json!({ "name": member.name, "address": address, "role": role(member), "reachable": member.is_reachable })
+    };
+    json!({ "leader": leader(members), "members": members.iter().map(to_json).collect::<Vec<_>>() })
 }
 
 fn row(name: &str, address: &str, role: &str, reachable: &str) -> String {
@@ -166,13 +181,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_members_says_whether_one_leads() {
-        let says_none_leads = |role| {
+    fn the_list_in_json_names_the_leader() {
+        let listed = |role| {
             let address = "10.0.0.1:6443".to_owned();
-            let member = MemberStatus { name: "amber".into(), address, role, is_reachable: true };
-            table(&[member]).contains("no leader")
+            to_json(&[MemberStatus { name: "amber".into(), address, role, is_reachable: true }])
         };
-        assert!(!says_none_leads(Role::Leader));
-        assert!(says_none_leads(Role::Voter));
+        let member =
+            json!({ "name": "amber", "address": "10.0.0.1:6443", "role": "leader", "reachable": true });
+        assert_eq!(listed(Role::Leader), json!({ "leader": "amber", "members": [member] }));
+        assert_eq!(listed(Role::Voter)["leader"], Value::Null);
     }
 }

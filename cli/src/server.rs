@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use futures::future::join_all;
 use naru_access::auth::{AuthenticationSettings, JoinAttempt, pki::write_file};
 use naru_model::{ClusterSettings, loopback::Block};
-use naru_plane::{BackupSources, Candidate, ControlPlane, NETWORK_FILE, PlaneSettings};
+use naru_plane::{BackupSources, Candidate, ControlPlane, NETWORK_FILE, PlaneSettings, SnapshotSchedule};
 use naru_store::MemberStatus;
 use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
@@ -28,6 +28,8 @@ use crate::{
 const DEFAULT_MASK_SIZE: u8 = 21;
 /// The file with the prefix length that the user chose. New members get a copy.
 const MASK_SIZE_FILE: &str = "node-cidr-mask-size";
+/// The file with the further names of the server's certificate, one per line. New members get a copy.
+const TLS_SAN_FILE: &str = "tls-san";
 /// The file with the keys for encryption at rest that a new member gets.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
 
@@ -86,10 +88,16 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     }
     let claim = loopback::claim(&data_dir, args.network, loopback::default_mode().await)?;
     let mask_size = settle_mask_size(&data_dir, args.node_cidr_mask_size)?;
+    check_floating_addresses(&args.floating_address, claim.block, &contact)?;
+    api.tls_san.extend(args.floating_address.iter().map(ToString::to_string));
     // Without a majority of the members, a start takes as long as they need to come back.
     let starting = Member::start(&data_dir, claim, contact.clone(), mask_size, grace, authentication, api);
     let Some(member) = shutdown.run_until_cancelled(starting).await.transpose()? else { return Ok(()) };
     contact.save(&data_dir);
+    for address in args.floating_address {
+        let added = member.plane.add_floating_address(address).await;
+        added.with_context(|| format!("cannot add the floating address {address}"))?;
+    }
     output::say(format_args!("naru server is ready; KUBECONFIG={}", member.kubeconfig.display()))?;
     let mut others = member.plane.client().store().members();
     others.retain(|other| other.name != contact.name);
@@ -112,6 +120,41 @@ fn settle_mask_size(data_dir: &Path, chosen: Option<u8>) -> anyhow::Result<u8> {
     let Ok(text) = std::fs::read_to_string(&path) else { return Ok(DEFAULT_MASK_SIZE) };
     let size = text.trim().parse().ok().filter(|size| args::MASK_SIZES.contains(&i64::from(*size)));
     size.with_context(|| format!("{} is damaged; start with --node-cidr-mask-size", path.display()))
+}
+
+/// Adds `given` to the saved names for the server's certificate, and returns all.
+fn settle_tls_sans(data_dir: &Path, given: &[String]) -> anyhow::Result<Vec<String>> {
+    let path = data_dir.join(TLS_SAN_FILE);
+    let parse =
+        |line| args::tls_san(line).map_err(|why| anyhow::anyhow!("{line:?} in {} {why}", path.display()));
+    let saved = std::fs::read_to_string(&path).unwrap_or_default();
+    let mut names = saved.split_whitespace().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
+    if !given.iter().all(|name| names.contains(name)) {
+        names.extend_from_slice(given);
+        names.sort_unstable();
+        names.dedup();
+        write_file(&path, &(names.join("\n") + "\n"), 0o600)?;
+    }
+    Ok(names)
+}
+
+fn check_floating_addresses(addresses: &[IpAddr], block: Block, contact: &Contact) -> anyhow::Result<()> {
+    let own = contact.advertised.unwrap_or(contact.listen.ip());
+    for address in addresses {
+        if !block.is_on_host() || own.is_loopback() || own.is_unspecified() {
+            bail!(
+                "--floating-address needs the network mode `host`, and --listen with an address that other hosts reach"
+            );
+        }
+        if *address == own
+            || naru_model::loopback::ipv4(*address).is_some_and(|of| block.range().contains(&of))
+        {
+            bail!(
+                "the floating address {address} belongs to this server or to pods and Services; choose an unused one"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Warns of each member whose clock differs from this host's.
@@ -187,12 +230,18 @@ impl Member {
         let kubeconfig = data_dir.join("kubeconfig");
         let backup = BackupSources {
             root: data_dir.to_owned(),
-            paths: vec![NETWORK_FILE, loopback::BLOCK_FILE, MASK_SIZE_FILE, "server/pki"],
+            paths: vec![NETWORK_FILE, loopback::BLOCK_FILE, MASK_SIZE_FILE, TLS_SAN_FILE, "server/pki"],
             encryption: api.encryption_provider_config.clone(),
         };
         let settings = PlaneSettings {
             data_dir: data_dir.join("server"),
             backup,
+            snapshots: api.snapshots.interval.map(|interval| SnapshotSchedule {
+                interval,
+                retention: api.snapshots.retention.get(),
+                dir: api.snapshots.dir.clone().unwrap_or_else(|| data_dir.join("snapshots")),
+            }),
+            tls_sans: settle_tls_sans(data_dir, &api.tls_san)?,
             admin_kubeconfig: kubeconfig.clone(),
             bootstrap_kubeconfig: data_dir.join("bootstrap-kubeconfig"),
             listen: contact.listen,

@@ -25,7 +25,9 @@ const PIECE_BYTES: usize = 256 << 10;
 pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
     let done = match command {
-        SnapshotCommand::Save { file, kubeconfig } => save(&file, kubeconfig.as_deref(), &shutdown).await,
+        SnapshotCommand::Save { file, kubeconfig, allow_stale } => {
+            save(&file, kubeconfig.as_deref(), allow_stale, &shutdown).await
+        }
         SnapshotCommand::Restore { file, data_dir } => restore(file, data_dir, &shutdown).await,
     };
     match done {
@@ -35,7 +37,12 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn save(file: &Path, kubeconfig: Option<&Path>, shutdown: &CancellationToken) -> anyhow::Result<()> {
+async fn save(
+    file: &Path,
+    kubeconfig: Option<&Path>,
+    allow_stale: bool,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<()> {
     let unwritable = || format!("cannot write {}", file.display());
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The temporary file is readable only by its owner, and is deleted unless it is persisted.
@@ -43,8 +50,8 @@ async fn save(file: &Path, kubeconfig: Option<&Path>, shutdown: &CancellationTok
         tempfile::Builder::new().prefix(".naru-snapshot-").tempfile_in(dir).with_context(unwritable)?;
     let progress = Progress::default();
     let receiving = async {
-        let cluster = cluster::running(kubeconfig).await?;
-        let request = Request::get("/naru/v1/snapshot").body(Vec::new())?;
+        let cluster = cluster::running(kubeconfig).await?.without_retries()?;
+        let request = Request::get(format!("/naru/v1/snapshot?allowStale={allow_stale}")).body(Vec::new())?;
         let mut content = Box::pin(cluster.client.request_stream(request).await?);
         let mut piece = vec![0; PIECE_BYTES];
         loop {
@@ -63,6 +70,9 @@ async fn save(file: &Path, kubeconfig: Option<&Path>, shutdown: &CancellationTok
     let snapshot = open(draft.path().to_owned(), shutdown).await.context("cannot save a snapshot")?;
     draft.as_file().sync_all().with_context(unwritable)?;
     draft.persist(file).map_err(|error| error.error).with_context(unwritable)?;
+    if allow_stale {
+        eprintln!("naru: with --allow-stale, the snapshot may lack the latest writes");
+    }
     for image in missing {
         eprintln!(
             "naru: the snapshot lacks the content of the image {image}, as the server does; import it again"

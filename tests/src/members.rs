@@ -27,12 +27,12 @@ pub async fn three_members() -> (Network, [Host; 3]) {
     (network, hosts)
 }
 
-/// The member rows of `naru member ls`, in lower case.
+/// The member rows of `naru member ls`, in lower case, whether or not there is a leader.
 pub fn members(queried: &Host) -> Result<Vec<String>, String> {
     let response = queried.naru(&["member", "ls"]);
     let text = response.stdout.to_lowercase();
     let lines = text.lines().filter(|line| line.contains("10.0.")).map(str::to_owned).collect();
-    if response.code == 0 { Ok(lines) } else { Err(response.stderr) }
+    if response.code == 0 || response.stderr.contains("no leader") { Ok(lines) } else { Err(response.stderr) }
 }
 
 /// Waits until there are this many members, all voters, and one of them is the leader. Returns the leader's line.

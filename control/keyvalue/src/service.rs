@@ -82,14 +82,14 @@ impl KeyValue {
         operations::execute(&self.group, tenant, request).await
     }
 
-    /// The latest values of all namespaces. Without a leader, they are this member's: a backup matters most then.
-    pub async fn snapshot_for_backup(&self) -> Result<Snapshot, Error> {
+    /// The latest values of all namespaces. With `allows_stale`, this member's, which need no leader.
+    pub async fn snapshot_for_backup(&self, allows_stale: bool) -> Result<Snapshot, Error> {
         if !self.group.is_used() {
             return Ok(Snapshot::default());
         }
         let values = self.group.started().await?;
-        if let Err(error) = values.read_index().await {
-            tracing::warn!(%error, "a snapshot may lack the latest writes to the key-value store");
+        if !allows_stale {
+            values.read_index().await.map_err(unavailable)?;
         }
         Ok(values.snapshot())
     }

@@ -2,10 +2,14 @@
 
 mod roles;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use k8s_openapi::{
     api::{
+        coordination::v1::Lease,
         core::v1::{
             ConfigMap, EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Namespace, Service,
             ServicePort, ServiceSpec,
@@ -30,7 +34,7 @@ use naru_model::{
     pod::SYSTEM_PRIORITY_CLASSES,
     storage::{DIRECTORY_PROVISIONER, IS_DEFAULT_CLASS},
 };
-use naru_routing::INGRESS_CONTROLLER;
+use naru_routing::{INGRESS_CONTROLLER, floating_address};
 use naru_store::{Key, Store};
 
 /// The interval at which the `kubernetes` Service is checked.
@@ -83,6 +87,14 @@ pub(super) async fn write(
     update_endpoints(client, addresses).await?;
     create_or_update(client, "configmaps", &client_ca(ca_certs)).await?;
     roles::reconcile(client).await
+}
+
+/// Creates the Lease of a floating address, without a holder.
+pub(super) async fn add_floating_address(client: &ApiClient, address: IpAddr) -> Result<(), ApiError> {
+    let namespace = Namespace { metadata: metadata("", floating_address::NAMESPACE), ..Namespace::default() };
+    create_if_absent(client, "namespaces", &namespace).await?;
+    let metadata = metadata(floating_address::NAMESPACE, &floating_address::lease_name(address));
+    create_if_absent(client, floating_address::LEASES, &Lease { metadata, spec: None }).await
 }
 
 /// The addresses at which clients reach the API: those of all reachable members, and `own`.

@@ -9,6 +9,7 @@ mod image_copies; // The content of images on all members.
 mod leading; // The leader's tasks.
 mod members; // Connections to other members.
 mod serve;
+mod snapshots; // Scheduled snapshots.
 mod tls;
 
 use std::{
@@ -52,6 +53,7 @@ use tokio::net::TcpListener;
 
 use image_copies::OtherMembers;
 use members::{KeyValueTransport, MemberTransport};
+pub use snapshots::SnapshotSchedule;
 
 /// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
@@ -80,6 +82,10 @@ pub struct PlaneSettings {
     pub data_dir: PathBuf,
     /// The files that a cluster snapshot includes beside the objects and images.
     pub backup: BackupSources,
+    /// `None` if this member saves no snapshots by itself.
+    pub snapshots: Option<SnapshotSchedule>,
+    /// Further host names and IP addresses for the serving certificate.
+    pub tls_sans: Vec<String>,
     /// The file for the administrator's kubeconfig. It is written at start, and when the certificate in it is
     /// renewed.
     pub admin_kubeconfig: PathBuf,
@@ -288,7 +294,13 @@ impl ControlPlane {
         let usages = state.resource_metrics().clone();
         let storage_drivers = state.storage_drivers();
         let traffic = state.traffic().clone();
-        server.open(Arc::new(state));
+        let state = Arc::new(state);
+        server.open(state.clone());
+        if let Some(schedule) = settings.snapshots.clone() {
+            let snapshots =
+                Arc::new(snapshots::ScheduledSnapshots { schedule, member: settings.name.clone() });
+            supervisor.keep_endless("scheduled snapshots", move || snapshots.clone().run(state.clone()));
+        }
         let figures = usages.clone();
         supervisor.keep("resource metrics", move |shutdown| figures.clone().run(shutdown));
         let upkeep = client.clone();
@@ -364,6 +376,11 @@ impl ControlPlane {
     /// An in-process API client.
     pub fn client(&self) -> &ApiClient {
         &self.client
+    }
+
+    /// Makes `address` a floating address of the cluster, unless it is one.
+    pub async fn add_floating_address(&self, address: IpAddr) -> Result<(), ApiError> {
+        bootstrap::add_floating_address(&self.client, address).await
     }
 
     /// A kubeconfig for the agent of node `name`, which runs in this process.
@@ -457,6 +474,7 @@ fn server_names(settings: &PlaneSettings) -> Vec<String> {
     if !host.is_empty() {
         names.push(host);
     }
+    names.extend_from_slice(&settings.tls_sans);
     names.sort_unstable();
     names.dedup();
     names

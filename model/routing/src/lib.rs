@@ -11,6 +11,7 @@ mod backends; // The Services behind routes.
 mod certificate;
 mod expressions; // Regular expressions.
 mod filters; // Matches and filters of rules.
+pub mod floating_address;
 mod gateway_tls; // Certificates of clients, and for backends.
 mod hostnames;
 mod ingress; // Ingresses, as routes.

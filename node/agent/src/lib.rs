@@ -14,6 +14,7 @@ mod container_config; // CRI configurations.
 mod csi; // Storage drivers.
 #[cfg(test)]
 mod fakes; // A runtime and a cluster in memory.
+mod floating_addresses; // Addresses that move to a live node.
 mod identity; // Names: labels, directories, references.
 mod images;
 mod lifecycle; // Keeps pods running.
@@ -89,6 +90,9 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
     if let Some(servers) = settings.api_servers.clone() {
         let client = client.clone();
         supervisor.keep_endless("API servers", move || servers.clone().follow(client.clone()));
+    }
+    if let Some(addresses) = floating_addresses::FloatingAddresses::new(&settings, &client) {
+        supervisor.keep_endless("floating addresses", move || addresses.clone().run());
     }
     start_feeds(&settings, &node, &network, &client, single_object_client);
     let requests = RuntimeRequests::new(&settings, node.clone());

@@ -9,6 +9,8 @@
 //! claimed ([`HostNetwork::claim_without_pods`]). Not here: creating namespaces, services and DNS (the data plane), and
 //! allocating pod addresses.
 
+mod announcer; // Gratuitous ARP and neighbour advertisements.
+mod floating; // Addresses that move between hosts.
 mod forwarding; // Rules in the FORWARD chain of iptables.
 mod hosts; // Routes to pods on other hosts.
 mod ipv6; // IPv6 addresses of pods, services and nodes.
@@ -28,6 +30,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use naru_model::loopback::{self, Block};
 
+pub use floating::FloatingAddress;
 pub use hosts::NodeRange;
 pub use ipv6::ipv6;
 pub use masquerade::{policy_table_name, table_name};

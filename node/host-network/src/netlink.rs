@@ -10,7 +10,7 @@ use ipnet::{IpNet, Ipv6Net};
 use rtnetlink::{
     Handle, LinkGetRequest, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder,
     packet_route::{
-        address::{AddressAttribute, AddressHeaderFlags},
+        address::{AddressAttribute, AddressHeaderFlags, CacheInfo},
         link::{InfoData, InfoVeth, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage},
         neighbour::{NeighbourFlags, NeighbourState},
         route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType},
@@ -44,6 +44,16 @@ pub struct Interface {
     pub mtu: u32,
     /// Set if the interface is a VXLAN tunnel.
     pub tunnel: Option<Tunnel>,
+}
+
+/// An address of an interface.
+pub struct InterfaceAddress {
+    /// The index of the interface.
+    pub interface: u32,
+    /// The address, with the prefix length of its subnet.
+    pub network: IpNet,
+    /// The time until the kernel removes the address; `u32::MAX` for never.
+    pub valid_seconds: u32,
 }
 
 /// A VXLAN tunnel.
@@ -159,7 +169,7 @@ impl Netlink {
         Ok(own.collect())
     }
 
-    async fn find_by_index(&self, index: u32) -> Result<Option<Interface>, rtnetlink::Error> {
+    pub async fn find_by_index(&self, index: u32) -> Result<Option<Interface>, rtnetlink::Error> {
         find(self.handle.link().get().match_index(index)).await
     }
 
@@ -251,6 +261,38 @@ impl Netlink {
         // The address is unique, so skip duplicate address detection.
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
         request.execute().await.map_err(failed(format!("cannot set the address {address}")))
+    }
+
+    /// The addresses of all interfaces, with their subnets.
+    pub async fn interface_addresses(&self) -> Result<Vec<InterfaceAddress>, NetworkError> {
+        let found = self.handle.address().get().execute();
+        let found: Vec<_> = found.try_collect().await.map_err(failed("cannot list this host's addresses"))?;
+        let addresses = found.into_iter().filter_map(|message| {
+            let (mut address, mut valid_seconds) = (None, u32::MAX);
+            for attribute in message.attributes {
+                match attribute {
+                    AddressAttribute::Address(found) => address = Some(found),
+                    AddressAttribute::CacheInfo(times) => valid_seconds = times.ifa_valid,
+                    _ => {}
+                }
+            }
+            let network = IpNet::new(address?, message.header.prefix_len).ok()?;
+            Some(InterfaceAddress { interface: message.header.index, network, valid_seconds })
+        });
+        Ok(addresses.collect())
+    }
+
+    /// Adds an address that expires, or extends its lifetime. It is deprecated from the start, so that the kernel does not
+    /// choose it as a source address for IPv6.
+    pub async fn add_expiring_address(&self, address: &InterfaceAddress) -> Result<(), NetworkError> {
+        let network = address.network;
+        let mut request = self.handle.address().add(address.interface, network.addr(), network.prefix_len());
+        let mut times = CacheInfo::default();
+        times.ifa_valid = address.valid_seconds;
+        let message = request.message_mut();
+        message.header.flags |= AddressHeaderFlags::Nodad;
+        message.attributes.push(AddressAttribute::CacheInfo(times));
+        request.replace().execute().await.map_err(failed(format!("cannot set the address {network}")))
     }
 
     /// Removes the addresses of `range` from an interface, except for `kept`.

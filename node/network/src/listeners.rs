@@ -32,6 +32,8 @@ struct Running {
     task: JoinHandle<()>,
     /// Shared with the task, which may keep running briefly after it is aborted.
     tcp: Option<Arc<TcpListener>>,
+    /// Whether this host had the address when the socket was opened.
+    is_local: bool,
 }
 
 /// A socket that could not be opened.
@@ -63,7 +65,7 @@ impl Listeners {
         for listen in listens {
             let wanted = network.table().wanted(listen, has_nftables);
             match (wanted, self.running.contains_key(&listen)) {
-                (Some(wanted), false) => self.open(network, listen, wanted),
+                (Some(wanted), false) => self.open(network, listen, wanted, has_nftables),
                 (None, true) => {
                     self.running.remove(&listen).inspect(|running| running.close(network, listen));
                 }
@@ -78,8 +80,10 @@ impl Listeners {
         errors
     }
 
-    fn open(&mut self, network: &Network, listen: Listen, wanted: SocketRules) {
-        let error = match open(network, listen, wanted.is_shared) {
+    fn open(&mut self, network: &Network, listen: Listen, wanted: SocketRules, has_nftables: bool) {
+        // A floating address may move to this host at any time.
+        let may_be_foreign = has_nftables && wanted.is_shared;
+        let error = match open(network, listen, wanted.is_shared, may_be_foreign) {
             Ok(running) => {
                 self.running.insert(listen, running);
                 self.failed.remove(&listen);
@@ -105,8 +109,9 @@ impl Listeners {
         self.failed.insert(listen, BindFailure { kind: error.kind(), message });
     }
 
+    /// Whether a connection from this host to `listen` is known to reach a listener.
     pub(super) fn has(&self, listen: Listen) -> bool {
-        self.running.contains_key(&listen)
+        self.running.get(&listen).is_some_and(|running| running.is_local)
     }
 
     pub(super) fn close(&mut self, network: &Network) {
@@ -147,7 +152,7 @@ fn explain(listen: Listen, error: &io::Error, service: Option<&str>) -> String {
     }
 }
 
-fn open(network: &Network, listen: Listen, is_shared: bool) -> io::Result<Running> {
+fn open(network: &Network, listen: Listen, is_shared: bool, may_be_foreign: bool) -> io::Result<Running> {
     let Listen { address, protocol } = listen;
     let kind = match protocol {
         Protocol::Tcp => Type::STREAM,
@@ -160,18 +165,25 @@ fn open(network: &Network, listen: Listen, is_shared: bool) -> io::Result<Runnin
         socket.set_reuse_address(true)?;
     }
     socket.set_reuse_port(is_shared)?;
-    socket.bind(&address.into())?;
+    let is_local = match socket.bind(&address.into()) {
+        Err(error) if may_be_foreign && error.kind() == io::ErrorKind::AddrNotAvailable => {
+            // The option applies to IPv6 sockets, too.
+            socket.set_freebind_v4(true)?;
+            socket.bind(&address.into()).map(|()| false)?
+        }
+        bound => bound.map(|()| true)?,
+    };
     let network = network.clone();
     if protocol == Protocol::Udp {
         let socket = Arc::new(UdpSocket::from_std(socket.into())?);
         let task = keep(network, move |network| udp::serve(network, Arc::clone(&socket), listen));
-        return Ok(Running { task, tcp: None });
+        return Ok(Running { task, tcp: None, is_local });
     }
     socket.listen(BACKLOG)?;
     let listener = Arc::new(TcpListener::from_std(socket.into())?);
     let accepting = Arc::clone(&listener);
     let task = keep(network, move |network| tcp::accept(network, Arc::clone(&accepting), listen));
-    Ok(Running { task, tcp: Some(listener) })
+    Ok(Running { task, tcp: Some(listener), is_local })
 }
 
 /// Runs the future that `serve` returns until the task is aborted.

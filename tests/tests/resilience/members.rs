@@ -270,7 +270,7 @@ async fn wrong_addresses_can_be_corrected_and_removed_members_exit() {
 
     birch.crash();
     eventually("nobody leads", async || {
-        let listed = amber.naru(&["member", "ls"]).stdout;
+        let listed = amber.naru(&["member", "ls"]).stderr;
         if listed.contains("no leader") { Ok(()) } else { Err(listed) }
     })
     .await;

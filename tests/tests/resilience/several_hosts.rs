@@ -2,6 +2,8 @@
 //! nodes.
 
 mod across_nodes;
+mod certificates;
+mod floating_address;
 mod from_outside;
 
 use std::{
@@ -114,8 +116,23 @@ async fn without_a_majority_reads_go_on_and_writes_say_why_they_cannot() {
     .await;
     api.get(&format!("{CONFIG_MAPS}/early?resourceVersion=0")).await.expect(200);
     api.get(&format!("{CONFIG_MAPS}?resourceVersion=0")).await.expect(200);
-    let list = amber.naru(&["member", "ls"]).ok();
-    assert!(list.contains("the control plane has no leader") && !list.contains("leader  "), "{list}");
+    let listed = amber.naru(&["member", "ls", "-o", "json"]);
+    let list: Value = serde_json::from_str(&listed.stdout).expect("JSON");
+    assert!(
+        list["leader"].is_null() && list["members"].as_array().is_some_and(|all| all.len() == 3),
+        "{list}"
+    );
+    assert!(sentence(listed).contains("the control plane has no leader"));
+
+    let file = amber.dir().join("snapshot");
+    let save = ["snapshot", "save", file.to_str().expect("text")];
+    let refused = sentence(amber.naru(&save));
+    assert!(
+        refused.contains("no majority") && refused.contains("--allow-stale") && !file.exists(),
+        "{refused}"
+    );
+    let saved = amber.naru(&[&save[..], &["--allow-stale"]].concat());
+    assert!(saved.stderr.contains("may lack the latest writes") && file.exists(), "{saved:?}");
 
     birch.start_again("server");
     eventually("a write succeeds with two members", async || create(&api, "again").await).await;
@@ -142,6 +159,7 @@ async fn a_node_goes_on_without_the_server_that_it_has_joined() {
     .await;
     // The pods use the image that was imported on the dead host.
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
+    certificates::check(&mut node, &hosts[0].url(), &hosts[1]).await;
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Snapshots of a running cluster: after the loss of its disk, everything is there again.
 
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use naru_tests::{Cluster, Kubectl, Options, web};
+use naru_tests::{Cluster, Kubectl, Options, eventually, web};
 
 /// `KIND/NAME UID` of all objects that are stored and don't change by themselves.
 fn objects(kubectl: &Kubectl) -> Vec<String> {
@@ -94,4 +94,27 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     assert!(
         new.parse::<u64>().expect("a number") > 1_000_000_000 + revision.parse::<u64>().expect("a number")
     );
+}
+
+#[tokio::test]
+async fn snapshots_are_saved_on_a_schedule_and_the_newest_are_kept() {
+    let args = ["--snapshot-interval=1s", "--snapshot-retention=2"].map(str::to_owned).into();
+    let mut cluster = Cluster::start_with(Options { args, ..Options::default() });
+    let dir = cluster.data_dir().join("snapshots");
+    let saved = || {
+        let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|file| file.path());
+        files.filter(|path| path.extension().is_some_and(|of| of == "snapshot")).collect::<BTreeSet<_>>()
+    };
+    let first = eventually("a snapshot is saved", async || saved().pop_first().ok_or("none")).await;
+    eventually("two later snapshots replace it", async || {
+        let saved = saved();
+        if saved.len() == 2 && !saved.contains(&first) { Ok(()) } else { Err(format!("{saved:?}")) }
+    })
+    .await;
+    cluster.stop();
+
+    let newest = saved().pop_last().expect("a snapshot");
+    assert_eq!(fs::metadata(&newest).expect("a file").permissions().mode() & 0o777, 0o600);
+    let [file, restored] = [newest, dir.join("restored")].map(|path| path.display().to_string());
+    cluster.naru(&["snapshot", "restore", &file, "--data-dir", &restored]).ok();
 }

@@ -16,7 +16,7 @@ use naru_model::{
     node_volumes::{self, NODE_LABEL, node_label},
     storage::{claim_ref, volume_name},
 };
-use naru_routing::{GATEWAY_GROUP, ObjectKey, Objects};
+use naru_routing::{GATEWAY_GROUP, ObjectKey, Objects, floating_address};
 use naru_store::{Entry, Key, Scope, Snapshot, Store};
 use serde::de::DeserializeOwned;
 
@@ -109,6 +109,10 @@ pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -
             ),
             verb => Err(format!("nodes may not {verb} podcertificaterequests")),
         },
+        ("coordination.k8s.io", "leases") if attributes.namespace == floating_address::NAMESPACE => unless(
+            matches!(attributes.verb, "get" | "list" | "watch" | "patch"),
+            "can only read and patch the leases of floating addresses",
+        ),
         ("coordination.k8s.io", "leases") => {
             let is_fine = matches!(attributes.verb, "get" | "create" | "update" | "patch" | "delete");
             if attributes.namespace != "kube-node-lease" {
@@ -468,6 +472,9 @@ mod tests {
             (&amber, "update leases kube-node-lease amber", true),
             (&amber, "update leases kube-node-lease birch", false),
             (&amber, "update leases default amber", false),
+            (&amber, "patch leases naru-floating-addresses 10.0.0.100", true),
+            (&amber, "create leases naru-floating-addresses -", false),
+            (&amber, "delete leases naru-floating-addresses 10.0.0.100", false),
             (&amber, "watch services - -", true),
             (&amber, "create events shop -", true),
             (&amber, "create deployments shop -", false),

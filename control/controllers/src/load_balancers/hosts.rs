@@ -1,4 +1,4 @@
-//! Uses node addresses as load balancer addresses, if the nodes are hosts that are reachable from outside.
+//! Uses floating addresses or node addresses as load balancer addresses, if the nodes are hosts that are reachable from outside.
 //!
 //! A port of these addresses belongs to one Service, also on nodes that its status does not name at the moment. So a node that fails
 //! or comes back moves no port from one Service to another.
@@ -11,6 +11,7 @@ use std::{
 };
 
 use k8s_openapi::api::{
+    coordination::v1::Lease,
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
@@ -19,6 +20,7 @@ use naru_model::{
     loopback::{self, Block},
     pod::is_node_ready,
 };
+use naru_routing::{MANAGED_BY, floating_address};
 
 use super::{addresses, ports, requested_address, wants_balancer};
 use crate::framework::{Cache, Change, decoded};
@@ -37,10 +39,12 @@ struct Host {
     /// The port on which the agent serves logs and exec.
     agent_port: Option<i32>,
     is_ready: bool,
+    /// Whether the node is cordoned, as for a drain.
+    is_unschedulable: bool,
 }
 
 /// The Service (`NAMESPACE/NAME`) that holds each combination of address, protocol and port.
-type Owners = HashMap<(Ipv4Addr, (String, i32)), String>;
+type Owners = HashMap<(IpAddr, (String, i32)), String>;
 
 impl Host {
     fn of(node: &Node, cluster: Block) -> Option<Self> {
@@ -59,17 +63,22 @@ impl Host {
             address,
             agent_port,
             is_ready: is_node_ready(node),
+            is_unschedulable: node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)),
         })
     }
 }
 
-/// Whether a change of a Node or an EndpointSlice may change the addresses of a Service.
+/// Whether a change of a Node, a Lease or an EndpointSlice may change the addresses of a Service.
 pub fn are_changed(change: &Change<'_>, cluster: Block, cache: &Cache) -> bool {
     if change.is::<Node>() {
         let mut states =
             change.states().map(|entry| decoded::<Node>(entry).and_then(|node| Host::of(&node, cluster)));
         let (new, old) = (states.next().flatten(), states.next().flatten());
         return new != old || change.is_deleted;
+    }
+    if change.is::<Lease>() {
+        let is_renewal = change.previous.is_some() && !change.is_deleted;
+        return !is_renewal && change.entry.key.namespace() == floating_address::NAMESPACE;
     }
     if !change.is::<EndpointSlice>() {
         return false;
@@ -81,13 +90,12 @@ pub fn are_changed(change: &Change<'_>, cluster: Block, cache: &Cache) -> bool {
 
 /// Whether the Service's status has an address outside the cluster's address block.
 pub fn has_address(service: &Service, cluster: Block) -> bool {
-    addresses(service)
-        .into_iter()
-        .filter_map(loopback::ipv4)
-        .any(|address| !cluster.range().contains(&address))
+    let is_outside =
+        |address| loopback::ipv4(address).is_none_or(|address| !cluster.range().contains(&address));
+    addresses(service).into_iter().any(is_outside)
 }
 
-/// Assigns node addresses to each Service, keyed by uid, or gives the reason why it gets none. Services that need the
+/// Assigns floating addresses or else node addresses to each Service, keyed by uid, or gives the reason why it gets none. Services that need the
 /// cluster's load balancer range are omitted.
 ///
 /// On a port conflict, a Service that already holds its ports keeps them; otherwise the oldest wins.
@@ -100,15 +108,22 @@ pub fn share(
     let api = cache.get::<EndpointSlice>("default", "kubernetes");
     let api_ports: Vec<_> =
         api.iter().flat_map(|api| api.ports.iter().flatten()).filter_map(|of| of.port).collect();
-    let mut wanting: Vec<_> =
-        services.iter().filter(|service| wants_balancer(service) && has_ipv4(service)).collect();
+    let leases = cache.entries(floating_address::LEASES, Some(floating_address::NAMESPACE));
+    let floating: Vec<_> = leases.filter_map(|lease| floating_address::of_lease(lease.key.name())).collect();
+    let mut wanting: Vec<_> = services.iter().filter(|service| wants_balancer(service)).collect();
     wanting.sort_by_cached_key(|service| {
-        (!has_address(service, cluster), service.metadata.creation_timestamp.clone())
+        let is_floating = addresses(service).iter().any(|address| floating.contains(address));
+        (!is_floating, !has_address(service, cluster), service.metadata.creation_timestamp.clone())
     });
     let (mut owners, mut shares) = (Owners::new(), HashMap::new());
     for service in wanting {
+        if let Some(claimed) = claim_floating(service, &floating, &api_ports, &mut owners) {
+            shares.insert(service.uid().to_owned(), claimed);
+            continue;
+        }
         let is_wanted = |host: &&Host| {
-            requested_address(service).is_none_or(|requested| requested.parse() == Ok(host.address))
+            has_family(service, host.address.into())
+                && requested_address(service).is_none_or(|requested| requested.parse() == Ok(host.address))
         };
         let wanted: Vec<_> = hosts.iter().filter(is_wanted).collect();
         if !wanted.is_empty() {
@@ -117,6 +132,52 @@ pub fn share(
         }
     }
     shares
+}
+
+/// Gives the Service its ports on a floating address of each of its IP families, preferably the ones that it has. `None`
+/// if the Service needs the nodes' addresses instead.
+fn claim_floating(
+    service: &Service,
+    floating: &[IpAddr],
+    api_ports: &[i32],
+    owners: &mut Owners,
+) -> Option<Result<Vec<IpAddr>, String>> {
+    let conflict = |address: IpAddr| {
+        ports(service).into_iter().find_map(|(protocol, port)| {
+            let owner = match owners.get(&(address, (protocol.clone(), port))) {
+                Some(owner) => format!("the Service {owner}"),
+                None if protocol == "TCP" && api_ports.contains(&port) => "the API server".into(),
+                None => return None,
+            };
+            Some(format!("port {port}/{protocol} of the floating address {address} belongs to {owner}"))
+        })
+    };
+    let is_usable = |address: &IpAddr| floating.contains(address) && has_family(service, *address);
+    let chosen = if let Some(requested) = requested_address(service) {
+        let requested = requested.parse().ok().filter(is_usable)?;
+        if let Some(conflict) = conflict(requested) {
+            return Some(Err(conflict));
+        }
+        vec![requested]
+    } else {
+        // The node with the address may have no endpoint. Every node is an endpoint of a gateway.
+        if is_local(service) && !is_of_gateway(service) {
+            return None;
+        }
+        let free = |is_ipv4: bool| {
+            let all = addresses(service).into_iter().chain(floating.iter().copied()).filter(is_usable);
+            all.filter(|address| address.is_ipv4() == is_ipv4).find(|address| conflict(*address).is_none())
+        };
+        let (ipv4, ipv6) = (free(true), free(false));
+        // A Service with both families must not lose its IPv4 clients.
+        if has_family(service, Ipv4Addr::UNSPECIFIED.into()) { ipv4 } else { ipv6 }?;
+        ipv4.into_iter().chain(ipv6).collect()
+    };
+    let name = format!("{}/{}", service.namespace(), service.name());
+    for address in &chosen {
+        owners.extend(ports(service).into_iter().map(|port| ((*address, port), name.clone())));
+    }
+    Some(Ok(chosen))
 }
 
 /// Gives the Service all of its ports on these nodes, or none.
@@ -136,7 +197,7 @@ fn claim(service: &Service, hosts: &[&Host], api_ports: &[i32], owners: &mut Own
             _ => {}
         }
         for host in hosts {
-            let claim = (host.address, (protocol.clone(), port));
+            let claim = (host.address.into(), (protocol.clone(), port));
             if let Some(owner) = owners.get(&claim) {
                 return Err(rejection(&format!("the Service {owner}")));
             }
@@ -160,6 +221,7 @@ fn serving(service: &Service, mut hosts: Vec<&Host>, cache: &Cache) -> Vec<IpAdd
         let nodes = nodes_with_endpoints(service, cache);
         prefer(&|host| nodes.contains(&host.name));
     }
+    prefer(&|host| !host.is_unschedulable);
     let addresses: BTreeSet<_> = hosts.iter().map(|host| IpAddr::from(host.address)).collect();
     addresses.into_iter().collect()
 }
@@ -182,6 +244,13 @@ fn is_local(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-fn has_ipv4(service: &Service) -> bool {
-    service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten()).any(|family| family == "IPv4")
+fn is_of_gateway(service: &Service) -> bool {
+    let manager = service.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY.0));
+    manager.is_some_and(|manager| manager == MANAGED_BY.1)
+}
+
+/// Whether the Service has the IP family of `address`.
+fn has_family(service: &Service, address: IpAddr) -> bool {
+    let wanted = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+    service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten()).any(|family| family == wanted)
 }

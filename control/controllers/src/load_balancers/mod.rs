@@ -3,13 +3,13 @@
 //!
 //! The data plane of every node serves these addresses like those of Services, so there is no balancer to set up.
 //! Events are those of Kubernetes' service controller. Services with another controller's `loadBalancerClass` are left
-//! alone. In multi-host clusters, Services get the addresses of the nodes instead, if their ports are free there.
+//! alone. In multi-host clusters, Services get a floating address or the addresses of the nodes instead, if their ports are free there.
 //!
 //! **Invariant:** no two Services have the same port of an address. They share an address only when none is left, or
 //! when they request it. There is a single key for all Services, so addresses are assigned one after another, and the
 //! cache always has the previous ones.
 
-mod hosts; // The nodes' own addresses.
+mod hosts; // Floating addresses, and the nodes' own.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -232,13 +232,17 @@ mod tests {
     use crate::testing::SimulatedCluster;
 
     fn add(cluster: &mut SimulatedCluster, name: &str, spec: Value) {
+        create(cluster, name, spec);
+        reconcile(cluster);
+    }
+
+    fn create(cluster: &mut SimulatedCluster, name: &str, spec: Value) {
         let mut service = json!({
             "metadata": { "name": name, "namespace": "shop" },
             "spec": { "type": TYPE, "ipFamilies": ["IPv4"], "ports": [{ "port": 80 }] },
         });
         service["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         cluster.add::<Service>(serde_json::from_value(service).expect("a Service"));
-        reconcile(cluster);
     }
 
     fn reconcile(cluster: &mut SimulatedCluster) {
@@ -304,6 +308,52 @@ mod tests {
         reconcile_with_range(&mut cluster, "10.4.128.0/30");
         let all = ["one", "two"].map(|name| address(&cluster, name));
         assert_eq!(all, ["fd6e:6172:7500::a04:8001", "fd6e:6172:7500::a04:8002"]);
+    }
+
+    #[test]
+    fn services_prefer_floating_addresses_and_avoid_drained_nodes() {
+        use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+        let range = Block::new(1).unwrap().on_host().load_balancer_range().to_string();
+        let mut cluster = SimulatedCluster::default();
+        for (name, ip) in [("amber", "10.0.0.1"), ("birch", "10.0.0.2")] {
+            let status = json!({
+                "addresses": [{ "type": "InternalIP", "address": ip }],
+                "conditions": [{ "type": "Ready", "status": "True" }],
+            });
+            let node = json!({ "metadata": { "name": name }, "spec": {}, "status": status });
+            cluster.add::<Node>(serde_json::from_value(node).unwrap());
+        }
+        for name in ["10.0.0.100", "fd00-0-0-0-0-0-0-100"] {
+            let metadata = json!({ "name": name, "namespace": naru_routing::floating_address::NAMESPACE });
+            cluster.add::<Lease>(serde_json::from_value(json!({ "metadata": metadata })).unwrap());
+        }
+        let on_nodes = "10.0.0.1,10.0.0.2";
+        let cases = [
+            ("z-first", json!({}), "10.0.0.100"),
+            ("same-port", json!({}), on_nodes),
+            ("insists", json!({ "loadBalancerIP": "10.0.0.100" }), ""),
+            (
+                "both",
+                json!({ "ports": [{ "port": 22 }], "ipFamilies": ["IPv4", "IPv6"] }),
+                "10.0.0.100,fd00::100",
+            ),
+            ("six", json!({ "ipFamilies": ["IPv6"] }), "fd00::100"),
+            ("local", json!({ "ports": [{ "port": 81 }], "externalTrafficPolicy": "Local" }), on_nodes),
+        ];
+        for (name, spec, _) in &cases {
+            create(&mut cluster, name, spec.clone());
+            reconcile_with_range(&mut cluster, &range);
+        }
+        for (name, _, expected) in cases {
+            assert_eq!(address(&cluster, name), expected, "{name}");
+        }
+
+        // The last node keeps serving.
+        for (drained, expected) in [("amber", "10.0.0.2"), ("birch", on_nodes)] {
+            cluster.edit::<Node>("", drained, |node| node.spec.as_mut().unwrap().unschedulable = Some(true));
+            reconcile_with_range(&mut cluster, &range);
+            assert_eq!(address(&cluster, "same-port"), expected);
+        }
     }
 
     #[test]

@@ -88,6 +88,17 @@ impl KubeClient {
         self.send(requests::<K>(namespace).patch(name, &PatchParams::default(), patch)).await.map(drop)
     }
 
+    /// Applies a merge patch, and returns the object as the API server stored it.
+    pub async fn merge<K: Kind>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        patch: &Value,
+    ) -> ClusterResult<K> {
+        let request = requests::<K>(namespace).patch(name, &PatchParams::default(), &Patch::Merge(patch));
+        decode(&self.send(request).await?)
+    }
+
     pub async fn patch_status<K: Kind>(
         &self,
         namespace: Option<&str>,
@@ -112,6 +123,12 @@ impl KubeClient {
         config: watcher::Config,
     ) -> BoxStream<'static, WatchEvent<K>> {
         decode_events(watcher(Api::all_with(self.0.clone(), kind), config).default_backoff().boxed())
+    }
+
+    /// Watches the objects of a namespace.
+    pub fn watch_namespace<K: Kind>(&self, namespace: &str) -> BoxStream<'static, WatchEvent<K>> {
+        let api = Api::namespaced_with(self.0.clone(), namespace, &ApiResource::erase::<K>(&()));
+        decode_events(watcher(api, watcher::Config::default()).default_backoff().boxed())
     }
 
     /// Watches a single object.

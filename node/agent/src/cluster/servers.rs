@@ -69,6 +69,16 @@ impl ApiServers {
         }))
     }
 
+    /// A list of one server, for requests that must go to that server.
+    pub(crate) fn only(server: SocketAddr) -> Self {
+        Self::open(Some(server), PathBuf::new())
+    }
+
+    /// The addresses. The server that responded last comes first.
+    pub(crate) fn known(&self) -> Vec<SocketAddr> {
+        self.addresses().clone()
+    }
+
     /// Replaces the server that the user specified, as when its name resolves to another address. The previous one
     /// stays until the cluster's list changes.
     pub fn set_first(&self, first: SocketAddr) {

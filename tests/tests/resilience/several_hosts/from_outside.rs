@@ -17,6 +17,9 @@ pub async fn check(client: &Host, one: &Host, other: &Host) {
     kubectl.apply(INGRESS);
     ingress_responds_at(client, &[one, other]).await;
     check_taken_ports(client, one, other).await;
+    kubectl.run(&["cordon", &other.name]).ok();
+    ingress_responds_at(client, &[one]).await;
+    kubectl.run(&["uncordon", &other.name]).ok();
 
     // Only one node has an endpoint, and the other one forwards to it unless the policy forbids that.
     let on_one = format!("--field-selector=spec.nodeName={}", one.name);

@@ -12,11 +12,11 @@ DEV := --locked --no-default-features --workspace
 TESTS := all()
 NEXTEST = NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV)
 
-.PHONY: help demo build samples setup tools clients release install uninstall dist test unit e2e soak torture fuzz bench lint fmt \
+.PHONY: help demo build samples setup tools clients release install uninstall dist test unit e2e soak vm-test torture fuzz bench lint fmt \
   deny clean guests test-binaries nextest doctests schemathesis packaging
 
 help: ## this list
-	@grep -hE '^[a-z0-9]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 16
 
 setup: ## what the build needs from the system (protoc)
 	@tools/setup.sh build
@@ -70,7 +70,11 @@ e2e: ## end-to-end tests, with the real binary and real clients; choose some wit
 
 soak: ## the end-to-end tests at their full lengths, on an optimised binary
 	@NARU_SOAK=1 NEXTEST_PROFILE=soak tools/gate.sh NARU=$(CARGO_TARGET_DIR)/release/naru TESTS='package(naru-tests) & ($(TESTS))' \
-	  release samples guests clients tools test-binaries nextest schemathesis
+	  release samples guests clients tools test-binaries nextest schemathesis vm-test
+
+# `make soak` has built its own binary.
+vm-test: $(if $(NARU_SOAK),,build) samples tools ## an installation on an emulated Debian with systemd, cgroup v2 and firewalls; needs root
+	@tests/vm/run.sh $(NARU) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
 
 test-binaries: setup
 	@tools/rustc-test.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what the system lacks. The argument says for what: build, ci, linux, test, bench, deny, fuzz or dist.
+# Installs what the system lacks. The argument says for what: build, ci, linux, test, vm, bench, deny, fuzz or dist.
 set -euo pipefail
 PATH=$PATH:/usr/sbin # Some systems have runc there, and not in the path of users.
 
@@ -67,6 +67,12 @@ case ${1:-build} in
     need nft nftables
     need conntrack conntrack
     need ip iproute2
+    need busybox busybox-static
+    ;;
+  vm)
+    need qemu-system-x86_64 qemu-system-x86
+    need mmdebstrap mmdebstrap
+    need mke2fs e2fsprogs
     need busybox busybox-static
     ;;
   bench)

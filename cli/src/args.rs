@@ -15,7 +15,8 @@ use naru_access::{
     audit::{AuditSettings, LogSettings},
     auth::{AuthenticationSettings, JoinPurpose, OidcSettings, TokenReviewSettings},
 };
-use naru_model::DiskThreshold;
+use naru_agent::{AgentSettings, Reserved};
+use naru_model::EvictionThresholds;
 
 /// The default configuration directory of network plugins (CNI).
 pub const CNI_CONF_DIR: &str = "/etc/cni/net.d";
@@ -434,7 +435,7 @@ pub struct ServerArgs {
     pub api: ApiArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct NodeArgs {
     #[command(flatten)]
     pub credentials: CredentialArgs,
@@ -470,10 +471,14 @@ pub struct NodeArgs {
     pub linux: LinuxArgs,
     #[command(flatten)]
     pub eviction: EvictionArgs,
+    /// The most time that pods get to stop when systemd shuts the host down. Within it, each has its own grace period.
+    /// Pods keep running when only this command is stopped.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = period)]
+    pub shutdown_grace_period: Duration,
 }
 
 /// The cluster that a node joins, and its credentials there.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct CredentialArgs {
     /// A kubeconfig with the node's credentials. Its certificate and server are read again when they change.
     #[arg(long, value_name = "FILE", required_unless_present_any = ["join", "bootstrap_kubeconfig"])]
@@ -532,11 +537,38 @@ fn program(text: &str) -> std::io::Result<PathBuf> {
 /// Settings for evicting pods from a node.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct EvictionArgs {
-    /// The free space that must be left on the disk of --data-dir, as a percentage or an amount such as 5Gi. With less,
-    /// nodes get no new pods, and the pods that use most of the disk are evicted. `nodefs.available<0%` switches this
-    /// off.
-    #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
-    pub eviction_hard: DiskThreshold,
+    /// The memory, and the space on the disk of --data-dir, that must stay free: percentages, or amounts such as 5Gi. With
+    /// less, nodes get no new pods, and the pods that use most are evicted. `<0%` switches a threshold off, and one that is
+    /// left out keeps its default.
+    #[arg(long, value_name = "THRESHOLDS", default_value = "memory.available<100Mi,nodefs.available<10%")]
+    pub eviction_hard: EvictionThresholds,
+    /// The CPU and memory that pods may not request, such as cpu=500m,memory=1Gi. Pods are evicted when they use this
+    /// memory.
+    #[arg(long, value_name = "RESOURCES", value_parser = reserved)]
+    pub system_reserved: Option<Reserved>,
+}
+
+impl EvictionArgs {
+    pub fn apply_to(self, settings: &mut AgentSettings) {
+        (settings.eviction, settings.reserved) =
+            (self.eviction_hard, self.system_reserved.unwrap_or_default());
+    }
+}
+
+fn reserved(text: &str) -> Result<Reserved, String> {
+    let mut reserved = Reserved::default();
+    for entry in text.split(',') {
+        match entry.trim().split_once('=') {
+            Some(("memory", amount)) => reserved.memory_bytes = byte_size(amount)?,
+            Some(("cpu", amount)) => {
+                let millis = amount.parse().ok().map(naru_model::quantity::Quantity::milli_value);
+                let millis = millis.and_then(|millis| u64::try_from(millis).ok());
+                reserved.cpu_millis = millis.ok_or("cpu must be a number of cores, such as 500m")?;
+            }
+            _ => return Err(format!("{entry:?} is neither cpu=AMOUNT nor memory=AMOUNT")),
+        }
+    }
+    Ok(reserved)
 }
 
 #[derive(Debug, Args)]
@@ -554,7 +586,7 @@ pub struct RuntimeArgs {
     /// The disk space that nodes keep free, as in `naru node`. Unused images are removed before free space falls below
     /// it.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]
-    pub eviction_hard: DiskThreshold,
+    pub eviction_hard: EvictionThresholds,
     /// Retry a layer's download if the registry sends less than 64 KiB within this time.
     #[arg(long, env = "NARU_IMAGE_PULL_PROGRESS_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub image_pull_progress_timeout: Duration,

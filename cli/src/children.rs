@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use naru_cni::Plugins;
-use naru_model::DiskThreshold;
+use naru_model::EvictionThresholds;
 use naru_runtime::until_exit;
 use naru_tasks::{BackoffSchedule, Supervisor};
 use tokio::{
@@ -148,8 +148,8 @@ pub struct RuntimeSpec {
     pub load_balancer_range: Option<Ipv4Net>,
     /// Network plugins, which may connect the node's pods.
     pub network_plugins: Option<Plugins>,
-    /// The free disk space below which the agent evicts pods.
-    pub disk_threshold: DiskThreshold,
+    /// The thresholds at which the agent evicts pods.
+    pub eviction: EvictionThresholds,
 }
 
 impl RuntimeSpec {
@@ -167,7 +167,7 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
     let mut command = Command::new(binary);
     command.arg("runtime").arg("--socket").arg(&spec.socket);
     command.arg("--data-dir").arg(spec.data_dir()).arg("--agent-dir").arg(&spec.node_dir);
-    command.arg("--eviction-hard").arg(spec.disk_threshold.to_string());
+    command.arg("--eviction-hard").arg(spec.eviction.to_string());
     if spec.exit_with_parent {
         command.arg("--exit-with-parent");
     }
@@ -195,7 +195,7 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
         command.env("RUST_LIB_BACKTRACE", "0");
     }
     // A process group of its own: Ctrl-C must not reach the runtime, which stops after its pods.
-    command.stdin(Stdio::null()).process_group(0);
+    command.stdin(Stdio::null()).process_group(0).env_remove(crate::systemd::NOTIFY_SOCKET);
     let log = spec.log();
     let file = std::fs::File::options().create(true).append(true).open(&log);
     let file = file.with_context(|| format!("cannot write the runtime's log {}", log.display()))?;

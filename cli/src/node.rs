@@ -10,30 +10,43 @@ use anyhow::{Context as _, bail};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::{Api, Client};
-use naru_agent::AgentSettings;
+use naru_agent::{AgentSettings, PodShutdown};
 use naru_cni::Plugins;
 use naru_host_network::HostNetwork;
 use naru_linux_containers::Error;
 use naru_model::loopback::Block;
 use naru_tasks::{BackoffSchedule, Supervisor};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     args::NodeArgs,
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     cluster, join, kubelet_dir,
     node_credentials::NodeCredentials,
-    output, signals,
+    output, pod_shutdown, signals, systemd,
 };
 
 /// Timeout for querying whether the runtime can run Linux containers.
 const INFO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one attempt to reach the cluster at the start.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time between checks whether the host still has the node's address.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The time beyond `--shutdown-grace-period` for killing pods, and for the agent's own exit.
+const EXIT_TIME: Duration = Duration::from_secs(30);
 const CONTACT_BACKOFF: BackoffSchedule =
     BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(5));
 
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
+    while !shutdown.is_cancelled() {
+        serve(args.clone(), &shutdown).await?;
+    }
+    Ok(())
+}
+
+/// Runs the agent until `shutdown`, or until the host has another address.
+async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<()> {
     let name = args.name.map_or_else(host_name, Ok)?;
     let data_dir = match args.data_dir {
         Some(dir) => dir,
@@ -61,7 +74,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
         network_plugins: Some(plugins),
         harden_guests: args.guests.harden_guests,
         oci_runtime: args.linux.oci_runtime,
-        disk_threshold: args.eviction.eviction_hard,
+        eviction: args.eviction.eviction_hard,
     };
     ensure_runtime(&runtime).await?;
     if addresses.on_host.is_some() {
@@ -71,7 +84,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     settings.api_servers = credentials.servers();
     settings.heartbeat = args.heartbeat_interval.map_or(settings.heartbeat, Duration::from_secs);
     settings.listen = (addresses.all[0], 0).into();
-    settings.disk_threshold = args.eviction.eviction_hard;
+    args.eviction.apply_to(&mut settings);
     settings.node_addresses = addresses.all.iter().map(ToString::to_string).collect();
     settings.has_other_hosts = addresses.has_other_hosts;
     // No other node may use the directory until this function returns.
@@ -79,7 +92,7 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     if let Some(claimed_dir) = &claimed_dir {
         settings.kubelet_dir.clone_from(&claimed_dir.path);
     }
-    let supervisor = Supervisor::new(shutdown);
+    let supervisor = Supervisor::default();
     keep_runtime(runtime, &supervisor);
     settings.client_certificate = Some(credentials.clone());
     supervisor.keep_endless("node credentials", move || credentials.clone().keep_current());
@@ -88,7 +101,51 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
         settings.node_name,
         settings.api.cluster_url.to_string().trim_end_matches('/')
     ))?;
-    naru_agent::run(settings, supervisor).await.context("the node agent cannot run")
+    systemd::ready();
+    let (pods, config) = (settings.pod_shutdown.clone(), settings.api.clone());
+    let found_address =
+        Some(addresses.all[0]).filter(|_| addresses.has_other_hosts && args.address.is_none());
+    let stop = async {
+        tokio::select! {
+            () = shutdown.cancelled() => stop_pods_with_host(pods, args.shutdown_grace_period).await,
+            Some(new) = async { Some(next_address(&config, found_address?).await) } => {
+                tracing::warn!(%new, "the host has another address, with which the agent starts again");
+            }
+        }
+        supervisor.shutdown().cancel();
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = naru_agent::run(settings, supervisor.clone()) => result.context("the node agent cannot run"),
+        never = stop => never,
+    }
+}
+
+/// Stops the pods within `period` if the host shuts down. Otherwise they wait for the next agent.
+async fn stop_pods_with_host(pods: PodShutdown, period: Duration) {
+    if period.is_zero() || !systemd::is_shutting_down().await {
+        return;
+    }
+    systemd::stopping_within(period + EXIT_TIME);
+    pods.announce();
+    let tell = |line: &str| {
+        systemd::status(line);
+        let _ = output::say(line); // The journal may have stopped.
+    };
+    pod_shutdown::with_progress(pods.run(period), std::slice::from_ref(&pods), tell).await;
+}
+
+/// Waits until this host has lost the address `old`, and reaches the API server from another.
+async fn next_address(config: &kube::Config, old: IpAddr) -> IpAddr {
+    loop {
+        tokio::time::sleep(ADDRESS_INTERVAL).await;
+        if UdpSocket::bind((old, 0)).is_err()
+            && let Ok(new) = source_address(config).await
+            && new != old
+        {
+            return new;
+        }
+    }
 }
 
 /// Waits until an API server responds, since a node may boot before its control plane. Returns the settings for that
@@ -119,7 +176,9 @@ async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube
             Err(_) => format!("no response within {CONTACT_TIMEOUT:?}"),
         };
         if reason != last_reason {
-            output::say(format_args!("waiting for the cluster at {}: {reason}", config.cluster_url))?;
+            let line = format!("waiting for the cluster at {}: {reason}", config.cluster_url);
+            systemd::status(&line);
+            output::say(line)?;
             last_reason = reason;
         }
         failures += 1;

@@ -32,7 +32,7 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     }
     let config_dir = args.cni_conf_dir.or_else(|| args.node_ip.map(|_| CNI_CONF_DIR.into()));
     settings.network_plugins = config_dir.map(|config_dir| Plugins::new(config_dir, args.cni.cni_bin_dir));
-    settings.disk_threshold = args.eviction_hard;
+    settings.disk_threshold = args.eviction_hard.disk;
     settings.image_limits.stall = args.image_pull_progress_timeout;
     settings.max_instances = args.max_instances;
     settings.harden_guests = args.guests.harden_guests;

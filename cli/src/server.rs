@@ -98,6 +98,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
         let added = member.plane.add_floating_address(address).await;
         added.with_context(|| format!("cannot add the floating address {address}"))?;
     }
+    crate::systemd::ready();
     output::say(format_args!("naru server is ready; KUBECONFIG={}", member.kubeconfig.display()))?;
     let mut others = member.plane.client().store().members();
     others.retain(|other| other.name != contact.name);

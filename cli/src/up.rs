@@ -4,6 +4,7 @@
 //! process. For a quick start, the runtimes start at the same time as the control plane.
 
 use std::{
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -19,7 +20,7 @@ use naru_linux_containers::{Error, Settings, find_runtime};
 use naru_model::loopback::Block;
 use naru_store::{Revision, Scope, Store};
 use naru_tasks::Supervisor;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -30,7 +31,7 @@ use crate::{
     kubelet_dir::{self, KubeletDir},
     loopback, manifests,
     node::host_name,
-    output,
+    output, pod_shutdown,
     server::{Contact, Member},
     signals,
 };
@@ -39,9 +40,8 @@ use crate::{
 const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// The grace period for a runtime to stop its containers.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
-/// A shutdown that takes longer than this shows its progress.
-const PROGRESS_AFTER: Duration = Duration::from_secs(2);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between checks of the host's addresses.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(args: UpArgs) -> anyhow::Result<()> {
     args.check().unwrap_or_else(|error| error.exit());
@@ -117,7 +117,9 @@ impl Running {
         claim.load_balancer_range = args.load_balancer_range.unwrap_or(claim.load_balancer_range);
         self.open_network(claim.block, args.load_balancer_range).await?;
         let host_addresses = match &self.network {
-            Some((network, _)) => Vec::from_iter(network.host_addresses().await?),
+            Some((network, _)) => {
+                Vec::from_iter(naru_host_network::host_addresses(network.node_address()).await?)
+            }
             None => Vec::new(),
         };
         // Runtimes block the host's other servers on this range, so it must not include the host's own addresses.
@@ -159,11 +161,14 @@ impl Running {
             settings.listen = (address, 0).into();
             settings.pod_cidr = Some(range.to_string());
             settings.is_host_shared = nodes.len() > 1;
-            settings.disk_threshold = args.eviction.eviction_hard;
+            args.eviction.apply_to(&mut settings);
             if index == 0 {
-                // Users expect node ports on 127.0.0.1, and on the host's own addresses.
-                settings.more_node_port_addresses.push("127.0.0.1".into());
-                settings.more_node_port_addresses.extend(host_addresses.iter().map(ToString::to_string));
+                let addresses = watch::Sender::new(node_port_addresses(host_addresses.iter().copied()));
+                settings.more_node_port_addresses = addresses.subscribe();
+                if self.network.is_some() {
+                    let follow = move || follow_host_addresses(address, addresses.clone());
+                    self.supervisor.keep_endless("host addresses", follow);
+                }
             }
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
@@ -234,25 +239,8 @@ impl Running {
                 () = runtime.exited() => {}
             }
         }));
-        let progress = async {
-            let mut ticks = tokio::time::interval_at(Instant::now() + PROGRESS_AFTER, PROGRESS_INTERVAL);
-            loop {
-                ticks.tick().await;
-                let pods: Vec<_> = self.pod_shutdowns.iter().flat_map(PodShutdown::running_pods).collect();
-                let waited_for = match &pods[..] {
-                    [] => continue,
-                    [pod] => format!("the pod {pod}"),
-                    [pod, others @ ..] => format!("the pod {pod} and {} more", others.len()),
-                };
-                let _ = output::say(format_args!(
-                    "waiting for {waited_for} to stop; press Ctrl-C again to hurry"
-                ));
-            }
-        };
-        tokio::select! {
-            _ = stopped => {}
-            () = progress => {}
-        }
+        let tell = |line: &str| drop(output::say(format_args!("{line}; press Ctrl-C again to hurry")));
+        pod_shutdown::with_progress(stopped, &self.pod_shutdowns, tell).await;
     }
 
     /// Stops the agents first, so that they do not report the rest as failures, then the runtimes, then the
@@ -300,6 +288,22 @@ async fn linux_obstacle(args: &UpArgs, block: Block, runtime: &Path) -> Option<E
     Some(find_runtime(&settings).err().unwrap_or_else(|| Error::Unavailable(by_mode.to_owned())))
 }
 
+/// Users expect node ports on 127.0.0.1, and on the host's own addresses.
+fn node_port_addresses(of_host: impl IntoIterator<Item = Ipv4Addr>) -> Vec<String> {
+    std::iter::once(Ipv4Addr::LOCALHOST).chain(of_host).map(|address| address.to_string()).collect()
+}
+
+/// Keeps `addresses` up to date, for example when a laptop changes networks.
+async fn follow_host_addresses(node: Ipv4Addr, addresses: watch::Sender<Vec<String>>) {
+    loop {
+        tokio::time::sleep(ADDRESS_INTERVAL).await;
+        if let Ok(of_host) = naru_host_network::host_addresses(node).await {
+            let new = node_port_addresses(of_host);
+            addresses.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+        }
+    }
+}
+
 fn count(nodes: usize) -> String {
     if nodes == 1 { "1 node".into() } else { format!("{nodes} nodes") }
 }
@@ -331,7 +335,7 @@ impl NodePlan {
             host_address: block.node_address(index).filter(|_| block.is_on_host()),
             load_balancer_range: balancers,
             network_plugins: None,
-            disk_threshold: args.eviction.eviction_hard,
+            eviction: args.eviction.eviction_hard,
         }
     }
 }

@@ -12,8 +12,8 @@ pub mod condition;
 pub mod cron;
 pub mod csi;
 pub mod custom_resource;
-mod disk_threshold;
 pub mod duration;
+mod eviction;
 pub mod flow_control;
 pub mod intstr;
 pub mod json;
@@ -41,7 +41,7 @@ pub mod version;
 
 pub use api_error::ApiError;
 pub use cluster_settings::{Cidr, ClusterSettings};
-pub use disk_threshold::DiskThreshold;
+pub use eviction::{EvictionThresholds, Threshold};
 pub use naru_image_name as image_name;
 pub use object::Object;
 pub use pod_brief::PodBrief;

@@ -33,6 +33,8 @@ pub struct Options {
     pub may_fail: bool,
     /// Whether nodes compile every module themselves, instead of reusing those of other tests.
     pub is_cold: bool,
+    /// A program with arguments, which gets the command `naru up …` as further arguments and must execute it.
+    pub wrapper: Vec<String>,
 }
 
 impl Default for Options {
@@ -44,6 +46,7 @@ impl Default for Options {
             env: Vec::new(),
             may_fail: false,
             is_cold: false,
+            wrapper: Vec::new(),
         }
     }
 }
@@ -97,7 +100,9 @@ impl Cluster {
         let earlier_log = self.log();
         let out = self.dir.path().join("out");
         let panics = self.options.may_fail.then(|| ("NARU_PANICS", self.panics()));
-        let child = Command::new(naru_binary())
+        let mut words = self.options.wrapper.iter().map(PathBuf::from).chain([naru_binary()]);
+        let child = Command::new(words.next().expect("the binary is among them"))
+            .args(words)
             .args(["up", "--listen", "127.0.0.1:0", "--nodes", &self.options.nodes.to_string(), "--data-dir"])
             .arg(self.data_dir())
             .args(["--network", if self.options.is_on_host { "host" } else { "loopback" }])

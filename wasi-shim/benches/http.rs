@@ -171,7 +171,7 @@ fn spec(module: &Arc<Module>, port: u16, reuse: Reuse) -> ContainerSpec {
         triggers: None,
         settings: ContainerSettings::default(),
         host: Arc::new(Silence),
-        limits: Limits { memory_bytes: Some(1 << 30), cpu_shares: 1024, cpu_limit_millis: None },
+        limits: Limits { memory_bytes: Some(1 << 30), cpu_shares: 1024, ..Limits::default() },
         network: Arc::new(Network),
         log: Arc::new(Silence),
         http_ports: vec![port],

@@ -12,8 +12,8 @@ use naru_wasm_databases::{Postgres, Redis, Sqlite};
 use naru_wasm_engine::Extensions;
 pub use naru_wasm_engine::{
     Descriptors, Engine, EngineSettings, HostDir, HttpBody, Limits, LoadError, LogStream, LogWriter,
-    MissingImports, Module, ModuleKind, Mount, NetworkError, NetworkNamespace, PipeReader, PodHost,
-    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse,
+    MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError, NetworkNamespace, PipeReader,
+    PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse,
 };
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert};
 use naru_wasm_storage::{Blobstore, KeyValue};

@@ -67,7 +67,7 @@ struct Binding {
     step: BindStep,
 }
 
-/// What a task of `binds` writes.
+/// The write that a task of `binds` makes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BindStep {
     /// The deletions of the pod's victims.

@@ -19,6 +19,7 @@ mod identity; // Names: labels, directories, references.
 mod images;
 mod lifecycle; // Keeps pods running.
 mod logs;
+mod memory_pressure; // Evicts pods when the node is short of memory.
 mod node; // Handles that most tasks share.
 mod node_api; // The node's own HTTPS server.
 mod node_status; // Registers the node, and renews its Lease.
@@ -44,13 +45,14 @@ use csi::{Announcer, KubeletDir};
 use identity::Directories;
 use lifecycle::{PodManager, WorkerContext};
 use logs::rotation;
+use memory_pressure::MemoryPolicy;
 use node::NodeContext;
 use node_api::NodeApi;
 use node_status::{NodeStatus, host_allocatable};
 use runtime::{GrpcRuntime, Runtime};
 use runtime_requests::RuntimeRequests;
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
-pub use settings::{AgentError, AgentSettings};
+pub use settings::{AgentError, AgentSettings, Reserved};
 pub use shutdown::PodShutdown;
 use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
 
@@ -98,6 +100,7 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
     let requests = RuntimeRequests::new(&settings, node.clone());
     supervisor.keep_endless("runtime requests", move || requests.clone().run());
     start_storage(&node, &storage, &client);
+    start_memory_eviction(&settings, node.clone());
     let workers =
         WorkerContext::new(&settings, host_allocatable(&settings), node.clone(), network, storage.clone());
     start_pods(Arc::new(workers), client.clone());
@@ -132,9 +135,25 @@ fn start_feeds(
     }
     let (reset, is_host_shared) = (services::reset_of(settings), settings.is_host_shared);
     let (node, network, client) = handles();
+    let feed = move |more_addresses: Vec<String>| {
+        let (node, network, client, mut reset) =
+            (node.clone(), network.clone(), client.clone(), reset.clone());
+        reset.node_addresses.extend_from_slice(&more_addresses);
+        reset.optional_addresses = more_addresses;
+        DataPlaneFeed::new(node, network, reset, client, agents.clone(), is_host_shared)
+    };
+    let more_addresses = settings.more_node_port_addresses.clone();
     supervisor.keep("data plane feed", move |shutdown| {
-        let (node, network, client) = (node.clone(), network.clone(), client.clone());
-        DataPlaneFeed::new(node, network, reset.clone(), client, agents.clone(), is_host_shared).run(shutdown)
+        let (feed, mut more_addresses) = (feed.clone(), more_addresses.clone());
+        async move {
+            loop {
+                let feed = feed(more_addresses.borrow_and_update().clone());
+                tokio::select! {
+                    () = feed.run(shutdown.clone()) => return,
+                    Ok(()) = more_addresses.changed() => {}
+                }
+            }
+        }
     });
     let (node, network, client) = handles();
     supervisor.keep("gateway feed", move |shutdown| {
@@ -164,6 +183,15 @@ fn start_storage(node: &Arc<NodeContext>, storage: &Arc<NodeStorage>, client: &K
     supervisor.keep("disk pressure", move |shutdown| {
         let (node, storage) = (node.clone(), storage.clone());
         async move { disk_pressure::run(&node, &storage.disk, shutdown).await }
+    });
+}
+
+fn start_memory_eviction(settings: &AgentSettings, node: Arc<NodeContext>) {
+    let policy =
+        MemoryPolicy { threshold: settings.eviction.memory, reserved_bytes: settings.reserved.memory_bytes };
+    node.supervisor.clone().keep_endless("memory pressure", move || {
+        let node = node.clone();
+        async move { memory_pressure::run(&node, policy).await }
     });
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use naru_tasks::Supervisor;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::{
     cluster::Cluster,
@@ -24,6 +24,8 @@ pub struct NodeContext {
     pub cluster: Arc<dyn Cluster>,
     pub events: Events,
     pub admission: Admission,
+    /// Whether the node is short of memory, or was a few minutes ago.
+    pub memory_pressure: watch::Sender<bool>,
     /// The workers of all pods on this node.
     pub workers: Workers,
 }
@@ -46,6 +48,7 @@ impl NodeContext {
             events: Events::start(cluster.clone(), node_name, supervisor),
             cluster,
             admission: Admission::default(),
+            memory_pressure: watch::Sender::default(),
             workers: Workers::default(),
         }
     }

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use naru_model::DiskThreshold;
+use naru_model::EvictionThresholds;
 use rustls::client::ResolvesClientCert;
+use tokio::sync::watch;
 
 use crate::{cluster::ApiServers, shutdown::PodShutdown};
 
@@ -20,7 +21,7 @@ pub struct AgentSettings {
     pub node_addresses: Vec<String>,
     /// Extra addresses for node ports and host ports, not listed in the Node object. Ports already in use on them are
     /// skipped.
-    pub more_node_port_addresses: Vec<String>,
+    pub more_node_port_addresses: watch::Receiver<Vec<String>>,
     /// The directory for pods' volumes and logs.
     pub data_dir: PathBuf,
     /// The directory in which storage drivers expect the kubelet: they register and mount volumes there.
@@ -43,12 +44,20 @@ pub struct AgentSettings {
     /// Whether other hosts reach the node at its first address, so that its pods and theirs form one network. Requires
     /// a runtime in network mode `host`.
     pub has_other_hosts: bool,
-    /// Pods are evicted when the disk of `data_dir` has less free space than this.
-    pub disk_threshold: DiskThreshold,
+    /// Pods are evicted when the node has less free memory than this, or the disk of `data_dir` less free space.
+    pub eviction: EvictionThresholds,
+    pub reserved: Reserved,
     /// The time between renewals of the node's Lease, which lasts four times as long.
     pub heartbeat: Duration,
     /// Keep a clone to stop the node's pods. Otherwise they outlive the agent.
     pub pod_shutdown: PodShutdown,
+}
+
+/// The part of a node's capacity that is not allocatable to pods.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Reserved {
+    pub cpu_millis: u64,
+    pub memory_bytes: u64,
 }
 
 impl AgentSettings {
@@ -65,7 +74,7 @@ impl AgentSettings {
             client_certificate: None,
             node_name: node_name.into(),
             node_addresses: vec!["127.0.0.1".into()],
-            more_node_port_addresses: Vec::new(),
+            more_node_port_addresses: watch::channel(Vec::new()).1,
             kubelet_dir: data_dir.join("kubelet"),
             data_dir,
             runtime_socket,
@@ -78,7 +87,8 @@ impl AgentSettings {
             memory_bytes: None,
             is_host_shared: false,
             has_other_hosts: false,
-            disk_threshold: DiskThreshold::default(),
+            eviction: EvictionThresholds::default(),
+            reserved: Reserved::default(),
             heartbeat: Duration::from_secs(10),
             pod_shutdown: PodShutdown::default(),
         }

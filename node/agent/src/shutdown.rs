@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::pod::Workers;
 
@@ -18,9 +19,15 @@ const KILL_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Default)]
 pub struct PodShutdown {
     pub(crate) workers: Workers,
+    pub(crate) announced: CancellationToken,
 }
 
 impl PodShutdown {
+    /// Makes the Node not ready, so that it gets no more pods.
+    pub fn announce(&self) {
+        self.announced.cancel();
+    }
+
     /// Stops all pods, and reports their last statuses. The agent starts no pod from now on.
     ///
     /// `period` limits the grace periods in total. Each priority gets an equal part of the time that is left.

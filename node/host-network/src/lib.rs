@@ -10,6 +10,7 @@
 //! allocating pod addresses.
 
 mod announcer; // Gratuitous ARP and neighbour advertisements.
+mod firewall; // Detects host firewalls that block pods.
 mod floating; // Addresses that move between hosts.
 mod forwarding; // Rules in the FORWARD chain of iptables.
 mod hosts; // Routes to pods on other hosts.
@@ -30,6 +31,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use naru_model::loopback::{self, Block};
 
+pub use firewall::Firewall;
 pub use floating::FloatingAddress;
 pub use hosts::NodeRange;
 pub use ipv6::ipv6;
@@ -106,14 +108,6 @@ impl HostNetwork {
             netlink.add_address(netlink.set_up("lo").await?.index, address.into()).await?;
         }
         Ok(Self { netlink, node_address })
-    }
-
-    /// The IPv4 addresses at which other hosts may reach this one.
-    pub async fn host_addresses(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
-        let cluster = Block::of(self.node_address);
-        let is_outside = |address: &Ipv4Addr| !address.is_loopback() && Block::of(*address) != cluster;
-        let addresses = self.netlink.addresses().await?.into_iter();
-        Ok(addresses.filter_map(loopback::ipv4).filter(is_outside).collect())
     }
 
     /// Makes all addresses of `range` local to this host.
@@ -245,6 +239,11 @@ impl HostNetwork {
         self.netlink.add_pod_route_v6(outer.index, address, node_address).await
     }
 
+    /// The addresses of the pods that are connected. A pod loses its route when its interface is deleted or set down.
+    pub async fn connected_pods(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        self.netlink.routed_pods().await
+    }
+
     /// Brings up the loopback interface in a namespace that CNI plugins connect.
     pub async fn start_localhost(namespace: &Namespace) -> Result<(), NetworkError> {
         Netlink::inside(namespace)?.set_up("lo").await.map(drop)
@@ -257,6 +256,14 @@ impl HostNetwork {
             None => Ok(()),
         }
     }
+}
+
+/// The IPv4 addresses at which other hosts may reach this one. Those of the cluster of `node_address` are left out.
+pub async fn host_addresses(node_address: Ipv4Addr) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+    let cluster = Block::of(node_address);
+    let is_outside = |address: &Ipv4Addr| !address.is_loopback() && Block::of(*address) != cluster;
+    let addresses = Netlink::open()?.addresses().await?.into_iter();
+    Ok(addresses.filter_map(loopback::ipv4).filter(is_outside).collect())
 }
 
 /// The IPv6 range derived from a range of the cluster, if the host has IPv6.

@@ -1,6 +1,7 @@
 //! The requests to the kernel that pods and tunnels need: interfaces, addresses, neighbours, routes.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsFd as _, AsRawFd as _},
 };
@@ -401,6 +402,27 @@ impl Netlink {
             routes.extend(found.iter().filter_map(HostRoute::read));
         }
         Ok(routes)
+    }
+
+    /// The addresses that have a route of [`Self::add_pod_route`].
+    pub async fn routed_pods(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        let found = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+        let found: Vec<_> = found.try_collect().await.map_err(failed("cannot list the routes"))?;
+        let is_of_pod = |route: &&RouteMessage| {
+            let header = &route.header;
+            (u32::from(header.table), header.kind, header.destination_prefix_length)
+                == (LOCAL, RouteType::Unicast, 32)
+        };
+        let destination = |attribute: &RouteAttribute| match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
+            _ => None,
+        };
+        Ok(found
+            .iter()
+            .filter(is_of_pod)
+            .flat_map(|route| &route.attributes)
+            .filter_map(destination)
+            .collect())
     }
 
     /// Adds a route, or replaces the existing route to the same destination.

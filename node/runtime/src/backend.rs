@@ -128,6 +128,14 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
 
     async fn usage(&self) -> Usage;
 
+    /// Kills the container because the node has no memory left, unless the kernel can do that itself.
+    fn kill_for_memory(&self, _message: String) {}
+
+    /// Writes these limits again where another program has changed them. Returns whether one had.
+    async fn restore_resources(&self, _resources: &LinuxContainerResources) -> Result<bool, String> {
+        Ok(false)
+    }
+
     /// Saves the container's memory and files in the new file `archive`, within `timeout`. The container keeps running.
     async fn checkpoint(&self, record: &Container, archive: &Path, timeout: Duration)
     -> Result<(), PodError>;

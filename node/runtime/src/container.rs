@@ -266,6 +266,15 @@ impl Container {
         Ok(())
     }
 
+    /// See [`RunningContainer::restore_resources`].
+    pub(super) async fn restore_resources(&self) -> Result<bool, String> {
+        let _turn = self.updating.lock().await;
+        match self.running().zip(self.resources()) {
+            Some((running, resources)) => running.restore_resources(&resources).await,
+            None => Ok(false),
+        }
+    }
+
     fn exited(&self, exited: Exited) {
         *self.phase() = Phase::Exited(exited);
         self.save_record();

@@ -1,4 +1,5 @@
-//! Keeps the host's nftables tables, routes and sysctls as the node needs them, in network mode `host`.
+//! Keeps the host's nftables tables, routes and sysctls, and the interfaces and cgroups of pods, as the node needs them, in
+//! network mode `host`.
 //!
 //! Other programs change them: a firewall reload begins with `nft flush ruleset`, which ends all Services and opens all
 //! NetworkPolicies. They are compared with the kernel's when a table is deleted, and periodically. This is the runtime's
@@ -6,20 +7,22 @@
 
 use std::{convert::Infallible, error::Error, net::Ipv4Addr, time::Duration};
 
-use naru_host_network::{HostNetwork, NetworkError, NodeRange, TableDeletions};
+use naru_host_network::{Firewall, HostNetwork, NetworkError, NodeRange, TableDeletions};
 use naru_model::loopback::Block;
 use naru_tasks::BackoffSchedule;
 use tokio::{
     sync::Mutex,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use crate::{pods::Pods, warnings::Warnings};
+use crate::{pods::Pods, sandbox::Sandbox, warnings::Warnings};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two checks. Our own updates of the rules delete tables, too.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(MIN_INTERVAL, CHECK_INTERVAL);
+/// The time between reminders of a firewall that blocks pods. Events expire after an hour.
+const REMINDER_INTERVAL: Duration = Duration::from_mins(30);
 const RESTORED: &str = "Another program deleted the node's nftables rules, probably a firewall reload. They are restored; \
                         NetworkPolicies and Services were not in effect in between";
 
@@ -29,11 +32,13 @@ pub struct HostState {
     address: Ipv4Addr,
     /// This node and all nodes, as the agent last sent them. Locked while their routes are written.
     nodes: Mutex<Option<(NodeRange, Vec<NodeRange>)>>,
+    /// The firewall that blocks pods, and when that was last reported.
+    firewall: Mutex<Option<(Firewall, Instant)>>,
 }
 
 impl HostState {
     pub fn new(address: Ipv4Addr) -> Self {
-        Self { address, nodes: Mutex::default() }
+        Self { address, nodes: Mutex::default(), firewall: Mutex::default() }
     }
 
     /// See [`HostNetwork::connect_nodes`].
@@ -48,14 +53,14 @@ impl HostState {
         let deletions = TableDeletions::subscribe().inspect_err(
             |error| tracing::warn!(%error, "deleted nftables rules are only noticed periodically"),
         );
-        let mut failures = 0;
+        let (mut failures, mut pods_checked_at) = (0, Instant::now());
         loop {
             let delay = if failures == 0 { CHECK_INTERVAL } else { BACKOFF.after_failures(failures) };
             match &deletions {
                 Ok(deletions) => _ = timeout(delay, deletions.next()).await,
                 Err(_) => sleep(delay).await,
             }
-            match self.repair(pods).await {
+            match self.repair(pods, warnings).await {
                 Ok(were_deleted) => {
                     failures = 0;
                     if were_deleted {
@@ -68,12 +73,73 @@ impl HostState {
                     warnings.send_for_node("NetworkRepairFailed", error.to_string());
                 }
             }
+            if pods_checked_at.elapsed() >= CHECK_INTERVAL {
+                pods_checked_at = Instant::now();
+                if let Err(error) = self.repair_pods(pods, warnings).await {
+                    warnings.send_for_node("NetworkRepairFailed", error.to_string());
+                }
+            }
             sleep(MIN_INTERVAL).await;
         }
     }
 
+    /// Restores the interfaces and limits of pods with Linux containers.
+    async fn repair_pods(&self, pods: &Pods, warnings: &Warnings) -> Result<(), NetworkError> {
+        // Listed before the routes, so that no pod is included whose route was not made yet.
+        let mut sandboxes = pods.sandboxes();
+        sandboxes.retain(|sandbox| sandbox.linux.initialized());
+        if sandboxes.is_empty() {
+            return Ok(());
+        }
+        let network = HostNetwork::open(self.address).await?;
+        let connected = network.connected_pods().await?;
+        for sandbox in sandboxes {
+            let Some(_keeps_sandbox) = sandbox.begin_creation().await else { continue };
+            let warn = |reason, message| warnings.send(&sandbox.metadata(), "", reason, message);
+            let address = sandbox
+                .own_address
+                .filter(|address| !connected.contains(address) && pods.plugins().is_none());
+            if let Some((address, namespace)) = address.zip(sandbox.namespace.get()) {
+                let reconnect = async {
+                    network.remove_pod(&sandbox.id).await?;
+                    network.add_pod(&sandbox.id, namespace, address).await
+                };
+                match reconnect.await {
+                    Ok(()) => warn(
+                        "NetworkRestored",
+                        "The pod had lost its interface or route, and is connected again".into(),
+                    ),
+                    Err(error) => warn("NetworkRepairFailed", error.to_string()),
+                }
+            }
+            match restore_limits(pods, &sandbox).await {
+                Ok(false) => {}
+                Ok(true) => warn(
+                    "LimitsRestored",
+                    "The limits of the pod's cgroups were changed, and are restored".into(),
+                ),
+                Err(reason) => {
+                    tracing::warn!(sandbox = sandbox.id, reason, "a pod's limits were not restored");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a firewall that blocks pods when it is first seen, and then from time to time.
+    async fn report_firewall(&self, blocking: Option<Firewall>, warnings: &Warnings) {
+        let mut reported = self.firewall.lock().await;
+        *reported =
+            reported.filter(|(firewall, at)| Some(*firewall) == blocking && at.elapsed() < REMINDER_INTERVAL);
+        if let (Some(firewall), None) = (blocking, *reported) {
+            tracing::warn!("{}", firewall.advice());
+            warnings.send_for_node("FirewallBlocksPods", firewall.advice());
+            *reported = Some((firewall, Instant::now()));
+        }
+    }
+
     /// Returns whether nftables tables were missing.
-    async fn repair(&self, pods: &Pods) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    async fn repair(&self, pods: &Pods, warnings: &Warnings) -> Result<bool, Box<dyn Error + Send + Sync>> {
         let Some(check) = pods.network.repair_nftables().await? else { return Ok(false) };
         // CNI plugins have rules and routes of their own.
         let cluster = Block::of(self.address).filter(|block| block.is_on_host() && pods.plugins().is_none());
@@ -84,6 +150,19 @@ impl HostState {
         {
             network.connect_nodes(*own, nodes).await?;
         }
-        Ok(network.repair_claim(cluster.range(), &check.tables).await? || check.were_deleted)
+        let were_deleted = network.repair_claim(cluster.range(), &check.tables).await? || check.were_deleted;
+        self.report_firewall(Firewall::blocking(cluster.range(), &check.tables).await, warnings).await;
+        Ok(were_deleted)
     }
+}
+
+/// Returns whether a limit of the pod or of one of its containers had changed.
+async fn restore_limits(pods: &Pods, sandbox: &Sandbox) -> Result<bool, String> {
+    let (Ok(linux), Some(shared)) = (&pods.linux, sandbox.linux.get()) else { return Ok(false) };
+    let mut had_changed = false;
+    for container in pods.members(&sandbox.id) {
+        had_changed |= container.restore_resources().await?;
+    }
+    // Last, because in cgroup v1 a pod's CPU quota cannot be below those of its containers.
+    Ok(linux.restore_pod_limits(shared)? || had_changed)
 }

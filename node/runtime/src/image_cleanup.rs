@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use naru_model::DiskThreshold;
+use naru_model::Threshold;
 use naru_oci_fallback::PullError;
 
 use super::pods::Pods;
@@ -31,7 +31,7 @@ const LEAST_AGE: Duration = Duration::from_mins(2);
 
 /// Keeps free space on the disk that has the directory `images`. With less free space than `threshold`, the agent
 /// evicts pods.
-pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: DiskThreshold) -> Infallible {
+pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: Threshold) -> Infallible {
     let is_full =
         || disk_space(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
     let is_urgent = || disk_space(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
@@ -62,7 +62,7 @@ fn disk_space(dir: &Path) -> io::Result<(u64, u64)> {
     Ok((disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize))
 }
 
-fn clean(pods: &Pods, dir: &Path, threshold: DiskThreshold) -> Result<(), PullError> {
+fn clean(pods: &Pods, dir: &Path, threshold: Threshold) -> Result<(), PullError> {
     let (size, free) = disk_space(dir)?;
     let Some(wanted) = wanted_free(size, free, threshold) else { return Ok(()) };
     let containers = pods.containers();
@@ -75,12 +75,12 @@ fn clean(pods: &Pods, dir: &Path, threshold: DiskThreshold) -> Result<(), PullEr
 }
 
 /// The bytes that must always be free on a disk.
-fn least_free(size: u64, threshold: DiskThreshold) -> u64 {
+fn least_free(size: u64, threshold: Threshold) -> u64 {
     threshold.on(size).max(size / 100 * LEAST_FREE)
 }
 
 /// The bytes that must become free on a disk. `None` while it has enough.
-fn wanted_free(size: u64, free: u64, threshold: DiskThreshold) -> Option<u64> {
+fn wanted_free(size: u64, free: u64, threshold: Threshold) -> Option<u64> {
     let (least, margin) = (least_free(size, threshold), size / 100 * MARGIN);
     (free <= least + margin).then_some(least + 2 * margin)
 }
@@ -92,14 +92,14 @@ mod tests {
     #[test]
     fn images_are_removed_from_85_percent_of_the_disk_down_to_80() {
         for percent in [0.0, 10.0] {
-            let wanted = |free| wanted_free(1000, free, DiskThreshold::Percent(percent));
+            let wanted = |free| wanted_free(1000, free, Threshold::Percent(percent));
             assert_eq!([151, 150, 0].map(wanted), [None, Some(200), Some(200)]);
         }
     }
 
     #[test]
     fn images_are_removed_before_pods_are_evicted() {
-        let wanted = |free| wanted_free(1000, free, DiskThreshold::Percent(40.0));
+        let wanted = |free| wanted_free(1000, free, Threshold::Percent(40.0));
         assert_eq!([451, 450].map(wanted), [None, Some(500)]);
     }
 }

@@ -22,6 +22,7 @@ mod linux; // Linux containers.
 mod messages; // Records as CRI messages.
 mod metrics; // The usage of pods and containers.
 mod mounts; // Mounts whose host paths are resolved once.
+mod oom_killer; // Kills WebAssembly containers before the kernel kills this process.
 mod pods; // All sandboxes and containers.
 mod process; // Locks, socket, parent process.
 mod sandbox; // The record of a pod.
@@ -49,7 +50,7 @@ use naru_cni::Plugins;
 use naru_files::{guest_files, memory_dir};
 use naru_gateway::Gateways;
 use naru_model::{
-    DiskThreshold,
+    EvictionThresholds, Threshold,
     loopback::{Block, ipv6_range},
 };
 use naru_network::{Family, Network};
@@ -111,7 +112,7 @@ pub struct RuntimeSettings {
     /// CNI plugins. In network mode `host`, they connect pods as soon as they have a configuration.
     pub network_plugins: Option<Plugins>,
     /// With less free disk space, the agent evicts pods. Unused images are removed first.
-    pub disk_threshold: DiskThreshold,
+    pub disk_threshold: Threshold,
     /// The limits of the image store.
     pub image_limits: Limits,
 }
@@ -130,7 +131,7 @@ impl RuntimeSettings {
             oci_runtime: None,
             load_balancer_range: None,
             network_plugins: None,
-            disk_threshold: DiskThreshold::default(),
+            disk_threshold: EvictionThresholds::default().disk,
             image_limits: Limits::default(),
         }
     }
@@ -204,6 +205,7 @@ pub async fn serve(
             true
         }
         never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
+        never = oom_killer::run(&pods, wasm.memory_guard()) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         // Naru's agent instead requests a measurement for the containers whose files matter.
         never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},

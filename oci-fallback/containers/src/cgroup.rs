@@ -153,6 +153,27 @@ impl Cgroup {
         self.limit(&Resources { cpu_quota, cpu_period, memory_limit, ..Resources::default() })
     }
 
+    /// Writes the limits for memory, CPU time and processes again where they differ. Returns whether one did.
+    pub fn restore_limits(&self, resources: &Resources) -> Result<bool, Error> {
+        // The kernel rounds a memory limit down to whole pages.
+        let page = rustix::param::page_size() as u64;
+        let if_other = |wanted: Option<i64>, precision, controller, v1, v2| {
+            let exists = || self.dir(controller).is_some_and(|dir| dir.exists());
+            let is_kept = |wanted: i64| {
+                self.number(controller, v1, v2)
+                    .is_some_and(|now| now.abs_diff(wanted.unsigned_abs()) < precision)
+            };
+            wanted.filter(|wanted| *wanted > 0 && !is_kept(*wanted) && exists())
+        };
+        let cpu_quota = if_other(resources.cpu_quota, 1, "cpu", "cpu.cfs_quota_us", "cpu.max");
+        let memory_limit =
+            if_other(resources.memory_limit, page, "memory", "memory.limit_in_bytes", "memory.max");
+        let pids_limit = if_other(resources.pids_limit, 1, "pids", "pids.max", "pids.max");
+        let cpu_period = cpu_quota.and(resources.cpu_period);
+        self.limit(&Resources { cpu_quota, cpu_period, memory_limit, pids_limit, ..Resources::default() })?;
+        Ok(cpu_quota.or(memory_limit).or(pids_limit).is_some())
+    }
+
     /// Sets the cgroup's CPU weight to the sum of its children's weights.
     ///
     /// Other processes may do the same at the same time. The sum is checked again after it is written, so the last one is right.

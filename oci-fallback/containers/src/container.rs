@@ -242,6 +242,11 @@ impl Container {
         self.clone().blocking(move |container| container.apply(&resources)).await
     }
 
+    /// See [`Cgroup::restore_limits`].
+    pub async fn restore_limits(&self, resources: Resources) -> Result<bool, Error> {
+        self.clone().blocking(move |container| container.cgroup().restore_limits(&resources)).await
+    }
+
     /// The container's resource usage. Zeros if it does not run.
     pub async fn stats(&self) -> Result<Usage, Error> {
         self.clone().blocking(|container| Ok(container.cgroup().usage())).await

@@ -1,4 +1,5 @@
-//! Events on a node's host that pods must survive: a firewall reload, and a shutdown.
+//! Events on a node's host that pods must survive: a firewall reload, changes to their interfaces and limits, a new
+//! address, and a shutdown.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -54,6 +55,38 @@ async fn services_and_network_policies_are_restored_after_a_firewall_reload() {
     }
     eventually("the rules hold again", rules_hold).await;
     kubectl.eventually_event("naru", "FirewallRulesRestored").await;
+}
+
+#[tokio::test]
+async fn interfaces_limits_and_node_ports_follow_changes_of_the_host() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    let main = json!({"image": image("nginx"), "command": null, "resources": {"limits": {"memory": "64Mi"}}});
+    start_pod(&kubectl, "shop", &json!({}), &main);
+    kubectl.run(&["label", "pod", "shop", "app=shop", "--overwrite"]).ok();
+    kubectl.run(&["expose", "pod", "shop", "--port=80", "--type=NodePort"]).ok();
+    let port = kubectl.field("service/shop", ".spec.ports[0].nodePort");
+    let cgroups = format!("*/pod{}*", kubectl.pod_field("shop", ".metadata.uid"));
+    let names = ["(", "-name", "memory.max", "-o", "-name", "memory.limit_in_bytes", ")"];
+    let limits =
+        run("find", &[&["/sys/fs/cgroup", "-ignore_readdir_race", "-path", &cgroups][..], &names].concat());
+    assert_eq!(limits.lines().count(), 2, "one of the pod and one of its container: {limits}");
+
+    for file in limits.lines() {
+        // In cgroup v1, the limit cannot exceed that for memory and swap together.
+        std::fs::write(file, "60M").expect("a limit");
+    }
+    let route = run("ip", &["-oneline", "route", "get", &kubectl.pod_field("shop", ".status.podIP")]);
+    let interface = route.split(' ').find(|word| word.starts_with("naru")).expect("the pod's interface");
+    run("ip", &["link", "delete", interface]);
+    run("ip", &["address", "add", "192.168.77.1/32", "dev", "lo"]);
+
+    kubectl.eventually_event("shop", "NetworkRestored").await;
+    kubectl.eventually_event("shop", "LimitsRestored").await;
+    for file in limits.lines() {
+        assert_eq!(std::fs::read_to_string(file).expect("a limit").trim(), (64 << 20).to_string(), "{file}");
+    }
+    assert!(naru_tests::linux::get(&format!("http://192.168.77.1:{port}/")).contains("nginx"));
 }
 
 /// Starts a pod that writes the steps of its stop to the file `journal` in `dir`. It takes `seconds` to close.

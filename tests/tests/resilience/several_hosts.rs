@@ -5,6 +5,7 @@ mod across_nodes;
 mod certificates;
 mod floating_address;
 mod from_outside;
+mod partitions;
 
 use std::{
     collections::BTreeSet,
@@ -860,24 +861,4 @@ async fn restarts_of_agents_and_runtimes_cut_no_connections() {
         let (pod, restart) = (format!("on-{}", host.name), format!("the end of {}'s runtime", host.name));
         session_goes_on(&kubectl, &pod, &restart).await;
     }
-}
-
-#[tokio::test]
-async fn pods_are_ready_again_when_their_unreachable_node_returns() {
-    let mut network = Network::start();
-    let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
-    amber.serve(&["--node-monitor-grace-period", "5"]).await;
-    let mut arguments = birch.node_arguments(&amber.url(), &amber.token("node"));
-    arguments.push("--heartbeat-interval=1".into());
-    birch.start(&arguments);
-    amber.import_samples(&["hello"]);
-    let kubectl = amber.kubectl();
-    nodes_are_ready(&kubectl, 1).await;
-    kubectl.run(&["run", "web", "--image=hello:v1", "--port=8080"]).ok();
-    pods_are_ready(&kubectl);
-
-    network.partition(&[&amber], &[&birch]);
-    kubectl.run(&["wait", "--for=condition=Ready=false", "pod/web", "--timeout=60s"]).ok();
-    network.heal();
-    pods_are_ready(&kubectl);
 }

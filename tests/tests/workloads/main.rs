@@ -17,6 +17,7 @@ mod kubectl_rollouts;
 mod kubectl_top;
 mod load_balancer;
 mod main_job;
+mod memory_pressure;
 mod mounted_files;
 mod network_policy;
 mod pod_lifecycle;

@@ -16,6 +16,8 @@ pub struct Limits {
     /// The limit of linear memory and tables in bytes, for all instances of the container together. `None` is the
     /// node's default.
     pub memory_bytes: Option<u64>,
+    /// The bytes that the container gets even if the node is short of memory. A resize does not change them.
+    pub memory_request_bytes: u64,
     /// The container's weight when CPU time is scarce, as in cgroups: 1024 per requested CPU, and at least 2.
     pub cpu_shares: u64,
     /// The CPU limit in millicores.

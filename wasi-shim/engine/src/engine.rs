@@ -9,12 +9,14 @@ use std::{
 };
 
 use ahash::AHashMap;
+use naru_host_memory::HostMemory;
 use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
-    CpuAccount, Extensions, Limits, LoadError, MemoryAccount, MissingImports, ModuleKind, compile_cost,
+    CpuAccount, Extensions, Limits, LoadError, MemoryAccount, MemoryGuard, MissingImports, ModuleKind,
+    compile_cost,
     compile_queue::CompileQueue,
     cpu_scheduler::CpuScheduler,
     engine_kind::EngineKind,
@@ -83,6 +85,7 @@ struct EngineInner {
     event_loops: EventLoops,
     supervisor: Supervisor,
     default_memory_limit: u64,
+    memory_guard: Arc<MemoryGuard>,
     /// The inner lock is held while a module is being loaded, so that it is compiled once.
     modules: Mutex<AHashMap<ModuleKey, Arc<Loading>>>,
     /// Held while a file is read to choose its engine. Many pods may start at the same time with the same large file.
@@ -145,6 +148,7 @@ impl Engine {
             event_loops: EventLoops::default(),
             supervisor: Supervisor::default(),
             default_memory_limit: default_memory_limit(),
+            memory_guard: Arc::new(MemoryGuard::new(HostMemory::now)),
             modules: Mutex::default(),
             choosing: tokio::sync::Mutex::default(),
             kept: Mutex::default(),
@@ -299,9 +303,14 @@ impl Engine {
     /// The accounts of a new container.
     pub fn accounts(&self, limits: Limits) -> (MemoryAccount, CpuAccount) {
         (
-            MemoryAccount::new(limits.memory_bytes.unwrap_or(self.0.default_memory_limit)),
+            MemoryAccount::new(limits.memory_bytes.unwrap_or(self.0.default_memory_limit))
+                .guarded_by(self.0.memory_guard.clone(), limits.memory_request_bytes),
             CpuAccount::new(self.0.cpu.clone(), limits.cpu_shares, limits.cpu_limit_millis),
         )
+    }
+
+    pub fn memory_guard(&self) -> &MemoryGuard {
+        &self.0.memory_guard
     }
 
     pub fn event_loops(&self) -> &EventLoops {

@@ -17,6 +17,8 @@ use std::sync::{
 use tokio::sync::Notify;
 use wasmtime::ResourceLimiter;
 
+use crate::memory_guard::{LargeGrowth, MemoryGuard, Shortfall};
+
 /// Bytes of host memory per table element.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 /// The bytes that are reserved for an instance while none has finished yet.
@@ -30,7 +32,7 @@ const ESTIMATE_STEP: u64 = 16 << 10;
 #[derive(Debug, thiserror::Error)]
 #[error("out of memory: {subject} may use {limit} bytes, {used} are in use and {wanted} more were requested")]
 pub struct OutOfMemory {
-    /// Whose limit it is.
+    /// The owner of the limit, such as "the container".
     subject: &'static str,
     pub limit: u64,
     pub used: u64,
@@ -41,16 +43,19 @@ pub struct OutOfMemory {
 /// Why a guest did not get the memory that it requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryShortage {
-    /// Others in the container use it. The request may succeed later.
+    /// Others in the container or on the node use it. The request may succeed later.
     Contention,
     /// The instance has grown beyond the limit by itself.
     Growth,
     /// The limit is too low to make even one instance.
     Instantiation,
+    /// The node has no more, and this container has taken much of it beyond its request.
+    Node,
 }
 
-#[derive(Debug)]
 pub struct MemoryAccount {
+    /// The node's guard, and the bytes that the container may use without its consent.
+    guard: Option<(Arc<MemoryGuard>, u64)>,
     limit: AtomicU64,
     used: AtomicU64,
     /// The bytes that are reserved and not used yet. The bits above [`RESERVED_BITS`] count how often they have expired.
@@ -65,7 +70,12 @@ pub struct MemoryAccount {
 impl MemoryAccount {
     pub fn new(limit: u64) -> Self {
         let (used, reserved, instances, estimate, released) = Default::default();
-        Self { limit: AtomicU64::new(limit), used, reserved, instances, estimate, released }
+        Self { guard: None, limit: AtomicU64::new(limit), used, reserved, instances, estimate, released }
+    }
+
+    /// Lets `guard` check all memory beyond the first `requested` bytes.
+    pub(crate) fn guarded_by(self, guard: Arc<MemoryGuard>, requested: u64) -> Self {
+        Self { guard: Some((guard, requested)), ..self }
     }
 
     /// Reserves the memory for a new instance, if it is free or if there is no other instance.
@@ -144,11 +154,11 @@ impl MemoryAccount {
         Err(used)
     }
 
-    fn take(&self, wanted: u64) -> Result<(), OutOfMemory> {
+    fn take(&self, wanted: u64) -> Result<Option<Arc<LargeGrowth>>, OutOfMemory> {
         let limit = self.limit.load(SeqCst);
         let fits = |used: u64| used.checked_add(wanted).filter(|total| *total <= limit);
         match self.used.fetch_update(Relaxed, Relaxed, fits) {
-            Ok(_) => Ok(()),
+            Ok(used) => self.take_from_node(wanted, used + wanted).inspect_err(|_| self.give_back(wanted)),
             Err(used) => Err(OutOfMemory {
                 subject: "the container",
                 limit,
@@ -157,6 +167,22 @@ impl MemoryAccount {
                 cause: MemoryShortage::Contention,
             }),
         }
+    }
+
+    /// `total` is the container's usage, including `wanted`.
+    fn take_from_node(&self, wanted: u64, total: u64) -> Result<Option<Arc<LargeGrowth>>, OutOfMemory> {
+        let Some((guard, requested)) = self.guard.as_ref().filter(|(_, requested)| total > *requested) else {
+            return Ok(None);
+        };
+        guard.take(wanted, total - requested).map_err(|Shortfall { capacity, available, cause }| {
+            OutOfMemory {
+                subject: "the node",
+                limit: capacity.saturating_sub(MemoryGuard::FLOOR),
+                used: capacity.saturating_sub(available),
+                wanted,
+                cause,
+            }
+        })
     }
 
     fn give_back(&self, bytes: u64) {
@@ -221,6 +247,7 @@ pub struct MemoryMeter {
     /// The limit of this instance alone, in bytes.
     own_limit: u64,
     reservation: Option<Reservation>,
+    large_growth: Option<Arc<LargeGrowth>>,
     is_instantiated: bool,
     /// Whether the instance was refused memory. Its size then says nothing about what the next ones need.
     was_refused: bool,
@@ -235,6 +262,7 @@ impl MemoryMeter {
             in_host: None,
             own_limit: u64::MAX,
             reservation: None,
+            large_growth: None,
             is_instantiated: false,
             was_refused: false,
         }
@@ -260,12 +288,16 @@ impl MemoryMeter {
         let error = if total > self.own_limit {
             OutOfMemory { subject: "a request", limit: self.own_limit, used, wanted, cause }
         } else {
+            // A guest that grows again has touched its earlier memory.
+            self.large_growth = None;
             match self.account.take(wanted) {
-                Ok(()) => {
+                Ok(growth) => {
+                    // Most of an instance's first memory is shared with its module, or never touched.
+                    self.large_growth = growth.filter(|_| self.is_instantiated);
                     self.reservation.iter_mut().for_each(|reservation| reservation.reduce_by(wanted));
                     return Ok(());
                 }
-                Err(error) if total > error.limit => OutOfMemory { cause, ..error },
+                Err(error) if total > self.account.limit.load(Relaxed) => OutOfMemory { cause, ..error },
                 Err(error) => error,
             }
         };

@@ -94,7 +94,7 @@ pub fn spec(module: Arc<Module>, log: Arc<Log>) -> ContainerSpec {
         triggers: None,
         settings: ContainerSettings::default(),
         host: log.clone(),
-        limits: Limits { memory_bytes: Some(64 * MIB), cpu_shares: 1024, cpu_limit_millis: None },
+        limits: Limits { memory_bytes: Some(64 * MIB), cpu_shares: 1024, ..Limits::default() },
         network: Arc::new(Pod::default()),
         log,
         http_ports: Vec::new(),

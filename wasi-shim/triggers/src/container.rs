@@ -242,6 +242,12 @@ impl Container {
         self.wait().await
     }
 
+    /// Kills the container at once, with the reason `OOMKilled` and this message.
+    pub fn kill_for_memory(&self, message: String) {
+        self.lifecycle().context.log_line(&message);
+        self.lifecycle().terminate(&Termination::OutOfMemory(message));
+    }
+
     /// Waits until the container has exited.
     pub async fn wait(&self) -> ExitStatus {
         let mut exited = self.lifecycle().exited.subscribe();
@@ -264,7 +270,7 @@ impl Container {
     /// A user-facing message if the container uses more memory than the new limit. Then no limit changes.
     pub fn set_limits(&self, limits: Limits) -> Result<(), String> {
         let container = self.lifecycle();
-        let Limits { memory_bytes, cpu_shares, cpu_limit_millis } = limits;
+        let Limits { memory_bytes, cpu_shares, cpu_limit_millis, .. } = limits;
         let memory = memory_bytes.unwrap_or(container.engine.default_memory_limit());
         container.context.memory.set_limit(memory).map_err(|used| {
             format!("the memory limit cannot be {memory} bytes: the container uses {used}, and WebAssembly memory does not shrink")

@@ -85,7 +85,7 @@ impl Lifecycle {
     }
 
     /// Writes the failure of a guest's `call` to the log. It terminates the container only if the memory limit is too low
-    /// for a single instance.
+    /// for a single instance, or if the container has used up the node's memory.
     pub fn report(&self, call: &str, error: &wasmtime::Error) {
         let termination = Termination::of_error(error);
         match &termination {
@@ -97,7 +97,9 @@ impl Lifecycle {
             Termination::OutOfMemory(message) => {
                 self.context.log_line(&format!("{call}: {message}"));
                 match error.downcast_ref::<OutOfMemory>().map(|error| error.cause) {
-                    Some(MemoryShortage::Instantiation) => self.terminate(&termination),
+                    Some(MemoryShortage::Instantiation | MemoryShortage::Node) => {
+                        self.terminate(&termination);
+                    }
                     _ => self.context.warn(
                         "RequestOutOfMemory",
                         "a request failed at a memory limit; the log has details",

@@ -21,6 +21,7 @@ use k8s_openapi::{
     },
 };
 use kube::{api::Patch, runtime::watcher};
+use naru_host_memory::HostMemory;
 use naru_model::node_features::RESTART_ALL;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -57,7 +58,10 @@ pub struct NodeStatus {
     addresses: Vec<String>,
     labels: BTreeMap<String, String>,
     pod_cidr: Option<String>,
-    capacity: BTreeMap<String, Quantity>,
+    capacity: HostCapacity,
+    allocatable: HostCapacity,
+    /// The number of pods that the node can have.
+    pods: u32,
     /// The extended resources that others have added to the Node's capacity. `None` for one that they have removed, and that is
     /// still allocatable.
     extended: BTreeMap<String, Option<Quantity>>,
@@ -69,6 +73,8 @@ pub struct NodeStatus {
     configured_cidr: Option<String>,
     told: Option<ApiNodeStatus>,
     was_ready: Option<bool>,
+    /// Cancelled when the host shuts down.
+    host_shutdown: CancellationToken,
     servers: Option<ApiServers>,
 }
 
@@ -80,6 +86,7 @@ impl NodeStatus {
         storage: Arc<NodeStorage>,
         api_port: u16,
     ) -> Self {
+        let capacity = host_capacity(settings);
         Self {
             client,
             context,
@@ -88,7 +95,10 @@ impl NodeStatus {
             addresses: settings.node_addresses.clone(),
             labels: settings.labels.clone(),
             pod_cidr: settings.pod_cidr.clone(),
-            capacity: capacity(settings),
+            capacity,
+            allocatable: capacity.allocatable(settings),
+            pods: settings.max_pods,
+            host_shutdown: settings.pod_shutdown.announced.clone(),
             extended: BTreeMap::new(),
             max_pods: settings.max_pods,
             api_port,
@@ -117,18 +127,23 @@ impl NodeStatus {
         let mut watch = self.client.watch::<Node>(config);
         let mut report_at = Instant::now() + REPORT_EVERY;
         let (context, storage) = (self.context.clone(), self.storage.clone());
+        let (mut memory_pressure, host_shutdown) =
+            (context.memory_pressure.subscribe(), self.host_shutdown.clone());
         loop {
+            let was_shutting_down = host_shutdown.is_cancelled();
             let is_due = Instant::now() >= report_at;
             let is_ready = self.report(is_due).await;
             if is_due {
                 report_at = Instant::now() + REPORT_EVERY;
             }
-            let delay = if is_ready { POLL_INTERVAL } else { UNREADY_POLL_INTERVAL };
+            let delay = if is_ready || was_shutting_down { POLL_INTERVAL } else { UNREADY_POLL_INTERVAL };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(delay) => (),
                 () = context.runtime_connected.notified() => self.configured_cidr = None,
                 () = storage.volumes.changed.notified() => (),
+                Ok(()) = memory_pressure.changed() => (),
+                () = host_shutdown.cancelled(), if !was_shutting_down => (),
                 Some(event) = watch.next() => match event {
                     Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => self.on_node(&node).await,
                     Ok(watcher::Event::Delete(_)) => self.register_again().await,
@@ -211,7 +226,7 @@ impl NodeStatus {
         if self.configured_cidr.as_deref() == Some(&cidr) {
             return;
         }
-        self.capacity.insert("pods".into(), Quantity(pods_in(&cidr, self.max_pods).to_string()));
+        self.pods = pods_in(&cidr, self.max_pods);
         match self.context.runtime.set_pod_cidr(&cidr).await {
             Ok(()) => self.configured_cidr = Some(cidr),
             // Retried with the next report; until then the node is not ready.
@@ -258,6 +273,7 @@ impl NodeStatus {
         );
         let of_runtime = self.context.runtime.conditions().await;
         let ready = match (&version, &of_runtime) {
+            _ if self.host_shutdown.is_cancelled() => Err("node is shutting down".to_owned()),
             (Err(error), _) => Err(format!("container runtime is down: {error}")),
             (Ok(_), Err(error)) => Err(error.message.clone()),
             (Ok(_), Ok(conditions)) => self.runtime_ready(conditions),
@@ -266,12 +282,13 @@ impl NodeStatus {
         let addresses = internal.chain([("Hostname", self.name.clone())]);
         let extended =
             self.extended.iter().filter_map(|(name, amount)| Some((name.clone(), amount.clone()?)));
+        let pods = [("pods".to_owned(), Quantity(self.pods.to_string()))];
         ApiNodeStatus {
             addresses: Some(
                 addresses.map(|(kind, address)| NodeAddress { address, type_: kind.into() }).collect(),
             ),
-            capacity: Some(self.capacity.clone()),
-            allocatable: Some(self.capacity.clone().into_iter().chain(extended).collect()),
+            capacity: Some(self.capacity.to_api().into_iter().chain(pods.clone()).collect()),
+            allocatable: Some(self.allocatable.to_api().into_iter().chain(pods).chain(extended).collect()),
             conditions: Some(self.conditions(ready, &of_runtime.unwrap_or_default())),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: self.api_port.into() }),
@@ -308,7 +325,8 @@ impl NodeStatus {
         ready: Result<(), String>,
         of_runtime: &[cri::RuntimeCondition],
     ) -> Vec<NodeCondition> {
-        let mut conditions: Vec<_> = pressure::check(of_runtime, self.storage.disk.pressure())
+        let lacks_memory = *self.context.memory_pressure.borrow();
+        let mut conditions: Vec<_> = pressure::check(of_runtime, self.storage.disk.pressure(), lacks_memory)
             .iter()
             .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
             .collect();
@@ -486,6 +504,7 @@ fn os_image(os_release: &str) -> String {
     pretty.map_or_else(|| "Linux".into(), |name| name.trim_matches('"').to_owned())
 }
 
+#[derive(Clone, Copy)]
 struct HostCapacity {
     cpu_millis: u64,
     memory_bytes: u64,
@@ -497,34 +516,33 @@ fn host_capacity(settings: &AgentSettings) -> HostCapacity {
     let disk = rustix::fs::statvfs(&settings.data_dir).map_or(0, |disk| disk.f_blocks * disk.f_frsize);
     HostCapacity {
         cpu_millis: settings.cpu_millis.unwrap_or(cpus * 1000),
-        memory_bytes: settings.memory_bytes.unwrap_or_else(total_memory),
+        memory_bytes: settings.memory_bytes.or_else(|| Some(HostMemory::now()?.capacity)).unwrap_or_default(),
         disk_bytes: disk,
     }
 }
 
-fn total_memory() -> u64 {
-    let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kibibytes = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
-    kibibytes.unwrap_or(0) * 1024
-}
+impl HostCapacity {
+    /// The part for pods: without what is reserved, and without the memory that eviction keeps free.
+    fn allocatable(self, settings: &AgentSettings) -> Self {
+        let kept =
+            settings.reserved.memory_bytes.saturating_add(settings.eviction.memory.on(self.memory_bytes));
+        Self {
+            cpu_millis: self.cpu_millis.saturating_sub(settings.reserved.cpu_millis),
+            memory_bytes: self.memory_bytes.saturating_sub(kept),
+            ..self
+        }
+    }
 
-fn capacity(settings: &AgentSettings) -> BTreeMap<String, Quantity> {
-    let host = host_capacity(settings);
-    let cpu = if host.cpu_millis.is_multiple_of(1000) {
-        (host.cpu_millis / 1000).to_string()
-    } else {
-        format!("{}m", host.cpu_millis)
-    };
-    [
-        ("cpu", cpu),
-        ("memory", format!("{}Ki", host.memory_bytes / 1024)),
-        ("ephemeral-storage", format!("{}Ki", host.disk_bytes / 1024)),
-        ("pods", settings.max_pods.to_string()),
-    ]
-    .into_iter()
-    .map(|(name, amount)| (name.to_owned(), Quantity(amount)))
-    .collect()
+    fn to_api(self) -> BTreeMap<String, Quantity> {
+        let cpu = if self.cpu_millis.is_multiple_of(1000) {
+            (self.cpu_millis / 1000).to_string()
+        } else {
+            format!("{}m", self.cpu_millis)
+        };
+        let [memory, disk] = [self.memory_bytes, self.disk_bytes].map(|bytes| format!("{}Ki", bytes / 1024));
+        let amounts = [("cpu", cpu), ("memory", memory), ("ephemeral-storage", disk)];
+        amounts.into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect()
+    }
 }
 
 /// The number of pod addresses in a CIDR, capped at `most`. The first and last address are not used.
@@ -536,7 +554,7 @@ fn pods_in(cidr: &str, most: u32) -> u32 {
 
 /// The resources for pods: those of the host, or this node's share of them.
 pub fn host_allocatable(settings: &AgentSettings) -> Allocatable {
-    let host = host_capacity(settings);
+    let host = host_capacity(settings).allocatable(settings);
     Allocatable {
         cpu_millis: host.cpu_millis as i64,
         memory_bytes: host.memory_bytes as i64,

@@ -6,8 +6,6 @@ use std::{fs, path::Path};
 use k8s_cri::v1 as cri;
 use naru_protocol::DESCRIPTORS_AVAILABLE;
 
-/// The memory pressure threshold: the kubelet's `memory.available<100Mi`.
-const LEAST_MEMORY: u64 = 100 << 20;
 /// One in this many threads of the host's limit must stay free.
 const LEAST_THREADS: u64 = 20;
 const CGROUP: &str = "/sys/fs/cgroup";
@@ -22,13 +20,13 @@ pub struct Pressure {
 
 /// The current pressure conditions, from the host and from the runtime's own conditions. `full_disk` describes the
 /// shortage of disk space, if any.
-pub fn check(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [Pressure; 3] {
+pub fn check(
+    runtime: &[cri::RuntimeCondition],
+    full_disk: Option<String>,
+    lacks_memory: bool,
+) -> [Pressure; 3] {
     let read = |path: &str| fs::read_to_string(path).ok();
     let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file).display().to_string());
-    let memory = [
-        memory_left(&read("/proc/meminfo").unwrap_or_default()),
-        memory_left_in(of_cgroup("memory.max"), of_cgroup("memory.current"), of_cgroup("memory.stat")),
-    ];
     let has_threads = [
         (read("/proc/loadavg").as_deref().and_then(threads), read("/proc/sys/kernel/threads-max")),
         (of_cgroup("pids.current").as_deref().and_then(number), of_cgroup("pids.max")),
@@ -42,7 +40,7 @@ pub fn check(runtime: &[cri::RuntimeCondition], full_disk: Option<String>) -> [P
     let full = full_disk
         .map(|detail| ("KubeletHasDiskPressure".into(), format!("kubelet has disk pressure: {detail}")));
     [
-        memory_pressure(memory.into_iter().flatten().min()),
+        memory_pressure(lacks_memory),
         pressure("DiskPressure", full, "HasNoDiskPressure", "has no disk pressure"),
         pid_pressure(is_short, short),
     ]
@@ -54,10 +52,9 @@ fn pressure(kind: &'static str, missing: Option<(String, String)>, reason: &str,
     Pressure { kind, holds, reason, message }
 }
 
-fn memory_pressure(left: Option<u64>) -> Pressure {
-    let missing = left
-        .filter(|left| *left < LEAST_MEMORY)
-        .map(|_| ("KubeletHasInsufficientMemory".into(), "kubelet has insufficient memory available".into()));
+fn memory_pressure(holds: bool) -> Pressure {
+    let missing = holds
+        .then(|| ("KubeletHasInsufficientMemory".into(), "kubelet has insufficient memory available".into()));
     pressure("MemoryPressure", missing, "HasSufficientMemory", "has sufficient memory available")
 }
 
@@ -82,22 +79,6 @@ fn threads(loadavg: &str) -> Option<u64> {
     loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
 }
 
-/// The number after `name` in a file with a name and a value on each line.
-fn field(text: &str, name: &str) -> Option<u64> {
-    number(text.lines().find_map(|line| line.strip_prefix(name))?)
-}
-
-fn memory_left(meminfo: &str) -> Option<u64> {
-    Some(field(meminfo, "MemAvailable:")? * 1024)
-}
-
-/// The free memory in a cgroup with a limit. Page cache that can be dropped at once counts as free.
-fn memory_left_in(max: Option<String>, current: Option<String>, stat: Option<String>) -> Option<u64> {
-    let (max, current) = (number(&max?)?, number(&current?)?);
-    let droppable = field(&stat?, "inactive_file").unwrap_or_default();
-    Some(max.saturating_sub(current.saturating_sub(droppable)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,11 +87,11 @@ mod tests {
     fn low_memory_threads_or_descriptors_set_a_node_pressure_condition() {
         let told = |pressure: Pressure| (pressure.kind, pressure.holds, pressure.reason);
         assert_eq!(
-            told(memory_pressure(Some(LEAST_MEMORY - 1))),
+            told(memory_pressure(true)),
             ("MemoryPressure", true, "KubeletHasInsufficientMemory".into())
         );
         assert_eq!(
-            told(memory_pressure(Some(LEAST_MEMORY))),
+            told(memory_pressure(false)),
             ("MemoryPressure", false, "KubeletHasSufficientMemory".into())
         );
         let reason = "TooManyDescriptors".to_owned();
@@ -121,12 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn available_memory_and_threads_are_read_from_proc_and_cgroup() {
-        assert_eq!(memory_left("MemTotal: 9 kB\nMemAvailable:       5 kB\n"), Some(5120));
+    fn the_number_of_threads_is_read_from_proc() {
         assert_eq!(threads("0.20 0.18 0.12 1/567 11206"), Some(567));
-        let text = |text: &str| Some(text.to_owned());
-        let stat = "anon 3\ninactive_file 40\n";
-        assert_eq!(memory_left_in(text("100\n"), text("90\n"), text(stat)), Some(50));
-        assert_eq!(memory_left_in(text("max\n"), text("90\n"), text(stat)), None);
     }
 }

@@ -11,7 +11,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Taint};
 use naru_model::{
     amounts::Amounts,
     node_affinity, owner,
@@ -25,7 +25,7 @@ use super::{
     backoff::{Backoff, RETRY_DELAYS},
     pod_view::PodView,
     resize,
-    resources::Allocatable,
+    resources::{Allocatable, CRITICAL_PRIORITY},
 };
 
 /// The safe sysctls, which affect only the pod itself. Others are rejected.
@@ -212,6 +212,7 @@ impl Shares {
 /// Runs the admission checks in the kubelet's order, and returns the first rejection.
 fn judge(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
     has_os(pod)?;
+    survives_pressure(pod, node)?;
     has_capacity(pod, node, shares)?;
     let name = node.metadata.name.as_deref().unwrap_or_default();
     if !node_affinity::is_met(pod.spec(), name, node.metadata.labels.as_ref()) {
@@ -225,6 +226,22 @@ fn judge(pod: &PodView, node: &Node, shares: &Shares) -> Result<(), Rejection> {
         return Err(Rejection::by_rule("NodePorts", why));
     }
     tolerates(pod, node)
+}
+
+/// Rejects BestEffort pods while the node is short of memory, unless they tolerate that.
+fn survives_pressure(pod: &PodView, node: &Node) -> Result<(), Rejection> {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    if !conditions.any(|condition| condition.type_ == "MemoryPressure" && condition.status == "True") {
+        return Ok(());
+    }
+    let (key, effect) = ("node.kubernetes.io/memory-pressure".into(), "NoSchedule".into());
+    let (pressure, spec) = (Taint { key, effect, ..Taint::default() }, pod.spec());
+    let is_tolerated =
+        spec.tolerations.iter().flatten().any(|toleration| taint::tolerates(toleration, &pressure));
+    if is_tolerated || pod::qos_class(spec) != "BestEffort" || spec.priority >= Some(CRITICAL_PRIORITY) {
+        return Ok(());
+    }
+    Err(Rejection::new("Evicted", "The node had condition: [MemoryPressure]. "))
 }
 
 fn has_os(pod: &PodView) -> Result<(), Rejection> {

@@ -55,6 +55,11 @@ pub fn units(quantity: &Quantity) -> Option<i64> {
     i64::try_from(value.div_euclid(1000) + i128::from(value.rem_euclid(1000) != 0)).ok()
 }
 
+/// A number of bytes as a quantity for messages.
+pub fn in_bytes(bytes: u64) -> naru_model::quantity::Quantity {
+    naru_model::quantity::Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
 /// The node's allocatable resources. A `resourceFieldRef` to an unset limit gets these values.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocatable {
@@ -76,6 +81,8 @@ impl Allocatable {
     }
 }
 
+/// Pods of this priority and above are never evicted, as others depend on them.
+pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 pub const SHARES_PER_CPU: i64 = 1024;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;

@@ -348,15 +348,15 @@ impl DataPlaneFeed {
     }
 }
 
-/// The settings of a node's data plane.
+/// The settings of a node's data plane, without the extra addresses for node ports.
 pub fn reset_of(settings: &AgentSettings) -> wire::Reset {
     let api = &settings.api.cluster_url;
     let port = api.port_u16().unwrap_or(443);
     wire::Reset {
         cluster_domain: settings.cluster_domain.clone(),
         node_name: settings.node_name.clone(),
-        node_addresses: [&settings.node_addresses[..], &settings.more_node_port_addresses].concat(),
-        optional_addresses: settings.more_node_port_addresses.clone(),
+        node_addresses: settings.node_addresses.clone(),
+        optional_addresses: Vec::new(),
         api_ca_certs: settings.api.root_cert.clone().unwrap_or_default(),
         api_address: api.host().map(|host| format!("{host}:{port}")).unwrap_or_default(),
     }

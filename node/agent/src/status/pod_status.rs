@@ -20,6 +20,8 @@ use crate::pod::{
 
 /// The `status.reason` of a pod that has failed because its node shut down.
 pub const SHUTDOWN_REASON: &str = "Terminated";
+/// The beginning of the status message of a pod that was evicted under node pressure.
+pub const NODE_PRESSURE: &str = "The node was low on resource";
 
 /// For a terminated pod: marks containers whose exit was not observed as failed. Containers that never started because
 /// an init container failed stay waiting.
@@ -399,7 +401,9 @@ impl Draft<'_> {
         ];
         let restarting = self.restarting_all(status.phase.as_deref().unwrap_or_default());
         // Jobs tell a disruption from a failure by this condition.
-        let disrupted = (status.reason.as_deref() == Some(SHUTDOWN_REASON)).then(|| {
+        let is_under_pressure =
+            status.message.as_ref().is_some_and(|message| message.starts_with(NODE_PRESSURE));
+        let disrupted = (is_under_pressure || status.reason.as_deref() == Some(SHUTDOWN_REASON)).then(|| {
             let (reason, message) = (Some("TerminationByKubelet".into()), status.message.clone());
             ("DisruptionTarget", ConditionValue { holds: true, reason, message })
         });

@@ -12,12 +12,16 @@ use std::{
 };
 
 use naru_files::guest_files;
-use naru_model::{DiskThreshold, pod, quantity::Quantity};
+use naru_model::{Threshold, pod, quantity::Quantity};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::storage_limits::{CRITICAL_PRIORITY, RESOURCE, Usage};
-use crate::{node::NodeContext, status::pod_status::is_final};
+use super::storage_limits::{RESOURCE, Usage};
+use crate::{
+    node::NodeContext,
+    pod::resources::{CRITICAL_PRIORITY, in_bytes},
+    status::pod_status::{NODE_PRESSURE, is_final},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the condition stays after the last shortage. Otherwise a pod that fills the disk would come back at once.
@@ -26,7 +30,7 @@ const TRANSITION: Duration = Duration::from_mins(5);
 /// The disk that has the node's data.
 pub struct NodeDisk {
     dir: PathBuf,
-    threshold: DiskThreshold,
+    threshold: Threshold,
     /// The most recent disk shortage and its time. The lock is held only briefly.
     last_shortage: Mutex<Option<(Instant, Shortage)>>,
 }
@@ -46,7 +50,7 @@ impl Shortage {
 }
 
 impl NodeDisk {
-    pub fn new(dir: PathBuf, threshold: DiskThreshold) -> Self {
+    pub fn new(dir: PathBuf, threshold: Threshold) -> Self {
         Self { dir, threshold, last_shortage: Mutex::default() }
     }
 
@@ -55,7 +59,7 @@ impl NodeDisk {
         self.shortage();
         let last = *self.last_shortage.lock();
         let (_, shortage) = last.filter(|(at, _)| at.elapsed() < TRANSITION)?;
-        let whole_mebibytes = |number: u64| quantity(number >> 20 << 20);
+        let whole_mebibytes = |number: u64| in_bytes(number >> 20 << 20);
         Some(format!(
             "only {} were available within the last {} minutes, and the threshold is {}",
             whole_mebibytes(shortage.available),
@@ -76,10 +80,6 @@ impl NodeDisk {
         }
         Some(shortage)
     }
-}
-
-fn quantity(bytes: u64) -> Quantity {
-    Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 /// Evicts pods while disk space is short, until `shutdown`.
@@ -160,11 +160,11 @@ async fn evict_one(context: &NodeContext, shortage: Shortage, stop: &Cancellatio
     context.workers.evict(
         &uid,
         format!(
-            "The node was low on resource: {RESOURCE}. Threshold quantity: {}, available: {}. The pod was using {}, \
+            "{NODE_PRESSURE}: {RESOURCE}. Threshold quantity: {}, available: {}. The pod was using {}, \
              request is {requested}. ",
-            quantity(shortage.threshold),
-            quantity(shortage.available),
-            quantity(used)
+            in_bytes(shortage.threshold),
+            in_bytes(shortage.available),
+            in_bytes(used)
         ),
     );
 }
@@ -176,13 +176,13 @@ mod tests {
     #[test]
     fn a_disk_is_under_pressure_below_its_threshold() {
         let disk = |threshold| NodeDisk::new("/".into(), threshold);
-        assert!(disk(DiskThreshold::Bytes(u64::MAX)).pressure().is_some());
-        assert!(disk(DiskThreshold::Percent(0.0)).pressure().is_none());
+        assert!(disk(Threshold::Bytes(u64::MAX)).pressure().is_some());
+        assert!(disk(Threshold::Percent(0.0)).pressure().is_none());
     }
 
     #[test]
     fn pressure_is_told_in_numbers_that_do_not_change_all_the_time() {
-        let disk = NodeDisk::new("/".into(), DiskThreshold::Bytes(u64::MAX));
+        let disk = NodeDisk::new("/".into(), Threshold::Bytes(u64::MAX));
         let shortage = Shortage { threshold: 10 << 30, available: (3 << 30) + 5 };
         *disk.last_shortage.lock() = Some((Instant::now(), shortage));
         let expected = "only 3Gi were available within the last 5 minutes, and the threshold is 10Gi";

@@ -7,6 +7,7 @@ pub mod disk_pressure; // Evicts pods when the node's disk is almost full.
 mod node_storage;
 mod persistent; // Claims and their PersistentVolumes.
 mod pod_certificates; // Keys and certificates of `podCertificate` sources.
+mod pod_memory;
 pub mod provisioner; // Makes the volumes of the class `local`.
 pub mod storage_limits; // Evicts pods that use more disk space than they may.
 mod tokens; // Tokens of service accounts.
@@ -16,6 +17,7 @@ pub use disk_pressure::NodeDisk;
 pub use node_storage::NodeStorage;
 pub use persistent::{PersistentVolumes, Space, VolumeUse};
 pub use pod_certificates::PodCertificates;
+pub use pod_memory::PodMemory;
 
 use std::{
     collections::BTreeMap,
@@ -119,8 +121,11 @@ impl VolumeSources<'_> {
             make_open_directory(&path).map_err(|error| error.to_string())?;
             // Without root, a memory volume is a directory on disk.
             if source.medium.as_deref() == Some("Memory") && rustix::process::geteuid().is_root() {
-                let limit = source.size_limit.as_ref().and_then(resources::units);
-                let mounted = naru_files::mount_memory(&path, limit.and_then(|bytes| bytes.try_into().ok()));
+                let of_volume = source.size_limit.as_ref().and_then(resources::units).unwrap_or_default();
+                let of_pod = resources::pod_resources(self.pod.spec()).memory_limit_in_bytes;
+                let limits = [of_volume, of_pod, self.allocatable.memory_bytes].into_iter();
+                let size = limits.filter(|bytes| *bytes > 0).min().map(i64::unsigned_abs);
+                let mounted = naru_files::mount_memory(&path, size);
                 mounted.map_err(|error| format!("cannot mount a file system in memory: {error}"))?;
             }
             self.give_to_group(&path)?;

@@ -26,7 +26,7 @@ impl NodeStorage {
             drivers,
             volumes: Arc::new(volumes),
             certificates: PodCertificates::new(node.cluster.clone()),
-            disk: NodeDisk::new(settings.data_dir.clone(), settings.disk_threshold),
+            disk: NodeDisk::new(settings.data_dir.clone(), settings.eviction.disk),
             limits: StorageLimits::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! Evicts pods that exceed a limit for local storage: the `sizeLimit` of an emptyDir, or the
-//! `ephemeral-storage` limits for files and logs that containers write.
+//! `ephemeral-storage` limits for files and logs that containers write. Also pods whose emptyDirs in memory bring them above
+//! their memory limit: the kernel does not charge those to a WebAssembly container.
 //!
 //! Only pods with such limits are tracked. They are measured one after the other while they run, off the async threads
 //! and at a bounded rate; all other pods cost nothing.
@@ -21,20 +22,23 @@ use naru_model::{
     quantity::Quantity,
 };
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use super::PodMemory;
 use crate::{
     identity::{Directories, PodIdentity},
     node::NodeContext,
-    pod::{Inbox, ObservedPod, PodView},
+    pod::{
+        Inbox, ObservedPod, PodView,
+        resources::{self, CRITICAL_PRIORITY},
+    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after each running pod, so that at most 200 are measured per second.
 const DELAY: Duration = Duration::from_millis(5);
 pub(super) const RESOURCE: &str = "ephemeral-storage";
-/// Pods of this priority and above are never evicted, as others depend on them.
-pub(super) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// A pod's ephemeral storage limits.
 #[derive(Debug, PartialEq)]
@@ -46,6 +50,8 @@ struct Limits {
     pod: Option<Quantity>,
     /// The names of volumes with a ConfigMap. Secrets do not count: the kubelet has them in memory.
     config_maps: Vec<String>,
+    /// The names of the emptyDirs in memory.
+    in_memory: Vec<String>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -152,8 +158,10 @@ impl Limits {
             containers: containers.collect(),
             pod: of_pod,
             config_maps: config_maps.map(|volume| volume.name.clone()).collect(),
+            in_memory: PodMemory::volumes(spec).cloned().collect(),
         };
-        (limits.pod.is_some() || !limits.empty_dirs.is_empty()).then_some(limits)
+        (limits.pod.is_some() || !limits.empty_dirs.is_empty() || !limits.in_memory.is_empty())
+            .then_some(limits)
     }
 
     /// The message for the first exceeded limit, in the kubelet's words and order.
@@ -228,14 +236,15 @@ pub async fn run(context: &NodeContext, limits: &StorageLimits, shutdown: Cancel
 
 /// Measures each pod with limits once, until `stop` is cancelled.
 pub async fn check(context: &NodeContext, limits: &StorageLimits, stop: &CancellationToken) {
+    let memory = OnceCell::new();
     for watched in limits.alive() {
-        watched.check(context, stop).await;
+        watched.check(context, &memory, stop).await;
     }
 }
 
 impl Watched {
     /// Evicts the pod if it runs and exceeds a limit.
-    async fn check(&self, context: &NodeContext, stop: &CancellationToken) {
+    async fn check(&self, context: &NodeContext, memory: &OnceCell<PodMemory>, stop: &CancellationToken) {
         let Some(inbox) = self.inbox.upgrade() else { return };
         let Some((_, observed)) = inbox.observed().filter(|(_, observed)| observed.has_running()) else {
             return;
@@ -248,8 +257,23 @@ impl Watched {
         }
         if let Some(why) = self.limits.exceeded_by(&usage) {
             inbox.push_eviction(why);
+        } else if let Some(why) = self.exceeded_memory(context, memory).await {
+            inbox.push_eviction(why);
         }
         tokio::time::sleep(DELAY).await;
+    }
+
+    /// The message for a pod that exceeds its memory limit together with its emptyDirs.
+    async fn exceeded_memory(&self, context: &NodeContext, memory: &OnceCell<PodMemory>) -> Option<String> {
+        let volumes = Some(&self.limits.in_memory).filter(|names| !names.is_empty())?;
+        // A resize may have changed the limit.
+        let limit =
+            resources::pod_resources(context.workers.by_uid(&self.pod.uid)?.pod.spec()).memory_limit_in_bytes;
+        let limit = u64::try_from(limit).ok().filter(|limit| *limit > 0)?;
+        let memory = memory.get_or_init(|| PodMemory::measure(context)).await;
+        let used = memory.of(&self.pod.uid, volumes, &context.directories).filter(|used| *used > limit)?;
+        let [used, limit] = [used, limit].map(resources::in_bytes);
+        Some(format!("The pod uses {used} of memory with its emptyDir volumes, and its limit is {limit}. "))
     }
 }
 

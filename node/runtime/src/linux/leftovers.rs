@@ -65,7 +65,7 @@ impl Linux {
         let dir = self.dir.join(id);
         let attachment = self.plugins.as_ref().and_then(|plugins| plugins.adopt(&dir));
         let records = StateRecords::new(dir.clone());
-        Some(LinuxSandbox { namespaces, network, attachment, cgroup, records, dir })
+        Some(LinuxSandbox { namespaces, network, attachment, cgroup, limits: None.into(), records, dir })
     }
 
     /// `None` if there is no such Linux container, or if it was never started.

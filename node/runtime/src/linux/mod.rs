@@ -90,6 +90,8 @@ pub struct LinuxSandbox {
     pub attachment: Option<Attachment>,
     /// The path of the cgroup that limits all of the sandbox's Linux containers together.
     pub cgroup: Option<PathBuf>,
+    /// The limits of `cgroup`, if they are known and were applied in full. Locked while they change.
+    limits: tokio::sync::Mutex<Option<LinuxContainerResources>>,
     pub records: StateRecords,
     dir: PathBuf,
 }
@@ -177,7 +179,15 @@ impl Linux {
         let made = self.containers.create_namespaces(spec).await;
         let namespaces = made.inspect_err(|_| drop(std::fs::remove_dir_all(&dir))).map_err(failed)?;
         self.use_cgroup(id, cgroup.as_deref());
-        let mut sandbox = LinuxSandbox { namespaces, network: None, attachment: None, cgroup, records, dir };
+        let mut sandbox = LinuxSandbox {
+            namespaces,
+            network: None,
+            attachment: None,
+            cgroup,
+            limits: None.into(),
+            records,
+            dir,
+        };
         match self.prepare(id, config, &mut sandbox, network).await {
             Ok(()) => Ok(sandbox),
             Err(error) => {
@@ -195,8 +205,10 @@ impl Linux {
         network: SandboxNetwork,
     ) -> Result<(), PodError> {
         let address = self.connect(id, config, sandbox, network).await?;
+        let limits = config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
+        *sandbox.limits.get_mut() = limits.cloned();
         if let Some(cgroup) = self.cgroup_of(sandbox) {
-            let limited = cgroup.create(config.linux.as_ref().and_then(|linux| linux.resources.as_ref()));
+            let limited = cgroup.create(limits);
             limited.map_err(|error| PodError::Start(format!("the pod's limits: {}", error.to_reason())))?;
         }
         let write = || -> io::Result<()> {
@@ -217,13 +229,24 @@ impl Linux {
         change: impl Future<Output = Result<T, PodError>>,
     ) -> Result<T, PodError> {
         let Some(cgroup) = self.cgroup_of(sandbox) else { return change.await };
+        let mut applied = sandbox.limits.lock().await;
+        *applied = None;
         let raised = cgroup.make_room(limits);
         raised.map_err(|error| PodError::Resources(format!("the pod's limits: {}", error.to_reason())))?;
         let changed = change.await?;
-        if let Err(error) = cgroup.settle(limits) {
-            tracing::debug!(reason = error.to_reason(), "a pod keeps higher limits for now");
+        match cgroup.settle(limits) {
+            Ok(is_complete) => *applied = is_complete.then(|| limits.clone()),
+            Err(error) => tracing::debug!(reason = error.to_reason(), "a pod keeps higher limits for now"),
         }
         Ok(changed)
+    }
+
+    /// See [`PodCgroup::restore`]. Leaves a pod alone while it is resized.
+    pub fn restore_pod_limits(&self, sandbox: &LinuxSandbox) -> Result<bool, String> {
+        let (Some(cgroup), Ok(limits)) = (self.cgroup_of(sandbox), sandbox.limits.try_lock()) else {
+            return Ok(false);
+        };
+        cgroup.restore(limits.as_ref()).map_err(|error| error.to_reason())
     }
 
     fn cgroup_of<'a>(&'a self, sandbox: &'a LinuxSandbox) -> Option<PodCgroup<'a>> {
@@ -533,6 +556,10 @@ impl RunningContainer for Running {
             ));
         }
         self.container.update(spec::resources(resources)).await.map_err(|error| error.to_reason())
+    }
+
+    async fn restore_resources(&self, resources: &LinuxContainerResources) -> Result<bool, String> {
+        self.container.restore_limits(spec::resources(resources)).await.map_err(|error| error.to_reason())
     }
 
     async fn usage(&self) -> Usage {

@@ -46,27 +46,35 @@ impl<'a> PodCgroup<'a> {
         self.weigh_class()
     }
 
+    /// Writes the pod's limits again where another program has changed them. Returns whether one had.
+    pub fn restore(&self, limits: Option<&LinuxContainerResources>) -> Result<bool, Error> {
+        let limits = limits.map(spec::resources).unwrap_or_default();
+        self.cgroup().restore_limits(&Resources { pids_limit: Some(MAX_PROCESSES), ..limits })
+    }
+
     /// Raises the pod's limits before a container is resized: in cgroup v1, a container's CPU quota cannot exceed its
     /// pod's.
     pub fn make_room(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
         self.cgroup().raise_limits(&spec::resources(limits))
     }
 
-    /// Lowers the pod's limits as far as possible after a container was resized.
+    /// Lowers the pod's limits as far as possible after a container was resized. Returns false if the memory limit
+    /// stays higher, because it is in use.
     ///
     /// # Errors
     /// Also fails if another container still has a higher CPU quota. Resizing that container then lowers the pod's
     /// quota.
-    pub fn settle(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
+    pub fn settle(&self, limits: &LinuxContainerResources) -> Result<bool, Error> {
         let Resources { cpu_shares, cpu_quota, cpu_period, memory_limit, .. } = spec::resources(limits);
         let cgroup = self.cgroup();
         // In cgroup v2, a limit below the usage kills processes.
         let used = cgroup.usage().working_set_bytes.cast_signed();
-        let memory_limit = memory_limit.filter(|limit| *limit > used);
+        let fits = memory_limit.is_none_or(|limit| limit > used);
+        let memory_limit = memory_limit.filter(|_| fits);
         let others = cgroup.limit(&Resources { cpu_shares, memory_limit, ..Resources::default() });
         let cpu_period = cpu_quota.and(cpu_period);
         let quota = cgroup.limit(&Resources { cpu_quota, cpu_period, ..Resources::default() });
-        self.weigh_class().and(others).and(quota)
+        self.weigh_class().and(others).and(quota).map(|()| fits)
     }
 
     /// Kills all of the pod's processes, and removes the cgroup.

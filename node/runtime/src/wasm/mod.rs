@@ -35,7 +35,9 @@ use naru_model::image_name::ImageName;
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
-use naru_wasi_shim::{ComponentSpec, Container, ContainerSpec, Engine, Limits, Module, Program, Reuse};
+use naru_wasi_shim::{
+    ComponentSpec, Container, ContainerSpec, Engine, Limits, MemoryGuard, Module, Program, Reuse,
+};
 use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
 use outgoing::Outgoing;
 use parking_lot::Mutex;
@@ -102,6 +104,10 @@ impl Wasm {
             key_value,
             dir,
         }
+    }
+
+    pub fn memory_guard(&self) -> &MemoryGuard {
+        self.engine.memory_guard()
     }
 
     /// The network of the sandbox's containers.
@@ -439,6 +445,10 @@ impl RunningContainer for RunningWasm {
         }
     }
 
+    fn kill_for_memory(&self, message: String) {
+        self.container.kill_for_memory(message);
+    }
+
     async fn checkpoint(&self, record: &Record, _: &Path, _: Duration) -> Result<(), PodError> {
         Err(PodError::Checkpoint(format!(
             "container \"{}\" is WebAssembly and has no process of its own; only Linux containers have checkpoints",
@@ -564,6 +574,7 @@ fn limits(resources: Option<&LinuxContainerResources>) -> Limits {
     let period = positive(resources.cpu_period).unwrap_or(100_000);
     Limits {
         memory_bytes: positive(resources.memory_limit_in_bytes),
+        memory_request_bytes: crate::oom_killer::requested_bytes(resources.oom_score_adj),
         cpu_shares: positive(resources.cpu_shares).unwrap_or(2).max(2),
         cpu_limit_millis: positive(resources.cpu_quota).map(|quota| (quota * 1000).div_ceil(period)),
     }

@@ -59,7 +59,7 @@ pub fn failed_by<E: 'static>(error: &wasmtime::Error) -> Response<UnsyncBoxBody<
         return plain(StatusCode::GATEWAY_TIMEOUT, &timed_out.to_string());
     }
     match error.downcast_ref::<OutOfMemory>().map(|error| error.cause) {
-        Some(MemoryShortage::Contention) => overloaded("other requests use the container's memory"),
+        Some(MemoryShortage::Contention) => overloaded("other requests use the memory"),
         _ => failed(),
     }
 }

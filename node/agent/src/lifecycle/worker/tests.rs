@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use naru_model::DiskThreshold;
+use naru_model::Threshold;
 use naru_tasks::Supervisor;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -37,7 +37,7 @@ fn fixture(spec: Value) -> Fixture {
     let mut settings =
         AgentSettings::new(api, "n1", directory.path().into(), directory.path().join("cri.sock"));
     settings.node_addresses = vec!["127.7.255.1".into()];
-    settings.disk_threshold = DiskThreshold::Percent(0.0);
+    settings.eviction.disk = Threshold::Percent(0.0);
     let (directories, supervisor) = (Directories::new(directory.path()), Supervisor::new(shutdown.clone()));
     let node = Arc::new(NodeContext::new("n1", directories, runtime.clone(), cluster.clone(), &supervisor));
     let storage = Arc::new(NodeStorage::new(&settings, &node));

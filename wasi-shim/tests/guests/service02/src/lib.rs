@@ -57,6 +57,21 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
             ("broken", _) => broken(out),
             ("compute", rounds) => respond(out, &compute(rounds.parse().unwrap()).to_string()),
             ("fill", bytes) => respond(out, &fill(bytes.parse().unwrap()).to_string()),
+            // Keeps the memory until the request's body ends.
+            ("hold", bytes) => {
+                let hoard = vec![0xab_u8; bytes.parse().unwrap()];
+                echo(request, out);
+                std::hint::black_box(hoard);
+            }
+            // Touches its memory only when the request's body has ended.
+            ("touch-later", bytes) => {
+                let mut hoard = std::hint::black_box(Vec::<u8>::with_capacity(bytes.parse().unwrap()));
+                echo(request, out);
+                while hoard.len() < hoard.capacity() {
+                    hoard.resize(hoard.capacity().min(hoard.len() + (64 << 10)), 0xab);
+                    std::hint::black_box(&hoard);
+                }
+            }
             ("grow", bytes) => respond(out, &grow(bytes.parse().unwrap()).to_string()),
             ("read", address) => respond(out, &read(address.parse().unwrap()).to_string()),
             ("call", index) => call(index.parse().unwrap()),

@@ -1,0 +1,183 @@
+//! Evicts pods when the node is short of memory, as the kubelet does ("Node-pressure Eviction" in Kubernetes' documentation).
+//!
+//! Memory is short while less than the threshold is available, or while pods use more than is allocatable. The Node then has
+//! the condition `MemoryPressure`, and pods are evicted one at a time: first those that use more than they request, then by
+//! lowest priority, then by the most bytes beyond the request.
+//!
+//! Not here: growth that is too quick for an eviction (the runtime's OOM killer, and the kernel's).
+
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+use naru_host_memory::HostMemory;
+use naru_model::{Threshold, amounts::Amounts, pod};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    node::NodeContext,
+    pod::{
+        Report,
+        resources::{CRITICAL_PRIORITY, in_bytes},
+    },
+    status::pod_status::NODE_PRESSURE,
+    volumes::PodMemory,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between measurements of all pods that lead to no eviction. They cost much more than the node's figures.
+const POD_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the condition stays after the last shortage. Otherwise an evicted pod's successor would come back at once.
+const TRANSITION: Duration = Duration::from_mins(5);
+/// How long a shortage must last before a pod within its request is evicted. An OOM killer may end it sooner.
+const LASTING: Duration = Duration::from_secs(10);
+/// The longest wait for an evicted pod to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The memory that pods must leave to the node.
+#[derive(Debug, Clone, Copy)]
+pub struct MemoryPolicy {
+    pub threshold: Threshold,
+    pub reserved_bytes: u64,
+}
+
+/// Available memory that is below the threshold. Both are in bytes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Shortage {
+    threshold: u64,
+    available: u64,
+}
+
+impl MemoryPolicy {
+    /// The shortage, if any, on a node whose pods use `of_pods` bytes.
+    fn shortage(self, host: HostMemory, of_pods: u64) -> Option<Shortage> {
+        // The sizes of wasm containers include pages that are shared or were never touched.
+        let of_pods = of_pods.min(host.capacity.saturating_sub(host.available));
+        let for_pods = host.capacity.saturating_sub(self.reserved_bytes + of_pods);
+        let (threshold, available) = (self.threshold.on(host.capacity), host.available.min(for_pods));
+        (available < threshold.max(self.reserved_bytes.min(1))).then_some(Shortage { threshold, available })
+    }
+}
+
+/// A running pod. Its memory is in bytes.
+#[derive(Debug)]
+struct Candidate {
+    uid: String,
+    priority: i32,
+    requested: u64,
+    used: u64,
+}
+
+/// The pod to evict first. With `is_lasting`, that may be one within its request.
+fn choose(pods: &[Candidate], is_lasting: bool) -> Option<&Candidate> {
+    let may_go =
+        |pod: &&Candidate| pod.priority < CRITICAL_PRIORITY && (is_lasting || pod.used > pod.requested);
+    pods.iter().filter(may_go).max_by_key(|pod| {
+        (pod.used > pod.requested, Reverse(pod.priority), i128::from(pod.used) - i128::from(pod.requested))
+    })
+}
+
+/// Keeps [`NodeContext::memory_pressure`] up to date, and evicts pods, for as long as it is polled.
+pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
+    // The first and the last time of the most recent shortage.
+    let mut short: Option<(Instant, Instant)> = None;
+    let mut delay = POLL_INTERVAL;
+    loop {
+        let holds = short.is_some_and(|(_, last)| last.elapsed() < TRANSITION);
+        context.memory_pressure.send_if_modified(|old| std::mem::replace(old, holds) != holds);
+        sleep(std::mem::replace(&mut delay, POLL_INTERVAL)).await;
+        let shortage_with = |of_pods| policy.shortage(HostMemory::now()?, of_pods);
+        // Pods are only measured if they could be using too much.
+        if shortage_with(u64::MAX).is_none() {
+            continue;
+        }
+        let pods = candidates(context).await;
+        let Some(shortage) = shortage_with(pods.iter().map(|pod| pod.used).sum()) else {
+            delay = POD_POLL_INTERVAL;
+            continue;
+        };
+        let ongoing = short.filter(|(_, last)| last.elapsed() < 3 * POLL_INTERVAL);
+        let since = ongoing.map_or_else(Instant::now, |(since, _)| since);
+        context.memory_pressure.send_if_modified(|old| !std::mem::replace(old, true));
+        if let Some(pod) = choose(&pods, since.elapsed() >= LASTING) {
+            evict(context, pod, shortage).await;
+        }
+        short = Some((since, Instant::now()));
+    }
+}
+
+async fn candidates(context: &NodeContext) -> Vec<Candidate> {
+    let memory = PodMemory::measure(context).await;
+    let running = context.workers.reports().into_iter().filter(|report| report.observed.has_running());
+    let candidate = |report: Arc<Report>| {
+        let (identity, spec) = (&report.pod.identity, report.pod.spec());
+        Some(Candidate {
+            uid: identity.uid.clone(),
+            priority: spec.priority.unwrap_or_default(),
+            requested: Amounts::new(&pod::requests(spec)).memory.unsigned_abs(),
+            used: memory.of(&identity.uid, PodMemory::volumes(spec), &context.directories)?,
+        })
+    };
+    running.filter_map(candidate).collect()
+}
+
+/// Evicts a pod, and waits until its memory is free.
+async fn evict(context: &NodeContext, pod: &Candidate, shortage: Shortage) {
+    let [threshold, available, used, requested] =
+        [shortage.threshold, shortage.available, pod.used, pod.requested].map(in_bytes);
+    context.workers.evict(
+        &pod.uid,
+        format!(
+            "{NODE_PRESSURE}: memory. Threshold quantity: {threshold}, available: {available}. The pod was using {used}, \
+             request is {requested}. "
+        ),
+    );
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let is_running = || context.workers.by_uid(&pod.uid).is_some_and(|report| report.observed.has_running());
+    while is_running() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL / 10).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_short_below_the_threshold_or_when_pods_use_what_is_reserved() {
+        let available = |reserved_bytes, available, of_pods| {
+            let policy = MemoryPolicy { threshold: Threshold::Bytes(100), reserved_bytes };
+            policy.shortage(HostMemory { capacity: 1000, available }, of_pods).map(|short| short.available)
+        };
+        assert_eq!(available(0, 100, 0), None);
+        assert_eq!(available(0, 99, 0), Some(99));
+        assert_eq!(available(300, 200, 600), None);
+        assert_eq!(available(300, 200, 650), Some(50));
+        assert_eq!(available(300, 800, 5000), None, "untouched memory does not count");
+    }
+
+    #[test]
+    fn pods_above_their_requests_go_first_then_by_priority_then_by_excess() {
+        let pod = |(uid, priority, requested, used): (&str, i32, u64, u64)| Candidate {
+            uid: uid.into(),
+            priority,
+            requested,
+            used,
+        };
+        let mut pods = Vec::from(
+            [
+                ("critical", CRITICAL_PRIORITY, 0, 900),
+                ("guaranteed", -5, 500, 400),
+                ("important", 10, 0, 800),
+                ("burstable", 0, 300, 350),
+                ("best-effort", 0, 0, 100),
+            ]
+            .map(pod),
+        );
+        assert!(choose(&pods[..2], false).is_none());
+        let mut order = Vec::new();
+        while let Some(uid) = choose(&pods, true).map(|pod| pod.uid.clone()) {
+            pods.retain(|pod| pod.uid != uid);
+            order.push(uid);
+        }
+        assert_eq!(order, ["best-effort", "burstable", "important", "guaranteed"]);
+    }
+}

@@ -1,0 +1,104 @@
+#!/usr/bin/env bash
+# Runs at each boot of the server of run.sh, beside an unpacked release, kubectl and two images.
+export PATH=/test:$PATH KUBECONFIG=/var/lib/naru/kubeconfig
+
+check() { # name, seconds, command: the command must succeed within that time.
+  local began=$SECONDS
+  until "${@:3}" >/tmp/output 2>&1; do
+    if ((SECONDS - began >= $2)); then
+      echo "FAILED: $1"
+      tail -n 15 /tmp/output
+      journalctl --boot --lines 15 --no-pager --output cat --unit 'naru-*'
+      return 1
+    fi
+    sleep 2
+  done
+  echo "ok: $1 ($((SECONDS - began)) s)"
+}
+
+matches() { # extended regular expression, command
+  local output
+  output=$("${@:2}" 2>&1)
+  echo "$output"
+  [[ $output =~ $1 ]]
+}
+
+field() { kubectl get "$1" --output "jsonpath=$2"; }
+start() { kubectl apply --filename pods.yaml --selector "step=$1"; }
+are_ready() { kubectl wait --for=condition=Ready pod --selector step=first --timeout=10s; }
+restarts() { kubectl get pods --selector step=first --output 'jsonpath={..restartCount}'; }
+firewall_warnings() { kubectl get events --field-selector reason=FirewallBlocksPods --output 'jsonpath={..message}'; }
+has_rules() { matches 'table inet naru' nft list tables; }
+
+# Calls the wasm and the Linux Service: from a Linux pod by name, and from the host by address.
+services_respond() {
+  matches 'Hello.*linux' kubectl exec db -- timeout 10 wget -qO- http://hello/ http://web/ &&
+    matches 'Hello.*linux' curl -sSm 10 $(kubectl get service hello web --output 'jsonpath={..clusterIP}')
+}
+
+units_are_clean() {
+  ! journalctl --boot --no-pager --unit 'naru-*' | grep -E 'Failed with result|Scheduled restart' &&
+    matches '^active.active$' systemctl is-active naru-server naru-node
+}
+
+# Runs the commands of the node's warning about this firewall.
+follow_advice() {
+  check "the node reports $1" 90 matches "$1 keeps Linux pods" firewall_warnings
+  local advice
+  advice=$(kubectl get events --field-selector reason=FirewallBlocksPods --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}')
+  check "$1 takes the advice" 0 sh -c "$(sed -n "s/^$1 .*run: //p" <<<"$advice" | head -n 1)"
+  check "Services respond with $1" 60 services_respond
+}
+
+first_boot() {
+  PREFIX=/usr/local ./install.sh >/dev/null
+  systemctl daemon-reload
+  check 'the units start' 0 timeout 600 systemctl enable --now naru-server naru-node || return
+  check 'the API is ready when the unit is' 0 kubectl get --raw /readyz
+  naru image import hello.wasm --name hello:v1 >/dev/null
+  naru image import busybox.tar >/dev/null
+  check 'pods are created' 60 start first
+  check 'both kinds of pod are ready' 400 are_ready || return
+  check 'no unit has failed' 0 units_are_clean
+  check 'Services respond' 60 services_respond
+  check 'limits are in cgroup v2' 0 matches '67108864.50000 100000' kubectl exec db -- cat /sys/fs/cgroup/{memory,cpu}.max
+
+  iptables --policy FORWARD DROP
+  check "Services respond with Docker's forwarding policy" 30 services_respond
+  systemctl restart nftables
+  check 'the rules return after a firewall reload' 30 has_rules
+  check 'Services respond after a firewall reload' 60 services_respond
+  ufw --force enable >/dev/null
+  follow_advice ufw
+  ufw disable >/dev/null
+  systemctl start firewalld
+  follow_advice firewalld
+  systemctl stop firewalld
+  systemctl daemon-reload
+  systemctl restart systemd-networkd naru-node
+  check 'Services respond after restarts of networkd and the agent' 90 services_respond
+
+  start limit >/dev/null
+  check 'a pod above its limit is OOMKilled' 180 matches OOMKilled field pod/above-limit '{.status}'
+  start pressure >/dev/null
+  check "a pod that takes the host's memory goes" 400 matches 'Evicted|OOMKilled' field pod/unlimited '{.status}'
+  field pod/unlimited '{.status.reason} {.status.message}{"\n"}'
+  check 'Services respond after memory pressure' 90 services_respond
+  check 'no other container has restarted' 0 matches '^0 0 0$' restarts
+}
+
+second_boot() {
+  check 'the database was stopped in order' 0 matches '^hook.term.closed$' cat /srv/db/journal
+  check 'the pods run again' 400 matches '^1 1 1$' restarts
+  check 'the status has the real exit' 0 matches '^Completed$' field pod/db '{..lastState.terminated.reason}'
+  check 'Services respond after a reboot' 120 services_respond
+  check 'no unit has failed at boot' 0 units_are_clean
+  echo 'all checks have run'
+}
+
+if [ -e /var/lib/naru ]; then
+  second_boot
+elif first_boot; then
+  exec systemctl reboot
+fi
+systemctl poweroff

@@ -3,11 +3,10 @@
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
-use naru_cel::pattern;
 use naru_model::validation::{FieldErrors, Path};
 use serde_json::Value;
 
-use super::schema::Schema;
+use super::schema::{Pattern, Schema};
 use crate::podspec::OrEmpty as _;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -23,12 +22,14 @@ enum SchemaPosition {
 /// Checks the schema of one version.
 pub fn root(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
     let before = errors.0.len();
+    // Built first, so that the checks of single fields find their patterns compiled.
+    let built = Schema::build(schema);
     node(schema, SchemaPosition::Root, path, errors);
     if let Some(metadata) = schema.properties.as_ref().and_then(|properties| properties.get("metadata")) {
         metadata_of(metadata, &path.child("properties").key("metadata"), errors);
     }
     if errors.0.len() == before {
-        match Schema::build(schema) {
+        match built {
             Ok(compiled) => {
                 defaults(schema, &compiled, path, errors);
                 super::check_rules::check(&compiled, path, errors);
@@ -255,7 +256,7 @@ fn lists(schema: &JSONSchemaProps, kind: &str, path: &Path, errors: &mut FieldEr
 
 fn value_rules(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
     if let Some(text) = schema.pattern.as_deref()
-        && let Err(problem) = pattern::compile(text)
+        && let Err(problem) = Pattern::shared(text)
     {
         let detail = format!("must be a valid regular expression, but isn't: {problem}");
         errors.invalid(&path.child("pattern"), text, &detail);

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -134,7 +134,8 @@ pub struct CustomKind {
     pub identity: Arc<Identity>,
     pub type_name: String,
     pub schema: Arc<Schema>,
-    pub rules: Option<Rules>,
+    /// Compiled at the first write, because many installed kinds are never used.
+    pub rules: OnceLock<Option<Rules>>,
     /// The schema as written in the CRD, for OpenAPI. As `JSONSchemaProps`, it would take several times the memory.
     pub props: Value,
     pub has_status: bool,
@@ -191,7 +192,7 @@ impl CustomKind {
         {
             ratchet(object, old, errors);
         }
-        let Some(rules) = &self.rules else { return };
+        let Some(rules) = self.rules.get_or_init(|| Rules::compile(&self.schema)) else { return };
         if errors.0.iter().any(|error| BLOCKING.contains(&error.kind)) {
             errors.0.push(FieldError {
                 kind: FieldErrorKind::Invalid,

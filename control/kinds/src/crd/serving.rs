@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -20,7 +20,6 @@ use super::{
     custom::{CustomColumn, Identity, ScalePaths},
     info::VersionFacts,
     jsonpath::JsonPath,
-    rules::Rules,
     schema::Schema,
 };
 use crate::{
@@ -277,7 +276,7 @@ fn kind(
     Ok(CustomKind {
         info: info.intern(),
         type_name: type_name(&spec.group, &version.name, &names.kind),
-        rules: Rules::compile(&schema),
+        rules: OnceLock::new(),
         schema,
         props: serde_json::to_value(props).map_err(|error| error.to_string())?,
         has_status,

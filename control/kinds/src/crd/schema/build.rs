@@ -1,18 +1,10 @@
 //! Compiles a definition's JSON schema.
 
-use std::collections::HashMap;
-
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,
 };
 
-use naru_cel::pattern;
-use regex::Regex;
-
-use super::{Additional, Bound, ListKind, Schema, Type};
-
-/// The compiled regular expressions of one schema. Large schemas repeat a few patterns, and each takes about 100 KiB.
-type Patterns = HashMap<String, Regex>;
+use super::{Additional, Bound, ListKind, Pattern, Schema, Type};
 
 impl Schema {
     /// Compiles `props`, without checking that they are a structural schema.
@@ -20,42 +12,24 @@ impl Schema {
     /// # Errors
     /// A pattern is not a valid regular expression.
     pub fn build(props: &JSONSchemaProps) -> Result<Self, String> {
-        Self::build_part(props, &mut Patterns::new())
-    }
-
-    fn build_part(props: &JSONSchemaProps, patterns: &mut Patterns) -> Result<Self, String> {
-        let pattern = match props.pattern.as_deref() {
-            None | Some("") => None,
-            Some(text) => {
-                let compiled = match patterns.get(text) {
-                    Some(known) => known.clone(),
-                    None => pattern::compile(text)?,
-                };
-                patterns.insert(text.to_owned(), compiled.clone());
-                Some((text.to_owned(), compiled))
-            }
-        };
-        let mut all = |list: &Option<Vec<JSONSchemaProps>>| -> Result<Vec<Self>, String> {
-            list.iter().flatten().map(|part| Self::build_part(part, patterns)).collect()
+        let pattern = props.pattern.as_deref().filter(|text| !text.is_empty());
+        let pattern = pattern.map(Pattern::shared).transpose()?;
+        let all = |list: &Option<Vec<JSONSchemaProps>>| -> Result<Vec<Self>, String> {
+            list.iter().flatten().map(Self::build).collect()
         };
         let (all_of, any_of, one_of) = (all(&props.all_of)?, all(&props.any_of)?, all(&props.one_of)?);
-        let not = props.not.as_deref().map(|not| Self::build_part(not, patterns)).transpose()?.map(Box::new);
+        let not = props.not.as_deref().map(Self::build).transpose()?.map(Box::new);
         let additional = match &props.additional_properties {
             None | Some(JSONSchemaPropsOrBool::Bool(false)) => Additional::Unsaid,
             Some(JSONSchemaPropsOrBool::Bool(true)) => Additional::Any,
-            Some(JSONSchemaPropsOrBool::Schema(schema)) => {
-                Additional::Schema(Box::new(Self::build_part(schema, patterns)?))
-            }
+            Some(JSONSchemaPropsOrBool::Schema(schema)) => Additional::Schema(Box::new(Self::build(schema)?)),
         };
         let items = match &props.items {
-            Some(JSONSchemaPropsOrArray::Schema(schema)) => {
-                Some(Box::new(Self::build_part(schema, patterns)?))
-            }
+            Some(JSONSchemaPropsOrArray::Schema(schema)) => Some(Box::new(Self::build(schema)?)),
             _ => None,
         };
         let properties = props.properties.iter().flatten();
-        let properties =
-            properties.map(|(name, schema)| Ok((name.clone(), Self::build_part(schema, patterns)?)));
+        let properties = properties.map(|(name, schema)| Ok((name.clone(), Self::build(schema)?)));
         let mut schema = Self {
             kind: props.type_.as_deref().and_then(Type::parse),
             nullable: props.nullable == Some(true),

@@ -8,16 +8,18 @@ mod build;
 mod defaults;
 mod embedded;
 mod lists;
+mod pattern;
 mod prune;
 #[cfg(test)]
 mod tests;
 mod validate;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::ValidationRule;
-use regex::Regex;
 use serde_json::Value;
+
+pub use pattern::Pattern;
 
 /// The type of a value. Integers are valid as numbers, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +93,7 @@ pub struct Schema {
     pub multiple_of: Option<f64>,
     pub max_length: Option<i64>,
     pub min_length: Option<i64>,
-    pub pattern: Option<(String, Regex)>,
+    pub pattern: Option<Arc<Pattern>>,
     pub max_items: Option<i64>,
     pub min_items: Option<i64>,
     pub max_properties: Option<i64>,

@@ -176,10 +176,10 @@ impl Schema {
         if let Some(min) = self.min_length.filter(|min| length < *min) {
             found.invalid(path, text, &format!("should be at least {min} chars long"));
         }
-        if let Some((pattern, regex)) = &self.pattern
-            && !regex.is_match(text)
+        if let Some(pattern) = &self.pattern
+            && !pattern.regex.is_match(text)
         {
-            found.invalid(path, text, &format!("should match '{pattern}'"));
+            found.invalid(path, text, &format!("should match '{}'", pattern.text));
         }
         if let Some(format) = &self.format
             && !formats::fits(format, text)

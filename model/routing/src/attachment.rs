@@ -10,6 +10,7 @@ use super::{
     listeners::Listeners,
     objects::{
         GATEWAY_GROUP, HttpRoute, Meta, ObjectKey, ParentReference, PolicyAncestorStatus, RouteParentStatus,
+        StreamRule, TlsRouteSpec,
     },
     references::parent,
     status::{Problem, unless},
@@ -41,7 +42,7 @@ pub(super) fn attach(
     let mut ancestors: BTreeMap<ObjectKey, BTreeSet<ObjectKey>> = BTreeMap::new();
     let http = objects.http_routes.iter().map(|route| http_route(route, &backends));
     let grpc = objects.grpc_routes.iter().map(|route| {
-        let mut builder = filters::RuleBuilder::new(&backends, "GRPCRoute", &route.metadata.namespace, true);
+        let mut builder = filters::RuleBuilder::new(&backends, "GRPCRoute", &route.metadata.namespace);
         let rules = route.spec.rules.iter().map(|rule| builder.grpc_rule(rule)).collect();
         builder.into_route(
             ("GRPCRoute", "grpcroutes"),
@@ -52,17 +53,15 @@ pub(super) fn attach(
         )
     });
     let tls = objects.tls_routes.iter().map(|route| {
-        let mut builder = filters::RuleBuilder::new(&backends, "TLSRoute", &route.metadata.namespace, false);
-        let rules = route.spec.rules.iter().map(|rule| builder.tls_rule(rule)).collect();
-        builder.into_route(
-            ("TLSRoute", "tlsroutes"),
-            &route.metadata,
-            &route.spec.parent_refs,
-            &route.spec.hostnames,
-            rules,
-        )
+        let TlsRouteSpec { parent_refs, hostnames, rules } = &route.spec;
+        stream_route(("TLSRoute", "tlsroutes"), &route.metadata, parent_refs, hostnames, rules, &backends)
     });
-    for route in http.chain(grpc).chain(tls) {
+    let tcp = objects.tcp_routes.iter().map(|route| (("TCPRoute", "tcproutes"), route));
+    let udp = objects.udp_routes.iter().map(|route| (("UDPRoute", "udproutes"), route));
+    let by_port = tcp.chain(udp).map(|(names, route)| {
+        stream_route(names, &route.metadata, &route.spec.parent_refs, &[], &route.spec.rules, &backends)
+    });
+    for route in http.chain(grpc).chain(tls).chain(by_port) {
         let gateways = attach_one(route, cluster, listeners, routing);
         for (policy, gateways) in gateways {
             ancestors.entry(policy).or_default().extend(gateways);
@@ -72,7 +71,7 @@ pub(super) fn attach(
 }
 
 fn http_route<'a>(route: &'a HttpRoute, backends: &Backends<'_>) -> AnyRoute<'a> {
-    let mut builder = filters::RuleBuilder::new(backends, "HTTPRoute", &route.metadata.namespace, false);
+    let mut builder = filters::RuleBuilder::new(backends, "HTTPRoute", &route.metadata.namespace);
     let rules = route.spec.rules.iter().map(|rule| builder.http_rule(rule)).collect();
     builder.into_route(
         ("HTTPRoute", "httproutes"),
@@ -81,6 +80,20 @@ fn http_route<'a>(route: &'a HttpRoute, backends: &Backends<'_>) -> AnyRoute<'a>
         &route.spec.hostnames,
         rules,
     )
+}
+
+/// A TLSRoute, TCPRoute or UDPRoute.
+fn stream_route<'a>(
+    (kind, resource): (&'static str, &'static str),
+    metadata: &'a Meta,
+    parents: &'a [ParentReference],
+    hostnames: &'a [String],
+    rules: &[StreamRule],
+    backends: &Backends<'_>,
+) -> AnyRoute<'a> {
+    let mut builder = filters::RuleBuilder::new(backends, kind, &metadata.namespace);
+    let rules = rules.iter().map(|rule| builder.stream_rule(rule)).collect();
+    builder.into_route((kind, resource), metadata, parents, hostnames, rules)
 }
 
 impl filters::RuleBuilder<'_> {

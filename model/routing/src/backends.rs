@@ -8,11 +8,11 @@ use std::{
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 use super::{
-    Cluster, Objects,
+    Cluster, GatewayPort, Objects,
     objects::{BackendReference, BackendTlsPolicy, ObjectKey},
     references::{Referrer, is_permitted},
     status::Problem,
-    table::{BackendService, BackendTls},
+    table::{BackendService, BackendTls, Transport},
 };
 
 /// The keys of BackendTLSPolicies that a route uses.
@@ -49,7 +49,6 @@ impl<'a> Backends<'a> {
         &self,
         from: Referrer<'_>,
         reference: &BackendReference,
-        is_http2: bool,
         used: &mut UsedPolicies,
     ) -> Result<BackendService, Problem> {
         let is_service = reference.group.as_deref().is_none_or(str::is_empty)
@@ -69,13 +68,18 @@ impl<'a> Backends<'a> {
             .service(&key.namespace, &key.name)
             .ok_or_else(|| not_found(format!("the Service {key} does not exist")))?;
         check_type(&key, &service)?;
-        let port = reference.port.and_then(|port| port_of(&service, port));
-        let port = port.ok_or_else(|| not_found(format!("the Service {key} has no such port")))?;
-        let tls = self.tls(&key, port, used)?;
+        let transport = if from.kind == "UDPRoute" { Transport::Udp } else { Transport::Tcp };
+        let wanted = GatewayPort { number: reference.port.unwrap_or_default(), transport };
+        let port = port_of(&service, wanted).ok_or_else(|| {
+            not_found(format!("the Service {key} has no port {}/{}", wanted.number, transport.name()))
+        })?;
+        // These routes forward the client's bytes as they are, so no policy applies.
+        let is_raw = matches!(from.kind, "TCPRoute" | "UDPRoute");
+        let tls = if is_raw { None } else { self.tls(&key, port, used)? };
         let protocol = port.app_protocol.as_deref().unwrap_or_default();
         Ok(BackendService {
             port: port.port as u16,
-            is_http2: is_http2 || matches!(protocol, "kubernetes.io/h2c" | "grpc"),
+            is_http2: from.kind == "GRPCRoute" || matches!(protocol, "kubernetes.io/h2c" | "grpc"),
             tls,
             key,
         })
@@ -101,7 +105,9 @@ impl<'a> Backends<'a> {
         let Some(policy) = of_port.or_else(|| policies.iter().find(|policy| names(policy, None))) else {
             return Ok(None);
         };
-        used.insert(policy.key());
+        // Policies that lose against this one need a status, too.
+        let for_port = policies.iter().filter(|of| names(of, port.name.as_deref()) || names(of, None));
+        used.extend(for_port.map(|of| of.key()));
         let ca_certs = match self.ca_certs(policy) {
             Ok(ca_certs) => ca_certs,
             // Connecting without TLS would be worse than not connecting.
@@ -186,6 +192,6 @@ pub(super) fn check_type(key: &ObjectKey, service: &Service) -> Result<(), Probl
     Ok(())
 }
 
-fn port_of(service: &Service, port: u16) -> Option<&ServicePort> {
-    service.spec.as_ref()?.ports.as_ref()?.iter().find(|of| of.port == i32::from(port))
+pub(super) fn port_of(service: &Service, port: GatewayPort) -> Option<&ServicePort> {
+    service.spec.as_ref()?.ports.as_ref()?.iter().find(|of| port.matches(of))
 }

@@ -7,7 +7,7 @@ use super::{
     expressions,
     objects::{
         BackendReference, CorsSpec, GrpcMatch, GrpcRule, HeaderModifier, HttpFilter, HttpMatch, HttpRetry,
-        HttpRule, NamedMatch, PathModifier, RedirectSpec, TlsRule,
+        HttpRule, NamedMatch, PathModifier, RedirectSpec, StreamRule,
     },
     references::Referrer,
     status::Problem,
@@ -27,7 +27,6 @@ const ANY_SERVICE_LENGTH: usize = 2;
 pub(super) struct RuleBuilder<'b> {
     backends: &'b Backends<'b>,
     from: Referrer<'b>,
-    is_http2: bool,
     /// Whether the current rule has an unsupported filter.
     lacks_filter: bool,
     unsupported: Option<Problem>,
@@ -36,17 +35,11 @@ pub(super) struct RuleBuilder<'b> {
 }
 
 impl<'b> RuleBuilder<'b> {
-    pub(super) fn new(
-        backends: &'b Backends<'b>,
-        kind: &'static str,
-        namespace: &'b str,
-        is_http2: bool,
-    ) -> Self {
+    pub(super) fn new(backends: &'b Backends<'b>, kind: &'static str, namespace: &'b str) -> Self {
         let from = Referrer { kind, namespace };
         Self {
             backends,
             from,
-            is_http2,
             lacks_filter: false,
             unsupported: None,
             unresolved: None,
@@ -82,10 +75,10 @@ impl<'b> RuleBuilder<'b> {
             backends: self.backends(&rule.backend_refs),
             ..Rule::default()
         };
-        self.closed_if_incomplete(rule)
+        Rule { is_grpc: true, ..self.closed_if_incomplete(rule) }
     }
 
-    pub(super) fn tls_rule(&mut self, rule: &TlsRule) -> Rule {
+    pub(super) fn stream_rule(&mut self, rule: &StreamRule) -> Rule {
         Rule { backends: self.backends(&rule.backend_refs), ..Rule::default() }
     }
 
@@ -109,7 +102,7 @@ impl<'b> RuleBuilder<'b> {
     }
 
     fn backend(&mut self, reference: &BackendReference) -> Backend {
-        let found = self.backends.find(self.from, reference, self.is_http2, &mut self.policies);
+        let found = self.backends.find(self.from, reference, &mut self.policies);
         let service = found.map_err(|problem| self.unresolved.get_or_insert(problem).clone()).ok();
         Backend { weight: reference.weight.unwrap_or(1), service, filters: self.filters(&reference.filters) }
     }

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 };
 
 use super::{
-    Cluster, GatewayService, Objects, Routing,
+    Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
     expressions,
     listeners::{gateway_service, node_port},
@@ -87,7 +87,7 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
         for (part, port, protocol, certificates) in
             [(HTTP, 80, Protocol::Http, Vec::new()), (HTTPS, 443, Protocol::Https, certificates)]
         {
-            if let Some(node_port) = node_port(service, port) {
+            if let Some(node_port) = node_port(service, GatewayPort::tcp(port)) {
                 let hostname = String::new();
                 let listener = Listener {
                     port,
@@ -105,7 +105,11 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
         }
     }
     if service.is_ok() {
-        routing.statuses.services.push(GatewayService { key, ports: [80, 443].into(), gateway: None });
+        routing.statuses.services.push(GatewayService {
+            key,
+            ports: [80, 443].map(GatewayPort::tcp).into(),
+            gateway: None,
+        });
     }
     let unassigned = service.err();
     let canaries = own.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();

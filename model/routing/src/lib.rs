@@ -39,7 +39,7 @@ use std::{
 };
 
 use k8s_openapi::api::{
-    core::v1::Service,
+    core::v1::{Service, ServicePort},
     networking::v1::{Ingress, IngressClass},
 };
 
@@ -58,6 +58,8 @@ pub struct Objects {
     pub http_routes: Vec<Arc<HttpRoute>>,
     pub grpc_routes: Vec<Arc<GrpcRoute>>,
     pub tls_routes: Vec<Arc<TlsRoute>>,
+    pub tcp_routes: Vec<Arc<TcpRoute>>,
+    pub udp_routes: Vec<Arc<UdpRoute>>,
     pub reference_grants: Vec<Arc<ReferenceGrant>>,
     pub backend_tls_policies: Vec<Arc<BackendTlsPolicy>>,
     pub ingress_classes: Vec<Arc<IngressClass>>,
@@ -101,9 +103,28 @@ pub struct Statuses {
 #[derive(Debug, Clone, PartialEq)]
 pub struct GatewayService {
     pub key: ObjectKey,
-    pub ports: BTreeSet<u16>,
+    pub ports: BTreeSet<GatewayPort>,
     /// The Gateway that owns the Service. `None` for the Service that all Ingresses share.
     pub gateway: Option<Arc<Gateway>>,
+}
+
+/// A port of a gateway or of a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GatewayPort {
+    pub number: u16,
+    pub transport: Transport,
+}
+
+impl GatewayPort {
+    pub fn tcp(number: u16) -> Self {
+        Self { number, transport: Transport::Tcp }
+    }
+
+    /// Whether a Service's port has this number and transport.
+    pub fn matches(self, port: &ServicePort) -> bool {
+        port.port == i32::from(self.number)
+            && port.protocol.as_deref().unwrap_or("TCP") == self.transport.name()
+    }
 }
 
 /// Computes the routing table and the objects' statuses.

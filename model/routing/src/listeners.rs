@@ -10,7 +10,9 @@ use k8s_openapi::api::core::v1::Service;
 use naru_model::{selector::matches_api, validation::names::is_dns1123_label};
 
 use super::{
-    Cluster, GatewayService, MANAGED_BY, Objects, Routing, gateway_tls,
+    Cluster, GatewayPort, GatewayService, MANAGED_BY, Objects, Routing,
+    backends::port_of,
+    gateway_tls,
     hostnames::covers,
     objects::{
         AllowedNamespaces, GATEWAY_GROUP, Gateway, GatewayStatus, ListenerSet, ListenerSpec, ListenerStatus,
@@ -125,13 +127,10 @@ impl<'a> Listeners<'a> {
             let of_gateway = || self.all.iter().filter(|listener| listener.gateway == *key);
             // Listeners that cannot be used now keep their ports. Otherwise the Service would be deleted while the only
             // certificate is replaced, and come back with another address.
-            let ports: BTreeSet<u16> = of_gateway()
-                .filter(|listener| listener.protocol.is_some())
-                .map(|listener| listener.spec.port)
-                .collect();
+            let ports: BTreeSet<_> = of_gateway().filter_map(CheckedListener::port).collect();
             let certificate = gateway_tls::backend_certificate(gateway, objects, cluster);
             for listener in of_gateway().filter(|listener| listener.is_usable()) {
-                let node_port = service.and_then(|service| node_port(service, listener.spec.port));
+                let node_port = service.and_then(|service| node_port(service, listener.port()?));
                 if let Some(node_port) = node_port {
                     let part = listener.to_part(node_port, options, certificate.clone().ok().flatten());
                     routing.table.parts.insert(listener.part.clone(), part);
@@ -150,13 +149,7 @@ impl<'a> Listeners<'a> {
         for (set, _, problem) in &self.sets {
             let generation = set.metadata.generation;
             let status = match problem {
-                Some(problem) => GatewayStatus {
-                    conditions: vec![
-                        unless("Accepted", Some(problem), generation),
-                        unless("Programmed", Some(&Problem::new("Invalid", "")), generation),
-                    ],
-                    ..GatewayStatus::default()
-                },
+                Some(problem) => refused_set_status(problem, generation),
                 None => self.status(&("ListenerSet", set.key()), generation, None),
             };
             routing.statuses.listener_sets.insert(set.key(), status);
@@ -218,18 +211,35 @@ impl<'a> Listeners<'a> {
         if is_accepted {
             "True".clone_into(&mut accepted.status);
         }
-        let invalid = Problem::new("Invalid", "no listener can be used");
+        let is_set = parent.0 == "ListenerSet";
+        let invalid =
+            Problem::new(if is_set { "ListenersNotValid" } else { "Invalid" }, "no listener can be used");
         let programmed =
             unless("Programmed", if is_accepted { unassigned } else { Some(&invalid) }, generation);
         GatewayStatus {
             conditions: vec![accepted, programmed],
-            listeners: own.iter().map(|listener| listener.status(generation, &self.all)).collect(),
+            listeners: own.iter().map(|listener| listener.status(generation, is_set, &self.all)).collect(),
             ..GatewayStatus::default()
         }
     }
 }
 
+/// The status of a ListenerSet that is not accepted.
+fn refused_set_status(problem: &Problem, generation: i64) -> GatewayStatus {
+    let reason = if problem.reason == "ParentNotAccepted" { "ParentNotProgrammed" } else { problem.reason };
+    let conditions = vec![
+        unless("Accepted", Some(problem), generation),
+        unless("Programmed", Some(&Problem::new(reason, &problem.message)), generation),
+    ];
+    GatewayStatus { conditions, ..GatewayStatus::default() }
+}
+
 impl CheckedListener<'_> {
+    /// `None` if the protocol is not supported.
+    fn port(&self) -> Option<GatewayPort> {
+        Some(GatewayPort { number: self.spec.port, transport: self.protocol?.transport() })
+    }
+
     pub(super) fn is_usable(&self) -> bool {
         self.protocol.is_some()
             && !self.is_gateway_refused
@@ -264,7 +274,7 @@ impl CheckedListener<'_> {
 
     /// The warning condition if another TLS listener on the same port has overlapping hostnames.
     fn overlap(&self, generation: i64, all: &[Self]) -> Option<Condition> {
-        let has_tls = |of: &Self| of.conflict.is_none() && of.protocol.is_some_and(|of| of != Protocol::Http);
+        let has_tls = |of: &Self| of.conflict.is_none() && of.protocol.is_some_and(Protocol::has_tls);
         if !has_tls(self) {
             return None;
         }
@@ -280,20 +290,21 @@ impl CheckedListener<'_> {
         Some(Condition::new(OVERLAPPING_TLS, true, "OverlappingHostnames", &message, generation))
     }
 
-    fn status(&self, generation: i64, all: &[Self]) -> ListenerStatus {
+    fn status(&self, generation: i64, is_of_set: bool, all: &[Self]) -> ListenerStatus {
         let conflicted = match &self.conflict {
             Some(problem) => Condition::new("Conflicted", true, problem.reason, &problem.message, generation),
             None => Condition::new("Conflicted", false, "NoConflicts", "", generation),
         };
         let unaccepted = self.unaccepted.as_ref().or(self.conflict.as_ref());
         let invalid = (!self.is_usable()).then(|| Problem::new("Invalid", "the listener cannot be used"));
+        let unprogrammed = self.conflict.as_ref().filter(|_| is_of_set).or(invalid.as_ref());
         let kind =
             |kind: &&str| RouteKind { kind: (*kind).to_owned(), group: Some(GATEWAY_GROUP.to_owned()) };
         let conditions = [
             unless("Accepted", unaccepted, generation),
             conflicted,
             unless("ResolvedRefs", self.unresolved.as_ref(), generation),
-            unless("Programmed", invalid.as_ref(), generation),
+            unless("Programmed", unprogrammed, generation),
         ];
         ListenerStatus {
             name: self.spec.name.clone(),
@@ -318,6 +329,8 @@ fn check_listener<'a>(
         "HTTP" => (Some(Protocol::Http), &["HTTPRoute", "GRPCRoute"]),
         "HTTPS" if !passes_through => (Some(Protocol::Https), &["HTTPRoute", "GRPCRoute"]),
         "TLS" => (Some(Protocol::Tls { is_ended_here: !passes_through }), &["TLSRoute"]),
+        "TCP" => (Some(Protocol::Tcp), &["TCPRoute"]),
+        "UDP" => (Some(Protocol::Udp), &["UDPRoute"]),
         _ => (None, &[]),
     };
     let unaccepted = protocol.is_none().then(|| {
@@ -397,12 +410,12 @@ impl CheckedListener<'_> {
 
 fn conflict(own: &CheckedListener<'_>, rival: &CheckedListener<'_>) -> Option<Problem> {
     let (Some(protocol), Some(other)) = (own.protocol, rival.protocol) else { return None };
-    if own.spec.port != rival.spec.port {
+    if own.port() != rival.port() {
         return None;
     }
     let name = &rival.spec.name;
     // TLS connections are told apart by their server name (SNI).
-    if (protocol == Protocol::Http) != (other == Protocol::Http) {
+    if protocol != other && !(protocol.has_tls() && other.has_tls()) {
         let message = format!("the listener {name} has another protocol on the same port");
         return Some(Problem::new("ProtocolConflict", message));
     }
@@ -502,9 +515,8 @@ pub fn leads_to_gateway(service: &Service) -> bool {
 }
 
 /// The node port for a port of the Service.
-pub(super) fn node_port(service: &Service, port: u16) -> Option<u16> {
-    let ports = service.spec.as_ref()?.ports.as_ref()?;
-    let port = ports.iter().find(|of| of.port == i32::from(port))?;
+pub(super) fn node_port(service: &Service, port: GatewayPort) -> Option<u16> {
+    let port = port_of(service, port)?;
     u16::try_from(port.node_port?).ok().filter(|port| *port > 0)
 }
 

@@ -88,6 +88,8 @@ pub type ListenerSet = Object<ListenerSetSpec, GatewayStatus>;
 pub type HttpRoute = Object<HttpRouteSpec, RouteStatus>;
 pub type GrpcRoute = Object<GrpcRouteSpec, RouteStatus>;
 pub type TlsRoute = Object<TlsRouteSpec, RouteStatus>;
+pub type TcpRoute = Object<PortRouteSpec, RouteStatus>;
+pub type UdpRoute = Object<PortRouteSpec, RouteStatus>;
 pub type ReferenceGrant = Object<ReferenceGrantSpec, ()>;
 pub type BackendTlsPolicy = Object<BackendTlsPolicySpec, PolicyStatus>;
 
@@ -220,8 +222,10 @@ fields! {
     GrpcMatch { method: Option<GrpcMethod>, headers: Vec<NamedMatch> }
     GrpcMethod { r#type: Option<String>, service: Option<String>, method: Option<String> }
 
-    TlsRouteSpec { parent_refs: Vec<ParentReference>, hostnames: Vec<String>, rules: Vec<TlsRule> }
-    TlsRule { backend_refs: Vec<BackendReference> }
+    TlsRouteSpec { parent_refs: Vec<ParentReference>, hostnames: Vec<String>, rules: Vec<StreamRule> }
+    /// The spec of a TCPRoute or UDPRoute.
+    PortRouteSpec { parent_refs: Vec<ParentReference>, rules: Vec<StreamRule> }
+    StreamRule { backend_refs: Vec<BackendReference> }
 
     ReferenceGrantSpec { from: Vec<GrantFrom>, to: Vec<GrantTo> }
     GrantFrom { group: String, kind: String, namespace: String }

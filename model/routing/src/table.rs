@@ -49,6 +49,34 @@ pub enum Protocol {
     Tls {
         is_ended_here: bool,
     },
+    Tcp,
+    Udp,
+}
+
+impl Protocol {
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Https | Self::Tls { .. })
+    }
+
+    pub fn transport(self) -> Transport {
+        if self == Self::Udp { Transport::Udp } else { Transport::Tcp }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    /// The name in a Service's port.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+        }
+    }
 }
 
 /// A port of a gateway, with the hostnames that it serves there.
@@ -145,6 +173,8 @@ pub struct Rule {
     /// The allowed ranges of client addresses. Empty allows all. An invalid range admits nobody.
     pub source_ranges: Vec<String>,
     pub max_body_bytes: Option<u64>,
+    /// Whether this is a rule of a GRPCRoute, whose errors are gRPC statuses.
+    pub is_grpc: bool,
 }
 
 /// Parses an entry of [`Rule::source_ranges`]: a CIDR or a single address.

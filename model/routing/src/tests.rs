@@ -126,7 +126,7 @@ fn listeners_that_contradict_each_other_are_all_refused() {
     assert_eq!(reason(&status.conditions, "Accepted"), ("False", "ListenersNotValid"));
     assert!(routing.table.parts.is_empty());
     // The Service stays, and with it the address.
-    assert_eq!(routing.statuses.services[0].ports, [80, 443].into());
+    assert_eq!(routing.statuses.services[0].ports, [80, 443].map(GatewayPort::tcp).into());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts, uri::Scheme};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, uri::Scheme};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -20,7 +20,7 @@ use hyper_util::{
     rt::TokioIo,
 };
 use naru_connections::{BodyWith, real_address};
-use naru_network::{ActiveRequest, Network, Traffic};
+use naru_network::{ActiveRequest, Frontend, Network, Protocol, Traffic};
 use naru_routing::{BackendService, BackendTls};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -29,8 +29,9 @@ use tower::Service;
 
 use super::{
     Body, BoxError, LocalServices, NoResponse,
-    backend_stream::CONNECT_TIMEOUT,
+    backend_stream::{self, CONNECT_TIMEOUT},
     backend_tls::{self, GatewayCertificate},
+    ejection::Ejections,
     pool::{IDLE_TIMEOUT, MAX_IDLE, Pool, Unsent},
     resend::{BODY_TIMEOUT, Resendable},
 };
@@ -52,6 +53,7 @@ pub struct Backends {
     network: Network,
     local: Arc<dyn LocalServices>,
     pool: Arc<Pool>,
+    ejections: Arc<Ejections>,
     /// The client for requests that upgrade their connection.
     plain: Client<HttpConnector, Body>,
     /// Locked for a look-up, never over `.await`.
@@ -73,21 +75,53 @@ struct Kind {
 impl Backends {
     pub fn new(network: Network, local: Arc<dyn LocalServices>) -> Self {
         let plain = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE).build(connector());
-        Self { network, local, pool: Arc::default(), plain, clients: Mutex::default() }
+        Self {
+            network,
+            local,
+            pool: Arc::default(),
+            ejections: Arc::default(),
+            plain,
+            clients: Mutex::default(),
+        }
     }
 
-    /// Chooses an endpoint of the Service for a client, and returns it with the Service's request counter. `failed`
-    /// lists endpoints that just refused the connection. If the Service is scaled to zero, waits until it wakes.
-    pub async fn endpoint(
+    fn port(&self, service: &BackendService) -> Option<Arc<Frontend>> {
+        self.network.service_port(&service.key.namespace, &service.key.name, service.port, Protocol::Tcp)
+    }
+
+    /// Chooses an endpoint for a client, an ejected one only if there is no other. `failed` lists endpoints that just
+    /// refused the connection. If the Service is scaled to zero, waits until it wakes.
+    async fn endpoint(&self, port: &Frontend, client: IpAddr, failed: &[SocketAddr]) -> Option<SocketAddr> {
+        if failed.len() >= MAX_TRIES {
+            return None;
+        }
+        let mut avoided = self.ejections.ejected();
+        avoided.extend(failed);
+        match port.choose(client, &avoided) {
+            Some(endpoint) => Some(endpoint),
+            None => self.network.choose(port, client, failed).await,
+        }
+    }
+
+    /// Connects to one endpoint after the other, until one accepts. The connection counts as one request.
+    pub async fn connect(
         &self,
         service: &BackendService,
         client: IpAddr,
-        failed: &[SocketAddr],
-    ) -> Option<(SocketAddr, Arc<Traffic>)> {
-        let key = &service.key;
-        let port = self.network.service_port(&key.namespace, &key.name, service.port)?;
-        let endpoint = self.network.choose(&port, client, failed).await?;
-        Some((endpoint, Arc::clone(port.traffic())))
+    ) -> Option<(TcpStream, ActiveRequest)> {
+        let port = self.port(service)?;
+        let mut failed = Vec::new();
+        loop {
+            let endpoint = self.endpoint(&port, client, &failed).await?;
+            let attempt = self.ejections.attempt(&port, endpoint);
+            let connected = backend_stream::connect(endpoint).await;
+            attempt.finish(connected.is_err());
+            match connected {
+                Ok(stream) => return Some((stream, self.begin(endpoint, port.traffic()))),
+                Err(reason) => tracing::debug!(%endpoint, reason, "an endpoint refuses a connection"),
+            }
+            failed.push(endpoint);
+        }
     }
 
     /// Sends a request to one endpoint after the other, until one takes it.
@@ -97,10 +131,13 @@ impl Backends {
         client: IpAddr,
         mut request: Resendable,
     ) -> Result<Response<Body>, BackendError> {
+        let port = self.port(service).ok_or(BackendError::NoEndpoint)?;
         let mut failed = Vec::new();
-        while failed.len() < MAX_TRIES {
-            let Some((endpoint, traffic)) = self.endpoint(service, client, &failed).await else { break };
-            let unsent = match self.send_to(endpoint, service, &traffic, request).await {
+        while let Some(endpoint) = self.endpoint(&port, client, &failed).await {
+            let attempt = self.ejections.attempt(&port, endpoint);
+            let sent = self.send_to(endpoint, service, port.traffic(), request).await;
+            attempt.finish(sent.as_ref().is_err_and(|unsent| unsent.why.is_refused));
+            let unsent = match sent {
                 Ok(response) => return Ok(response),
                 Err(unsent) => unsent,
             };
@@ -125,7 +162,7 @@ impl Backends {
         request: Resendable,
     ) -> Result<Response<Body>, Box<Unsent>> {
         let is_upgrade = request.parts.headers.contains_key(header::UPGRADE);
-        let is_http2 = (service.is_http2 || is_grpc(&request.parts)) && !is_upgrade;
+        let is_http2 = (service.is_http2 || is_grpc(&request.parts.headers)) && !is_upgrade;
         let may_be_local = service.tls.is_none() && !is_upgrade;
         if may_be_local && self.local.serves(endpoint) {
             // The local server may stop at this moment, which counts as a refused connection, as for any other
@@ -185,7 +222,7 @@ impl Backends {
     }
 
     /// Counts a request or connection to an endpoint of another process, for its autoscaler and for its Service.
-    pub fn begin(&self, endpoint: SocketAddr, service: &Arc<Traffic>) -> ActiveRequest {
+    fn begin(&self, endpoint: SocketAddr, service: &Arc<Traffic>) -> ActiveRequest {
         ActiveRequest::begin(self.network.counters(service, endpoint))
     }
 
@@ -263,8 +300,8 @@ fn name_encoding(request: &mut Request<Body>) {
 }
 
 /// Whether the request is gRPC, which requires HTTP/2. gRPC-Web, `application/grpc-web`, works with any HTTP version.
-fn is_grpc(request: &Parts) -> bool {
-    let kind = request.headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
     let rest = kind.and_then(|kind| kind.strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';' | b' ', ..]))
 }

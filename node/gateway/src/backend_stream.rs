@@ -33,14 +33,21 @@ pub struct BackendStream {
 /// Observes a connection that the HTTP client uses.
 pub struct Observer(Arc<TcpStream>);
 
+/// # Errors
+/// Why connecting to the endpoint failed.
+pub async fn connect(endpoint: SocketAddr) -> Result<TcpStream, String> {
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(real_address(endpoint))).await;
+    let stream =
+        stream.map_err(|_| "it accepts no connection in time")?.map_err(|error| error.to_string())?;
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
 impl BackendStream {
     /// # Errors
     /// Why connecting to the endpoint failed.
     pub async fn connect(endpoint: SocketAddr) -> Result<(Self, Observer), String> {
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(real_address(endpoint))).await;
-        let stream =
-            stream.map_err(|_| "it accepts no connection in time")?.map_err(|error| error.to_string())?;
-        let _ = stream.set_nodelay(true);
+        let stream = connect(endpoint).await?;
         // The kernel closes the connection if the endpoint reads nothing for this long.
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(BODY_TIMEOUT));
         let stream = Arc::new(stream);

@@ -34,6 +34,21 @@ pub struct Seen<'a> {
     pub is_tls: bool,
 }
 
+/// The `Origin` of a request.
+pub struct Origin {
+    value: HeaderValue,
+    has_credentials: bool,
+}
+
+impl Origin {
+    pub fn of(request: &HeaderMap) -> Option<Self> {
+        let value = request.get(header::ORIGIN)?.clone();
+        let has_credentials =
+            request.contains_key(header::COOKIE) || request.contains_key(header::AUTHORIZATION);
+        Some(Self { value, has_credentials })
+    }
+}
+
 impl Changes {
     pub fn new(filters: &[Filter]) -> Self {
         let mut changes = Self::default();
@@ -92,11 +107,9 @@ impl Changes {
         }
     }
 
-    pub fn change_response(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
-        if let (Some(cors), Some(origin)) = (&self.cors, origin)
-            && allow_origin(cors, origin, headers)
-        {
-            insert_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &cors.exposed_headers);
+    pub fn change_response(&self, origin: Option<&Origin>, headers: &mut HeaderMap) {
+        if let (Some(cors), Some(origin)) = (&self.cors, origin) {
+            allow_origin(cors, origin, headers);
         }
         self.response.apply(headers);
     }
@@ -129,7 +142,7 @@ pub fn is_preflight(request: &Parts) -> bool {
     request.method == Method::OPTIONS && request.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-fn empty(status: StatusCode) -> Response<Body> {
+pub fn empty(status: StatusCode) -> Response<Body> {
     let mut response =
         Response::new(http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
@@ -201,8 +214,8 @@ fn with_path(uri: &Uri, path: &str) -> Option<Uri> {
 }
 
 /// Whether the origin may read the response. If so, adds the CORS headers.
-fn allow_origin(cors: &Cors, origin: &HeaderValue, headers: &mut HeaderMap) -> bool {
-    let text = origin.to_str().unwrap_or_default();
+fn allow_origin(cors: &Cors, origin: &Origin, headers: &mut HeaderMap) -> bool {
+    let text = origin.value.to_str().unwrap_or_default();
     let covers = |pattern: &String| match pattern.split_once('*') {
         None => pattern.eq_ignore_ascii_case(text),
         Some((before, after)) => {
@@ -212,8 +225,11 @@ fn allow_origin(cors: &Cors, origin: &HeaderValue, headers: &mut HeaderMap) -> b
     if !cors.origins.iter().any(covers) {
         return false;
     }
-    let is_for_all = cors.origins.iter().any(|pattern| pattern == "*") && !cors.allows_credentials;
-    let allowed = if is_for_all { HeaderValue::from_static("*") } else { origin.clone() };
+    // `*` is not valid in the response to a request with credentials.
+    let is_for_all = cors.origins.iter().any(|pattern| pattern == "*")
+        && !cors.allows_credentials
+        && !origin.has_credentials;
+    let allowed = if is_for_all { HeaderValue::from_static("*") } else { origin.value.clone() };
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
     if !is_for_all {
         headers.append(header::VARY, HeaderValue::from_static("origin"));
@@ -221,11 +237,12 @@ fn allow_origin(cors: &Cors, origin: &HeaderValue, headers: &mut HeaderMap) -> b
     if cors.allows_credentials {
         headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
     }
+    insert_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &cors.exposed_headers);
     true
 }
 
 fn allow_preflight(cors: &Cors, requested: &HeaderMap, headers: &mut HeaderMap) {
-    if !requested.get(header::ORIGIN).is_some_and(|origin| allow_origin(cors, origin, headers)) {
+    if !Origin::of(requested).is_some_and(|origin| allow_origin(cors, &origin, headers)) {
         return;
     }
     // With credentials, browsers take `*` literally.

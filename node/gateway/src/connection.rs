@@ -1,4 +1,4 @@
-//! Client connections: TLS, HTTP/1.1 and HTTP/2, and their resource limits.
+//! Client connections: TCP, TLS, HTTP/1.1 and HTTP/2, and their resource limits.
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -109,7 +109,14 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
         }
     }
     if !is_tls {
-        return serve_http(gateways, client, stream).await;
+        let tcp_rule = gateways.shared.router.load().port(client.node_port).and_then(|port| {
+            let listener = port.listener("").filter(|listener| listener.protocol == Protocol::Tcp)?;
+            Some(listener.stream("").cloned())
+        });
+        return match tcp_rule {
+            Some(rule) => forward::stream(&gateways, &client, rule, stream).await,
+            None => serve_http(gateways, client, stream).await,
+        };
     }
     let hello = match tokio::time::timeout(TIMEOUT, tls::read_hello(stream)).await {
         Ok(Ok(hello)) => hello,

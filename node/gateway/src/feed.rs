@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt as _};
+use naru_network::RoutesDatagrams;
 use naru_protocol::dataplane::{Certificate, RoutesRequest, routes_request::Update};
 use naru_routing::{ObjectKey, Part, read_certificate};
 use tonic::Status;
@@ -13,6 +14,7 @@ use tonic::Status;
 use super::{
     Gateways,
     connection::Entrance,
+    datagrams::UdpListener,
     router::{ReadyPart, Router},
     tls::Identity,
 };
@@ -97,8 +99,13 @@ impl Gateways {
             identities.iter().map(|(key, (_, identity))| (key.clone(), Arc::clone(identity))).collect();
         let router = Router::new(parts, &usable);
         let wanted: HashSet<u16> = router.node_ports().collect();
-        self.shared.router.store(Arc::new(router));
         let network = &self.shared.network;
+        let udp_listeners = router.udp_rules.iter().map(|(node_port, rule)| {
+            let listener = UdpListener { gateways: self.clone(), rule: Arc::clone(rule) };
+            (*node_port, Arc::new(listener) as Arc<dyn RoutesDatagrams>)
+        });
+        network.route_udp_node_ports(udp_listeners.collect());
+        self.shared.router.store(Arc::new(router));
         for gone in known.node_ports.difference(&wanted) {
             network.serve_node_port(*gone, None);
         }

@@ -14,20 +14,17 @@ use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
-use naru_connections::{BodyWith, real_address};
+use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
 use naru_routing::Retry;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     Body, BoxError, Gateways,
     access_log::{AccessLog, Record},
-    backend::BackendError,
+    backend::{BackendError, is_grpc},
     backend_tls::GatewayCertificate,
-    changes::{Changes, Seen, is_preflight},
+    changes::{Changes, Origin, Seen, empty, is_preflight},
     connection::Client,
     paths::MatchedPath,
     plain_path::{has_dot_elements, plain},
@@ -37,8 +34,6 @@ use super::{
     time_limits::TimeLimits,
 };
 
-/// The connect timeout for backends of a TLS route.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of attempts at a request, whatever its route says.
 const MAX_ATTEMPTS: u32 = 10;
 
@@ -135,12 +130,28 @@ async fn route(
     let active = Arc::new(ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
     let exchange =
         Exchange { gateways, client, rule: &rule, matched: &matched, seen, active: &active, certificate };
+    let is_grpc_call = rule.is_grpc && is_grpc(request.headers());
     let response = exchange.follow(request).await;
     let status = response.as_ref().map_or_else(|rejection| rejection.0, Response::status);
     active.record_response(status.is_server_error());
-    let mut response = response?.map(|body| BodyWith::new(body, Some(active)));
+    let response = match response {
+        Err(RouteError(status, text)) if is_grpc_call && status.is_server_error() => grpc_unavailable(text),
+        other => other?,
+    };
+    let mut response = response.map(|body| BodyWith::new(body, Some(active)));
     response.extensions_mut().insert(rule); // For the access log.
     Ok(response)
+}
+
+/// A gRPC response that consists of its status. Clients would report the HTTP status 500 as `UNKNOWN`.
+fn grpc_unavailable(message: &'static str) -> Response<Body> {
+    const UNAVAILABLE: &str = "14";
+    let mut response = empty(StatusCode::OK);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert("grpc-status", HeaderValue::from_static(UNAVAILABLE));
+    headers.insert("grpc-message", HeaderValue::from_static(message));
+    response
 }
 
 impl Exchange<'_> {
@@ -151,7 +162,7 @@ impl Exchange<'_> {
             return Err(RouteError(StatusCode::FORBIDDEN, "this address may not use the route"));
         }
         let (parts, body) = request.into_parts();
-        let origin = parts.headers.get(header::ORIGIN).filter(|_| !is_preflight(&parts)).cloned();
+        let origin = Origin::of(&parts.headers).filter(|_| !is_preflight(&parts));
         if let Some(mut response) = rule.changes.direct_response(&parts, self.matched, self.seen) {
             rule.changes.change_response(origin.as_ref(), response.headers_mut());
             return Ok(response);
@@ -331,19 +342,8 @@ pub async fn stream(
     let Some(service) = rule.choose().and_then(|(target, _)| target.service.as_ref()) else { return };
     let _active =
         (client.connection.request(), ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
-    let (backends, address) = (&gateways.shared.backends, client.address.ip());
-    let mut failed = Vec::new();
-    while let Some((endpoint, traffic)) = backends.endpoint(service, address, &failed).await {
-        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(real_address(endpoint))).await {
-            Ok(Ok(backend)) => {
-                let _ = backend.set_nodelay(true);
-                let _active = backends.begin(endpoint, &traffic);
-                return join(stream, backend).await;
-            }
-            Ok(Err(error)) => tracing::debug!(%endpoint, %error, "an endpoint refuses"),
-            Err(_) => tracing::debug!(%endpoint, "an endpoint does not respond"),
-        }
-        failed.push(endpoint);
+    if let Some((backend, _active)) = gateways.shared.backends.connect(service, client.address.ip()).await {
+        join(stream, backend).await;
     }
 }
 

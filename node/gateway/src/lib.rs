@@ -15,6 +15,8 @@ mod backend_tls; // TLS with backends.
 mod changes; // Applies route filters.
 mod client_certificates;
 mod connection; // Serves client connections.
+mod datagrams; // UDP listeners.
+mod ejection; // Endpoints that do not accept connections.
 mod feed; // The table, as the agent sends it.
 mod forward; // Routes and forwards one request.
 #[cfg(any(test, fuzzing))]

@@ -28,8 +28,10 @@ use super::{
 
 #[derive(Debug, Default)]
 pub struct Router {
-    /// Gateway ports by node port.
+    /// Gateway ports for TCP, by node port.
     ports: AHashMap<u16, Port>,
+    /// The rules of the UDP listeners that have a route, by node port.
+    pub udp_rules: AHashMap<u16, Arc<Rule>>,
 }
 
 /// A port of a gateway, which several listeners may share.
@@ -52,7 +54,7 @@ pub struct Listener {
     identities: Hosts<Vec<Arc<Identity>>>,
     has_default_certificate: bool,
     hosts: Hosts<Paths>,
-    /// The routes of non-HTTP connections.
+    /// The routes of non-HTTP traffic. Those of TCP and UDP have the empty hostname.
     streams: Hosts<Option<StreamRoute>>,
 }
 
@@ -77,13 +79,14 @@ pub struct Rule {
     /// The allowed client address ranges. `None` allows all clients.
     pub source_ranges: Option<Vec<IpNet>>,
     pub max_body_bytes: Option<u64>,
+    pub is_grpc: bool,
     /// The number of requests until now.
     requests: AtomicU64,
 }
 
 #[derive(Debug)]
 pub struct Target {
-    weight: u32,
+    pub weight: u32,
     pub service: Option<BackendService>,
     pub changes: Changes,
 }
@@ -143,13 +146,17 @@ impl Router {
                 }
             }
         }
-        let mut ports = AHashMap::new();
+        let (mut ports, mut udp_rules) = (AHashMap::new(), AHashMap::new());
         for (of, mut listener) in listeners.into_values() {
+            if of.protocol == Protocol::Udp {
+                udp_rules.extend(listener.stream("").map(|rule| (of.node_port, Arc::clone(rule))));
+                continue;
+            }
             listener.hosts.values_mut().for_each(Paths::sort);
             let own = of.backend_certificate.as_ref().and_then(|secret| identities.get(secret));
             let port = ports.entry(of.node_port).or_insert_with(|| Port {
                 number: of.port,
-                is_tls: of.protocol != Protocol::Http,
+                is_tls: of.protocol.has_tls(),
                 has_https_listener: false,
                 options: of.options,
                 backend_certificate: own.map(|own| GatewayCertificate(Arc::clone(&own.certificate))),
@@ -158,7 +165,7 @@ impl Router {
             port.has_https_listener |= of.protocol == Protocol::Https;
             *port.listeners.entry(&of.hostname, false) = Some(Arc::new(listener));
         }
-        Self { ports }
+        Self { ports, udp_rules }
     }
 
     pub fn port(&self, node_port: u16) -> Option<&Port> {
@@ -198,7 +205,7 @@ impl Listener {
     fn add(&mut self, route: &Route, rules: &[Arc<Rule>], hostnames: &[String]) {
         for hostname in hostnames {
             let is_narrow = route.is_wildcard_narrow && is_wildcard(hostname);
-            if matches!(self.protocol, Protocol::Tls { .. }) {
+            if matches!(self.protocol, Protocol::Tls { .. } | Protocol::Tcp | Protocol::Udp) {
                 let order = (route.created.clone(), route.name.clone());
                 let stream = self.streams.entry(hostname, is_narrow);
                 if let Some(rule) = rules.first()
@@ -248,6 +255,7 @@ impl Rule {
             source_ranges: (!of.source_ranges.is_empty())
                 .then(|| of.source_ranges.iter().filter_map(|range| source_range(range)).collect()),
             max_body_bytes: of.max_body_bytes,
+            is_grpc: of.is_grpc,
             requests: AtomicU64::new(0),
         }
     }

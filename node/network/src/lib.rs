@@ -70,6 +70,15 @@ pub trait ServesConnections: Send + Sync + 'static {
     }
 }
 
+/// A UDP listener of a gateway. It only chooses Services: the proxy forwards the datagrams.
+pub trait RoutesDatagrams: Send + Sync + 'static {
+    /// The Service port for a new flow. `None` drops the datagram.
+    fn choose(&self) -> Option<Arc<Frontend>>;
+
+    /// Whether flows may stay with a Service port that was chosen earlier.
+    fn has_backend(&self, backend: &Arc<Frontend>) -> bool;
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
     #[error("no such name: {0}")]
@@ -101,6 +110,8 @@ struct NetworkInner {
     local: RwLock<AHashMap<SocketAddr, Arc<dyn ServesConnections>>>,
     /// Servers of this process that are reached on a port of the node, such as gateways.
     on_node: RwLock<AHashMap<u16, Arc<dyn ServesConnections>>>,
+    /// The UDP listeners of gateways, by node port.
+    udp_on_node: RwLock<AHashMap<u16, Arc<dyn RoutesDatagrams>>>,
     /// Locked while sockets are opened and closed, never over `.await`.
     listeners: Mutex<Listeners>,
     /// In network mode `host`: the node's address, and the cluster's address ranges per IP family.
@@ -272,6 +283,17 @@ impl Network {
         }
     }
 
+    /// Replaces the UDP listeners of gateways. Each routes the datagrams whose endpoint is its port of the node.
+    pub fn route_udp_node_ports(&self, listeners: AHashMap<u16, Arc<dyn RoutesDatagrams>>) {
+        *self.shared.udp_on_node.write() = listeners;
+    }
+
+    /// The gateway's UDP listener at this endpoint.
+    fn udp_gateway(&self, endpoint: SocketAddr) -> Option<Arc<dyn RoutesDatagrams>> {
+        let listener = self.shared.udp_on_node.read().get(&endpoint.port()).cloned()?;
+        self.table().settings.node_addresses.contains(&endpoint.ip()).then_some(listener)
+    }
+
     pub fn local(&self, address: SocketAddr) -> Option<Arc<dyn ServesConnections>> {
         let local = self.shared.local.read().get(&address).cloned();
         local.or_else(|| {
@@ -282,8 +304,14 @@ impl Network {
     }
 
     /// The endpoints of a Service's port, by name.
-    pub fn service_port(&self, namespace: &str, name: &str, port: u16) -> Option<Arc<Frontend>> {
-        self.table().service_port(namespace, name, port)
+    pub fn service_port(
+        &self,
+        namespace: &str,
+        name: &str,
+        port: u16,
+        protocol: Protocol,
+    ) -> Option<Arc<Frontend>> {
+        self.table().service_port(namespace, name, port, protocol)
     }
 
     pub fn frontend(&self, listen: Listen) -> Option<Arc<Frontend>> {

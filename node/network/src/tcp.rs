@@ -79,6 +79,9 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
                 Err(back) => stream = back,
             }
         }
+        if endpoint == listen.address {
+            break; // The port of a gateway that has no usable listener. The proxy would connect to itself without end.
+        }
         match tokio::time::timeout(CONNECT_TIMEOUT, connect(&network, client.ip(), endpoint)).await {
             Ok(Ok(upstream)) => {
                 let counters = network.counters(frontend.traffic(), endpoint);

@@ -1,9 +1,12 @@
 //! Forwards datagrams to services. A client keeps its endpoint until it is idle.
+//!
+//! Where the endpoint is a gateway of this node, its route chooses a second Service, and the session leads straight to
+//! an endpoint of that one.
 
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -13,7 +16,7 @@ use std::{
 
 use tokio::{net::UdpSocket, task::JoinHandle};
 
-use super::{Listen, Network, Protocol, Traffic};
+use super::{Frontend, Listen, Network, Protocol, Traffic};
 
 /// A session without a datagram in either direction expires after one to two of these periods.
 const IDLE: Duration = Duration::from_secs(30);
@@ -21,9 +24,45 @@ const IDLE: Duration = Duration::from_secs(30);
 const MAX_SESSIONS: usize = 4096;
 const MAX_DATAGRAM: usize = 65_535;
 
+/// Where a client's datagrams go.
+struct Destination {
+    endpoint: SocketAddr,
+    /// The gateway that is the frontend's endpoint, and the Service port that its route chose.
+    via: Option<(SocketAddr, Arc<Frontend>)>,
+}
+
+impl Destination {
+    /// Wakes a Service that is scaled to zero. Only the datagram is lost then: the client sends it again.
+    fn choose(network: &Network, frontend: &Arc<Frontend>, listen: Listen, client: IpAddr) -> Option<Self> {
+        let endpoint_of = |frontend: &Arc<Frontend>| {
+            let endpoint = frontend.choose(client, &[]);
+            if endpoint.is_none() {
+                network.wake_for_datagram(frontend, client);
+            }
+            endpoint
+        };
+        let endpoint = endpoint_of(frontend)?;
+        if let Some(gateway) = network.udp_gateway(endpoint) {
+            let backend = gateway.choose()?;
+            return Some(Self { endpoint: endpoint_of(&backend)?, via: Some((endpoint, backend)) });
+        }
+        // The node port of a gateway without a usable listener is its own endpoint.
+        let is_allowed = endpoint != listen.address && network.may_connect(client, Protocol::Udp, endpoint);
+        is_allowed.then_some(Self { endpoint, via: None })
+    }
+
+    /// Whether Services and routes still lead here.
+    fn is_valid(&self, network: &Network, frontend: &Frontend) -> bool {
+        let Some((gateway, backend)) = &self.via else { return frontend.has_endpoint(self.endpoint) };
+        frontend.has_endpoint(*gateway)
+            && backend.has_endpoint(self.endpoint)
+            && network.udp_gateway(*gateway).is_some_and(|gateway| gateway.has_backend(backend))
+    }
+}
+
 struct Session {
     upstream: Arc<UdpSocket>,
-    endpoint: SocketAddr,
+    destination: Destination,
     was_used: Arc<AtomicBool>,
     /// The pod's request counters. Each datagram counts as activity.
     traffic: Arc<Traffic>,
@@ -49,25 +88,26 @@ pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: List
             }
         };
         let Some(frontend) = network.frontend(listen) else { continue };
-        let is_alive =
-            |session: &Session| !session.responses.is_finished() && frontend.has_endpoint(session.endpoint);
+        let is_alive = |session: &Session| {
+            !session.responses.is_finished() && session.destination.is_valid(&network, &frontend)
+        };
         if !sessions.get(&client).is_some_and(is_alive) {
             sessions.remove(&client);
             if sessions.len() >= MAX_SESSIONS {
-                sessions.retain(|_, session| is_alive(session));
+                // Routes are not looked up here: a flood of new clients repeats this for each datagram.
+                sessions.retain(|_, Session { destination, responses, .. }| {
+                    !responses.is_finished()
+                        && (destination.via.is_some() || destination.is_valid(&network, &frontend))
+                });
             }
             if sessions.len() >= MAX_SESSIONS || network.is_short_of_descriptors() {
                 continue;
             }
-            let Some(endpoint) = frontend.choose(client.ip(), &[]) else {
-                // Only the datagram is lost: the client sends it again.
-                network.wake_for_datagram(&frontend, client.ip());
+            let Some(destination) = Destination::choose(&network, &frontend, listen, client.ip()) else {
                 continue;
             };
-            if !network.may_connect(client.ip(), Protocol::Udp, endpoint) {
-                continue;
-            }
-            match open(&network, &socket, client, endpoint).await {
+            let endpoint = destination.endpoint;
+            match open(&network, &socket, client, destination).await {
                 Ok(session) => _ = sessions.insert(client, session),
                 Err(error) => {
                     tracing::debug!(%endpoint, %error, "cannot open a session");
@@ -87,10 +127,13 @@ async fn open(
     network: &Network,
     socket: &Arc<UdpSocket>,
     client: SocketAddr,
-    endpoint: SocketAddr,
+    destination: Destination,
 ) -> io::Result<Session> {
+    let endpoint = destination.endpoint;
+    // For NetworkPolicies, a gateway's traffic comes from the node, as with TCP.
+    let sender = if destination.via.is_some() { Ipv4Addr::UNSPECIFIED.into() } else { client.ip() };
     let create = |source: IpAddr| std::net::UdpSocket::bind((source, 0));
-    let upstream = network.socket_for(client.ip(), endpoint.ip(), create)?;
+    let upstream = network.socket_for(sender, endpoint.ip(), create)?;
     upstream.set_nonblocking(true)?;
     let upstream = Arc::new(UdpSocket::from_std(upstream)?);
     upstream.connect(endpoint).await?;
@@ -103,7 +146,7 @@ async fn open(
         Arc::clone(&was_used),
         Arc::clone(&traffic),
     );
-    Ok(Session { upstream, endpoint, was_used, traffic, responses: tokio::spawn(responding) })
+    Ok(Session { upstream, destination, was_used, traffic, responses: tokio::spawn(responding) })
 }
 
 async fn relay_responses(

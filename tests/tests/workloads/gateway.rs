@@ -1,5 +1,7 @@
 //! The Gateway API: routing of external requests.
 
+mod definitions;
+mod ports;
 mod requests;
 
 use std::collections::HashMap;
@@ -87,6 +89,9 @@ async fn a_route_leads_requests_for_its_host_to_a_service() {
     let listener = "jsonpath={.status.listeners[0].attachedRoutes}";
     assert_eq!(kubectl.run(&["get", "gateway", "edge", "-o", listener]).ok(), "1");
 
+    definitions::check(&kubectl).await;
+    entrance.until_served("web.example.com").await;
+
     // The gateway stops when its object is deleted.
     kubectl.run(&["delete", "gateway", "edge"]).ok();
     eventually("the gateway is gone", async || match entrance.get("web.example.com", "/").await {
@@ -122,7 +127,8 @@ async fn the_most_specific_rule_counts_and_its_filters_apply() {
                {{type: RequestRedirect, requestRedirect: {{scheme: https, hostname: b.example.com, statusCode: 301}}}}]}}, \
              {{matches: [{{path: {{value: /broken}}}}], backendRefs: [{{name: nowhere, port: 80}}]}}, \
              {{matches: [{{path: {{value: /late}}}}], {one}, timeouts: {{request: 100ms}}}}, \
-             {{matches: [{{path: {{value: /cors}}}}], {one}, filters: [{{type: CORS, cors: {{allowOrigins: ['https://*.site.org'], allowMethods: [PUT]}}}}]}}]"
+             {{matches: [{{path: {{value: /cors}}}}], {one}, filters: [{{type: CORS, cors: {{allowOrigins: ['https://*.site.org'], allowMethods: [PUT], exposeHeaders: [x-total]}}}}]}}, \
+             {{matches: [{{path: {{value: /open}}}}], {one}, filters: [{{type: CORS, cors: {{allowOrigins: ['*']}}}}]}}]"
         ),
     ));
     let entrance = Entrance::of(&cluster, &kubectl, 80);
@@ -174,6 +180,12 @@ async fn the_most_specific_rule_counts_and_its_filters_apply() {
     let allowed = preflight("https://a.site.org").await.unwrap();
     assert_eq!(allowed.headers()["access-control-allow-origin"], "https://a.site.org");
     assert_eq!(allowed.headers()["access-control-allow-methods"], "PUT");
+    assert_eq!(allowed.headers()["access-control-expose-headers"], "x-total");
+    for (header, expected) in [("x-other", "*"), ("cookie", "https://a.org")] {
+        let request = entrance.request("GET", host, "/open").header("origin", "https://a.org");
+        let response = request.header(header, "a=1").send().await.unwrap();
+        assert_eq!(response.headers()["access-control-allow-origin"], expected);
+    }
     assert!(
         !preflight("https://evil.org").await.unwrap().headers().contains_key("access-control-allow-origin")
     );
@@ -399,6 +411,7 @@ spec:
     }
     let path = "jsonpath={.status.ancestors[0].conditions[*].status}";
     assert_eq!(kubectl.run(&["get", "backendtlspolicy", "secure", "-o", path]).ok(), "True True");
+    ports::check(&kubectl).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

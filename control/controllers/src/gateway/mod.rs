@@ -96,7 +96,7 @@ impl Controller for Gateways {
             );
             return plan;
         }
-        let mut writes = Vec::new();
+        let mut writes = kinds::updates(view.cache);
         if view.cache.resource(GATEWAY_CLASSES).is_none() {
             plan.requeue_after(RETRY_DELAY); // The kinds are not served yet.
         } else if view.cache.entry(&everything()).is_none() {

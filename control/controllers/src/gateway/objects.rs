@@ -16,6 +16,8 @@ pub fn from_cache(cache: &Cache) -> Objects {
         http_routes: all(cache, "httproutes"),
         grpc_routes: all(cache, "grpcroutes"),
         tls_routes: all(cache, "tlsroutes"),
+        tcp_routes: all(cache, "tcproutes"),
+        udp_routes: all(cache, "udproutes"),
         reference_grants: all(cache, "referencegrants"),
         backend_tls_policies: all(cache, "backendtlspolicies"),
         ingress_classes: cache.list(None).collect(),

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use naru_model::{Delete, Object as _, owner::controller_reference, pod::is_node_ready};
-use naru_routing::{GatewayService, MANAGED_BY};
+use naru_routing::{GatewayPort, GatewayService, MANAGED_BY, Transport};
 use naru_store::{Entry, Key};
 use serde_json::{Value, json};
 
@@ -91,8 +91,9 @@ fn new_service(service: &GatewayService) -> Value {
     })
 }
 
-fn new_port(port: u16) -> Value {
-    json!({ "name": format!("port-{port}"), "port": port, "protocol": "TCP" })
+fn new_port(GatewayPort { number, transport }: GatewayPort) -> Value {
+    let prefix = if transport == Transport::Udp { "udp" } else { "port" };
+    json!({ "name": format!("{prefix}-{number}"), "port": number, "protocol": transport.name() })
 }
 
 /// Updates the Service to match its Gateway. Labels and annotations from other sources are kept.
@@ -123,11 +124,11 @@ fn update(wanted: &GatewayService, existing: &Service) -> Option<Write> {
 /// connections.
 fn changed_ports(wanted: &GatewayService, existing: &Service) -> Option<Value> {
     let known = existing.spec.as_ref().and_then(|spec| spec.ports.clone()).unwrap_or_default();
-    let numbers = known.iter().map(|port| port.port as u16).collect();
-    if wanted.ports == numbers {
+    let find = |port: &GatewayPort| known.iter().find(|of| port.matches(of));
+    if known.len() == wanted.ports.len() && wanted.ports.iter().all(|port| find(port).is_some()) {
         return None;
     }
-    let port = |port: &u16| match known.iter().find(|of| of.port == i32::from(*port)) {
+    let port = |port: &GatewayPort| match find(port) {
         Some(known) => json!(known),
         None => new_port(*port),
     };
@@ -138,7 +139,9 @@ fn changed_ports(wanted: &GatewayService, existing: &Service) -> Option<Value> {
 fn slices(service: &Service, cache: &Cache) -> Vec<Write> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let ports: Vec<_> = ports
-        .filter_map(|port| Some(json!({ "name": port.name, "port": port.node_port?, "protocol": "TCP" })))
+        .filter_map(|port| {
+            Some(json!({ "name": port.name, "port": port.node_port?, "protocol": port.protocol }))
+        })
         .collect();
     let endpoints: Vec<_> = cache.list::<Node>(None).filter_map(endpoint).collect();
     let chunks = endpoints.chunks(MAX_ENDPOINTS).enumerate();

@@ -43,6 +43,8 @@ pub fn writes(objects: &Objects, statuses: Statuses, view: &ClusterView<'_>) -> 
     objects.http_routes.iter().for_each(|of| route("httproutes", of.key(), &of.status.parents));
     objects.grpc_routes.iter().for_each(|of| route("grpcroutes", of.key(), &of.status.parents));
     objects.tls_routes.iter().for_each(|of| route("tlsroutes", of.key(), &of.status.parents));
+    objects.tcp_routes.iter().for_each(|of| route("tcproutes", of.key(), &of.status.parents));
+    objects.udp_routes.iter().for_each(|of| route("udproutes", of.key(), &of.status.parents));
     for policy in &objects.backend_tls_policies {
         let new = statuses.backend_tls_policies.get(&policy.key()).map(Vec::as_slice).unwrap_or_default();
         writer.policy(&policy.key(), &policy.status.ancestors, new);

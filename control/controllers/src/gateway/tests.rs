@@ -1,23 +1,71 @@
 //! The definitions are valid, a Gateway gets its Service, and users learn what is wrong.
 
-use naru_model::validation::names::is_dns1123_label;
+use naru_kinds::CustomResources;
+use naru_model::{Patch, validation::names::is_dns1123_label};
 use naru_routing::{Gateway, INGRESS_CONTROLLER};
+use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
 use super::*;
 use crate::testing::SimulatedCluster;
 
+/// An entry of `validation_cases.yaml`.
+#[derive(Deserialize)]
+struct ValidationCases {
+    kind: String,
+    spec: Value,
+    valid: Vec<Value>,
+    invalid: Vec<(Value, String)>,
+}
+
 #[tokio::test]
-async fn the_kinds_of_the_gateway_api_are_valid_definitions() {
-    let client = naru_testing::client();
-    let definitions = kinds::all();
-    assert_eq!(definitions.len(), 8);
-    for definition in definitions {
-        let name = definition["metadata"]["name"].clone();
-        client
-            .create_resource(DEFINITIONS, definition)
-            .await
-            .unwrap_or_else(|error| panic!("{name}: {error}"));
+async fn the_definitions_refuse_what_the_specification_forbids() {
+    let (client, definitions) = (naru_testing::client(), kinds::all());
+    for definition in &definitions {
+        let name = definition["metadata"]["name"].as_str().unwrap();
+        let created = client.create_resource(DEFINITIONS, definition.clone()).await;
+        created.unwrap_or_else(|error| panic!("{name}: {error}"));
+        let conditions = json!([{ "type": "Established", "status": "True" }]);
+        let status = json!({ "acceptedNames": definition["spec"]["names"], "conditions": conditions });
+        let patch = Patch::Merge(json!({ "status": status }));
+        client.patch_resource(DEFINITIONS, "", name, "status", patch).await.unwrap();
     }
+    CustomResources::new(client.store().clone(), client.catalog().clone()).refresh();
+    client.create_resource("namespaces", json!({ "metadata": { "name": "shop" } })).await.unwrap();
+
+    let all: Vec<ValidationCases> = serde_yaml::from_str(include_str!("validation_cases.yaml")).unwrap();
+    let mut wrong = Vec::new();
+    for (group, ValidationCases { kind, spec, valid, invalid }) in all.into_iter().enumerate() {
+        let definition = definitions.iter().find(|of| of["spec"]["names"]["kind"] == kind).unwrap();
+        let resource = definition["metadata"]["name"].as_str().unwrap();
+        let namespace = (definition["spec"]["scope"] == "Namespaced").then_some("shop");
+        let valid = valid.into_iter().map(|value| (value, None));
+        let cases = valid.chain(invalid.into_iter().map(|(value, error)| (value, Some(error))));
+        for (index, (value, expected)) in cases.enumerate() {
+            let spec = spec.to_string().replace("\"VALUE\"", &value.to_string());
+            let object = json!({
+                "apiVersion": "gateway.networking.k8s.io/v1", "kind": kind,
+                "metadata": { "name": format!("case-{group}-{index}"), "namespace": namespace },
+                "spec": serde_json::from_str::<Value>(&spec).unwrap(),
+            });
+            let error = client.create_resource(resource, object).await.err().map(|error| error.to_string());
+            match (&error, &expected) {
+                (None, None) => {}
+                (Some(error), Some(expected))
+                    if error.contains(expected) && !error.contains("evaluating") => {}
+                _ => wrong.push(format!("{kind} {value}: expected {expected:?}, got {error:?}")),
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn changed_definitions_have_a_new_revision() {
+    let digest = hex::encode(&Sha256::digest(include_str!("kinds.yaml"))[..4]);
+    let advice = "raise the revision, so that existing clusters get the change, and update this test";
+    assert_eq!((kinds::REVISION, digest.as_str()), (1, "0d516beb"), "{advice}");
 }
 
 /// A cluster with a node, and with a Gateway of this name in the namespace `shop`.

@@ -106,6 +106,66 @@ fn only_listener_sets_with_a_usable_listener_count_as_attached() {
 }
 
 #[test]
+fn a_listener_set_says_why_it_is_not_programmed() {
+    let set_status = |from: &str, listener: Value| {
+        let mut objects = gateway_with(json!({ "allowedListeners": { "namespaces": { "from": from } } }));
+        add_set(&mut objects, "more", listener);
+        let routing = route(&objects, &known());
+        assert_eq!(reason(&status(&routing).conditions, "Programmed").0, "True");
+        routing.statuses.listener_sets[&ObjectKey::new("shop", "more")].clone()
+    };
+    let uninvited = set_status("None", listener("b", "HTTP", "b.org"));
+    for kind in ["Accepted", "Programmed"] {
+        assert_eq!(reason(&uninvited.conditions, kind), ("False", "NotAllowed"));
+    }
+    for (protocol, conflict) in [("HTTP", "HostnameConflict"), ("TCP", "ProtocolConflict")] {
+        let set = set_status("Same", listener("b", protocol, ""));
+        assert_eq!(reason(&set.listeners[0].conditions, "Conflicted"), ("True", conflict));
+        for kind in ["Accepted", "Programmed"] {
+            assert_eq!(reason(&set.conditions, kind), ("False", "ListenersNotValid"));
+            assert_eq!(reason(&set.listeners[0].conditions, kind), ("False", conflict));
+        }
+    }
+    let udp = set_status("Same", listener("b", "UDP", ""));
+    assert_eq!(reason(&udp.conditions, "Programmed").0, "True");
+}
+
+#[test]
+fn a_udp_route_needs_a_udp_listener_and_a_udp_backend() {
+    let mut objects = gateway_with(json!({ "listeners": [listener("a", "TCP", "")] }));
+    let rules = json!([{ "backendRefs": [{ "name": "back", "port": 8080 }] }]);
+    let spec = json!({ "parentRefs": [{ "name": "web" }], "rules": rules });
+    objects.tcp_routes.push(object("shop", "raw", spec.clone()));
+    objects.udp_routes.push(object("shop", "raw", spec));
+    let routes = route(&objects, &known()).statuses.routes;
+    let reasons = |resource| {
+        let conditions = &routes[&(resource, ObjectKey::new("shop", "raw"))][0].conditions;
+        ["Accepted", "ResolvedRefs"].map(|kind| reason(conditions, kind).1)
+    };
+    assert_eq!(reasons("tcproutes"), ["Accepted", "ResolvedRefs"]);
+    assert_eq!(reasons("udproutes"), ["NotAllowedByListeners", "BackendNotFound"]);
+}
+
+#[test]
+fn the_second_of_two_backend_tls_policies_reports_the_conflict() {
+    let mut objects = gateway();
+    let rules = json!([{ "backendRefs": [{ "name": "back", "port": 8080 }] }]);
+    objects.http_routes.push(object(
+        "shop",
+        "api",
+        json!({ "parentRefs": [{ "name": "web" }], "rules": rules }),
+    ));
+    let spec = json!({
+        "targetRefs": [{ "kind": "Service", "name": "back" }],
+        "validation": { "hostname": "a.org", "wellKnownCACertificates": "System" },
+    });
+    objects.backend_tls_policies = ["first", "second"].map(|name| object("shop", name, spec.clone())).into();
+    let policies = route(&objects, &known()).statuses.backend_tls_policies;
+    let accepted = |name| reason(&policies[&ObjectKey::new("shop", name)][0].conditions, "Accepted");
+    assert_eq!([accepted("first"), accepted("second")], [("True", "Accepted"), ("False", "Conflicted")]);
+}
+
+#[test]
 fn the_oldest_ingress_keeps_the_certificate_of_its_host() {
     let ingress = |namespace: &str, secret: &str, year: u32| {
         let created = format!("{year}-01-01T00:00:00Z");

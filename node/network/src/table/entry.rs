@@ -24,7 +24,7 @@ pub(crate) struct Entry {
     pub(super) slices: HashMap<SliceKey, EndpointSlice>,
     pub(super) frontend_keys: Vec<FrontendKey>,
     /// The frontends of a headless Service, by port. It has no cluster IP to look them up by.
-    pub(super) headless: HashMap<u16, Arc<Frontend>>,
+    pub(super) headless: HashMap<(u16, Protocol), Arc<Frontend>>,
     /// The Service's request counters.
     pub(super) traffic: Arc<Traffic>,
 }
@@ -69,13 +69,13 @@ impl Entry {
                 is_counted: is_counted && protocol != Protocol::Sctp, // Only the kernel forwards SCTP.
                 ..Targets::default()
             };
-            if service.cluster_ips.is_empty() && protocol == Protocol::Tcp {
-                let number = port.port as u16;
-                let frontend = headless.remove(&number);
+            if service.cluster_ips.is_empty() {
+                let key = (port.port as u16, protocol);
+                let frontend = headless.remove(&key);
                 let frontend = frontend.unwrap_or_else(|| Arc::new(Frontend::new(&self.traffic)));
                 // Only gateways use this frontend; traffic policy and sleeping have no effect for headless Services.
                 frontend.set(Targets { sleeper: None, ..targets("Cluster") });
-                self.headless.insert(number, frontend);
+                self.headless.insert(key, frontend);
             }
             let internal = targets(&service.internal_traffic_policy);
             for address in parsed::<IpAddr>(&service.cluster_ips) {

@@ -241,14 +241,20 @@ impl Table {
         self.services.get(&key).filter(|entry| entry.service.is_some())
     }
 
-    /// The frontend of a Service's port for TCP.
-    pub(super) fn service_port(&self, namespace: &str, name: &str, port: u16) -> Option<Arc<Frontend>> {
+    /// The frontend of a Service's port.
+    pub(super) fn service_port(
+        &self,
+        namespace: &str,
+        name: &str,
+        port: u16,
+        protocol: Protocol,
+    ) -> Option<Arc<Frontend>> {
         let entry = self.service(namespace, name)?;
         let Some(address) = entry.service.as_ref()?.cluster_ips.first() else {
-            return entry.headless.get(&port).cloned();
+            return entry.headless.get(&(port, protocol)).cloned();
         };
         let address = SocketAddr::new(address.parse().ok()?, port);
-        self.frontend(Listen { address, protocol: Protocol::Tcp })
+        self.frontend(Listen { address, protocol })
     }
 
     pub(super) fn services(&self) -> impl Iterator<Item = &Service> {

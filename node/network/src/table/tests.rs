@@ -313,7 +313,7 @@ fn requests_of_gateways_to_a_headless_service_go_round() {
     let endpoints = vec![endpoint("127.65.0.1", "ready"), endpoint("127.65.0.2", "ready")];
     let mut table = table(vec![service("back", "", |_| {}), slice("back", "a", 8080, endpoints)]);
     let choose = |table: &Table| {
-        let frontend = table.service_port("shop", "back", 80).unwrap();
+        let frontend = table.service_port("shop", "back", 80, Protocol::Tcp).unwrap();
         frontend.choose(IpAddr::from([127, 0, 0, 1]), &[]).unwrap()
     };
     let first = choose(&table);

@@ -10,7 +10,7 @@ use naru_tests::{Cluster, Echo, Kubectl, eventually};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
 };
 use tonic::{client::Grpc, transport::Endpoint};
 use tonic_prost::ProstCodec;
@@ -41,7 +41,11 @@ async fn requests_go_as_their_routes_say() {
     backends_get_the_protocol_that_they_speak(&fixture).await;
     bodies_stream_both_ways(&fixture).await;
     grpc_calls_have_their_trailers_and_are_mirrored(&fixture).await;
-    timeouts_include_the_body(&fixture).await;
+    grpc_calls_without_a_backend_are_unavailable(&fixture).await;
+    tokio::join!(
+        timeouts_include_the_body(&fixture),
+        silent_endpoints_are_ejected_until_they_are_back(&fixture)
+    );
     failed_requests_are_repeated_with_their_bodies(&fixture).await;
     mirrors_get_their_share_and_delay_nothing(&fixture).await;
     filters_of_a_backend_act(&fixture).await;
@@ -284,6 +288,60 @@ async fn grpc_calls_have_their_trailers_and_are_mirrored(fixture: &Fixture) {
     let trailers = responses.trailers().await.unwrap().expect("the call has trailers");
     assert_eq!(trailers.get("x-server").unwrap(), "one", "a service counts more than a method");
     until_received(&fixture.two, "pears").await;
+}
+
+async fn grpc_calls_without_a_backend_are_unavailable(fixture: &Fixture) {
+    fixture.kubectl.apply(
+        "{apiVersion: gateway.networking.k8s.io/v1, kind: GRPCRoute, metadata: {name: void}, \
+         spec: {parentRefs: [{name: edge}], hostnames: [void], rules: [{matches: [{method: {method: None}}]}, \
+         {matches: [{method: {method: Gone}}], backendRefs: [{name: nowhere, port: 80}]}]}}",
+    );
+    fixture.until_status("void", "/shop.Carts/None", 500).await;
+    let endpoint = Endpoint::try_from(format!("http://{}", fixture.entrance.address)).unwrap();
+    let mut client = Grpc::new(endpoint.origin("http://void".parse().unwrap()).connect().await.unwrap());
+    for path in ["/shop.Carts/None", "/shop.Carts/Gone"] {
+        client.ready().await.unwrap();
+        let (request, codec) = (tonic::Request::new(String::new()), ProstCodec::<String, String>::default());
+        let status = client.unary(request, path.parse().unwrap(), codec).await.unwrap_err();
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{path}: {status}");
+    }
+}
+
+async fn silent_endpoints_are_ejected_until_they_are_back(fixture: &Fixture) {
+    // With a full accept queue, the kernel ignores further connections, as a lost host does.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let silent = socket.listen(0).unwrap();
+    let filler = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+    let subset = |port: u16| format!("{{addresses: [{{ip: 127.0.0.1}}], ports: [{{port: {port}}}]}}");
+    let subsets = [fixture.two.address.port(), silent.local_addr().unwrap().port()].map(subset).join(", ");
+    fixture.kubectl.apply(&format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: half}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: half}}, subsets: [{subsets}]}}"
+    ));
+    // The timeout ends requests before their connection fails.
+    fixture.add("half", "{backendRefs: [{name: half, port: 80}], timeouts: {request: 1s}}").await;
+    fixture.until_status("half", "/", 504).await;
+    eventually("no request waits for the silent endpoint", async || {
+        for _ in 0..10 {
+            let response = fixture.entrance.get("half", "/").await?;
+            if response.0 != 200 {
+                return Err(format!("{response:?}"));
+            }
+        }
+        Ok(())
+    })
+    .await;
+
+    drop(filler);
+    let server = tokio::spawn(async move {
+        while let Ok((mut stream, _)) = silent.accept().await {
+            let _ = stream.read(&mut [0; 4096]).await;
+            let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
+        }
+    });
+    fixture.until_status("half", "/", 204).await;
+    server.abort();
 }
 
 async fn timeouts_include_the_body(fixture: &Fixture) {

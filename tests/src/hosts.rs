@@ -54,7 +54,8 @@ impl Network {
         leave_network();
         for segment in [0, 1] {
             let (bridge, address) = (bridge(segment), format!("{}/24", router(segment)));
-            run("ip", &["link", "add", &bridge, "type", "bridge"]);
+            // Without a MAC address of its own, a bridge changes it with its ports, and forgets all neighbours.
+            run("ip", &["link", "add", &bridge, "address", "02:00:00:00:00:fe", "type", "bridge"]);
             run("ip", &["address", "add", &address, "dev", &bridge]);
             run("ip", &["link", "set", &bridge, "up"]);
         }

@@ -186,6 +186,25 @@ async fn services_are_reached_through_kubectl_proxy() {
     let response = cluster.http().post(url).body("x").send().await.expect("a response");
     let (status, text) = (response.status(), response.text().await.expect("a text"));
     assert_eq!((status.as_u16(), text.as_str()), (404, "nothing at /nothing\n"));
+
+    // A server on the pod's address.
+    let pod = cluster.kubectl().pod_field("web", ".status.podIP");
+    let listener = tokio::net::TcpListener::bind((pod, 0)).await.expect("a port");
+    let prefix =
+        format!("/api/v1/namespaces/default/pods/web:{}/proxy", listener.local_addr().unwrap().port());
+    let page = |prefix: &str| format!(r#"<a href="{prefix}/next">next</a>"#).repeat(5000);
+    let served = page("");
+    tokio::spawn(async move {
+        let service = hyper::service::service_fn(move |_| {
+            let response = http::Response::builder().header("content-type", "text/html; charset=utf-8");
+            std::future::ready(response.body(served.clone()))
+        });
+        let stream = TokioIo::new(listener.accept().await.expect("a connection").0);
+        let _ = hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await;
+    });
+    let response = cluster.http().get(format!("http://{address}{prefix}/")).send().await.expect("a response");
+    let text = response.text().await.expect("a text");
+    assert!(text == page(&prefix), "{text:.200}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

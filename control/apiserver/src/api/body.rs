@@ -14,7 +14,10 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::body_piece::{Parts, Piece};
+use super::{
+    body_piece::{Parts, Piece},
+    html_links::HtmlPage,
+};
 use naru_model::ApiError;
 
 /// Largest request body, in bytes.
@@ -29,6 +32,8 @@ pub enum Body {
     Parts(Box<dyn Iterator<Item = Parts> + Send>),
     /// Forwarded from another server; it may end prematurely.
     Passed(Incoming),
+    /// Like `Passed`, with rewritten links.
+    Page(Box<HtmlPage>),
 }
 
 impl Body {
@@ -79,6 +84,7 @@ impl http_body::Body for Body {
             Self::Full(bytes) => bytes.take().map(Piece::Whole),
             Self::Stream(stream) => ready!(stream.as_mut().poll_next(context)).map(Piece::Whole),
             Self::Parts(parts) => parts.next().map(Piece::Parts),
+            Self::Page(page) => ready!(page.poll_chunk(context)).transpose()?.map(Piece::Whole),
             Self::Passed(body) => {
                 let next = ready!(Pin::new(body).poll_frame(context));
                 return Poll::Ready(next.map(|frame| Ok(frame?.map_data(Piece::Whole))));
@@ -90,7 +96,7 @@ impl http_body::Body for Body {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Full(bytes) => bytes.is_none(),
-            Self::Stream(_) | Self::Parts(_) => false,
+            Self::Stream(_) | Self::Parts(_) | Self::Page(_) => false,
             Self::Passed(body) => body.is_end_stream(),
         }
     }
@@ -98,7 +104,7 @@ impl http_body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Full(bytes) => size_of(bytes.as_ref()),
-            Self::Stream(_) | Self::Parts(_) => SizeHint::default(),
+            Self::Stream(_) | Self::Parts(_) | Self::Page(_) => SizeHint::default(),
             Self::Passed(body) => body.size_hint(),
         }
     }

@@ -22,6 +22,7 @@ mod form; // Complete objects, tables, or metadata only.
 mod forwarding; // Forwards requests to other servers.
 mod handler;
 mod health;
+mod html_links; // Links in pages that the proxy forwards.
 mod images;
 mod impersonation;
 mod key_value; // The guests' key-value store.

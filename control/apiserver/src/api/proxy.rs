@@ -2,19 +2,27 @@
 //! proxy`.
 //!
 //! The name in the path selects the server: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. The path after `proxy`, method,
-//! query, body and response are forwarded. Credentials are removed, and the `Location` of a response is changed so that
-//! it works from outside. Upgraded connections become a tunnel.
+//! query, body and response are forwarded. Credentials are removed, and the `Location` of a response and the links in
+//! HTML are changed so that they work from outside. Upgraded connections become a tunnel.
 
 use std::sync::Arc;
 
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use http_body::Body as _;
 use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Pod, Service};
 use naru_model::{ApiError, Object};
 use naru_store::{Key, Store};
 use rand::seq::IndexedRandom as _;
 
-use super::{body::Body, exchange::Exchange, forwarding};
+use super::{
+    body::Body,
+    exchange::Exchange,
+    forwarding,
+    html_links::{HtmlPage, RewriteLink},
+};
 use crate::{registry::ApiCall, upstream::Upstream};
+
+const HTML: &str = "text/html";
 
 /// Handles `…/NAME/proxy` and all paths below it. `requested` is the path after `proxy` in the URL, and `path` the one that
 /// the server gets, which admission may have changed.
@@ -45,15 +53,41 @@ pub async fn handle(
     if let Ok(uri) = HeaderValue::from_str(parts.uri.path()) {
         headers.insert("x-forwarded-uri", uri);
     }
+    // The links in a compressed page could not be rewritten.
+    if headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|types| types.contains(HTML))
+    {
+        headers.remove(header::ACCEPT_ENCODING);
+    }
     let mut response = forwarding::forward(&server, exchange, &path_and_query, headers).await?;
-    let prefix = parts.uri.path().strip_suffix(requested).unwrap_or_default();
+    let prefix = parts.uri.path().strip_suffix(requested).unwrap_or_default().to_owned();
+    let address = server.address();
+    let rewrite = move |link: &str| seen_from_outside(link, &prefix, &address, &host);
     let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
-    let rewritten =
-        location.and_then(|location| seen_from_outside(location, prefix, &server.address(), &host));
-    if let Some(Ok(location)) = rewritten.map(HeaderValue::try_from) {
+    if let Some(Ok(location)) = location.and_then(&rewrite).map(HeaderValue::try_from) {
         response.headers_mut().insert(header::LOCATION, location);
     }
-    Ok(response)
+    Ok(rewrite_links(response, Box::new(rewrite)))
+}
+
+/// Rewrites the links of a response that is a whole, uncompressed HTML page.
+fn rewrite_links(mut response: Response<Body>, rewrite: RewriteLink) -> Response<Body> {
+    let headers = response.headers();
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or_default();
+    if !media_type.trim().eq_ignore_ascii_case(HTML)
+        || headers.contains_key(header::CONTENT_ENCODING)
+        || response.status() == StatusCode::PARTIAL_CONTENT
+    {
+        return response;
+    }
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    response.map(|body| match body {
+        Body::Passed(body) if !body.is_end_stream() => Body::Page(Box::new(HtmlPage::new(body, rewrite))),
+        other => other,
+    })
 }
 
 /// Redirects to the path with a slash at its end, so that relative links on the page work.
@@ -67,12 +101,13 @@ fn redirect_to_root(uri: &Uri) -> Result<Response<Body>, ApiError> {
     Ok(response)
 }
 
-/// Rewrites a `Location` header for a client outside the cluster; `None` if it needs no change.
+/// Rewrites a link or a `Location` header for a client outside the cluster; `None` if it needs no change.
 fn seen_from_outside(location: &str, prefix: &str, server: &str, host: &str) -> Option<String> {
-    let (authority, path) = match location.split_once("://") {
-        Some((_, rest)) => rest.find(['/', '?']).map_or((rest, ""), |slash| rest.split_at(slash)),
-        None => ("", location),
-    };
+    let (authority, path) =
+        match location.strip_prefix("http://").or_else(|| location.strip_prefix("https://")) {
+            Some(rest) => rest.find(['/', '?']).map_or((rest, ""), |slash| rest.split_at(slash)),
+            None => ("", location),
+        };
     let is_external = !authority.is_empty() && authority != server && authority != host;
     let is_relative = authority.is_empty() && !path.starts_with('/') || path.starts_with("//");
     if is_external || is_relative || path.starts_with(prefix) {
@@ -244,7 +279,9 @@ mod tests {
         check("http://10.0.0.1:80/login", Some("/proxy/login"));
         check("https://api:6443/login", Some("/proxy/login"));
         check("/proxy/login", None);
+        check("/login?next=https://example.org/", Some("/proxy/login?next=https://example.org/"));
         check("login", None);
+        check("mailto:jane@example.org", None);
         check("https://example.org/login", None);
         check("//example.org/login", None);
     }

@@ -483,6 +483,14 @@ async fn a_scale_is_read_and_written() {
     assert_eq!(cluster.put(&format!("{path}/web/scale"), &wanted).await.status, 409);
     wanted["spec"]["replicas"] = (-1).into();
     assert_eq!(cluster.put(&format!("{path}/web/scale"), &wanted).await.status, 422);
+    for (replicas, content_type) in [(3, MERGE), (4, "application/strategic-merge-patch+json")] {
+        let mut patch =
+            json!({ "apiVersion": "apps/v1", "kind": "Deployment", "spec": { "replicas": replicas } });
+        let scale = cluster.patch(&format!("{path}/web/scale"), content_type, &patch).await.expect(200);
+        assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(replicas)));
+        patch["kind"] = "Pod".into();
+        assert_eq!(cluster.patch(&format!("{path}/web/scale"), content_type, &patch).await.status, 400);
+    }
     let gone = cluster.get(&format!("{path}/gone/scale")).await.expect(404);
     assert_eq!(gone["message"], "deployments/scale.apps \"gone\" not found");
 }

@@ -72,6 +72,15 @@ impl Registry {
         self.change_scale(call, |entry| {
             let mut value = scale_of(call, entry)?;
             super::patch::apply(patch, "Scale", &mut value)?;
+            // Ansible's patches have the kind of the scaled object.
+            for (field, of_parent, own) in [
+                ("kind", call.served.info.kind, "Scale"),
+                ("apiVersion", &*call.served.api_version, "autoscaling/v1"),
+            ] {
+                if value[field] == of_parent {
+                    value[field] = own.into();
+                }
+            }
             let scale: autoscaling::Scale = naru_model::json::from_value(&value).map_err(|error| {
                 ApiError::BadRequest(format!("Scale in version \"v1\" cannot be handled as a Scale: {error}"))
             })?;

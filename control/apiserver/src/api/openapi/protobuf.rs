@@ -1,6 +1,7 @@
 //! Encodes the v2 document in the protobuf message `openapi.v2` of gnostic, which is all that kubectl requests.
 //!
-//! Only definitions are complete. Paths are left out, as no client reads them in this encoding.
+//! Only definitions are complete. Of the paths, clients read only the query parameters of PATCH operations: older kubectl
+//! and Helm learn there whether a kind supports `dryRun` and `fieldValidation`.
 
 use prost::Message;
 use serde_json::Value;
@@ -9,16 +10,43 @@ use serde_json::Value;
 pub fn encode(document: &Value) -> Vec<u8> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let definitions = document["definitions"].as_object().into_iter().flatten().map(named_schema).collect();
+    let paths = document["paths"].as_object().into_iter().flatten().filter_map(patch_path).collect();
     let document = Document {
         swagger: "2.0".into(),
         info: Some(Info {
             title: text(&document["info"]["title"]),
             version: text(&document["info"]["version"]),
         }),
-        paths: Some(Paths {}),
+        paths: Some(Paths { path: paths }),
         definitions: Some(NamedSchemas { additional_properties: definitions }),
     };
     document.encode_to_vec()
+}
+
+/// A path with its PATCH operation, if it has one.
+fn patch_path((name, item): (&String, &Value)) -> Option<NamedPathItem> {
+    let operation = item.get("patch")?;
+    let parameters = operation["parameters"].as_array().into_iter().flatten().filter_map(query_parameter);
+    let patch = Operation { parameters: parameters.collect(), vendor_extension: extensions(operation) };
+    Some(NamedPathItem { name: name.clone(), value: Some(PathItem { patch: Some(patch) }) })
+}
+
+fn query_parameter(value: &Value) -> Option<ParametersItem> {
+    let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
+    let query = QueryParameter { location: text("in"), name: text("name"), value_type: text("type") };
+    let non_body = NonBodyParameter { query: Some(query).filter(|query| query.location == "query") };
+    non_body
+        .query
+        .is_some()
+        .then_some(ParametersItem { parameter: Some(Parameter { non_body: Some(non_body) }) })
+}
+
+fn extensions(value: &Value) -> Vec<NamedAny> {
+    let extensions = value.as_object().into_iter().flatten().filter(|(key, _)| key.starts_with("x-"));
+    // JSON is valid YAML.
+    extensions
+        .map(|(key, value)| NamedAny { name: key.clone(), value: Some(Any { yaml: value.to_string() }) })
+        .collect()
 }
 
 fn named_schema((name, value): (&String, &Value)) -> NamedSchema {
@@ -43,7 +71,6 @@ fn schema(value: &Value) -> Schema {
     let properties = value["properties"]
         .as_object()
         .map(|all| NamedSchemas { additional_properties: all.iter().map(named_schema).collect() });
-    let extensions = value.as_object().into_iter().flatten().filter(|(key, _)| key.starts_with("x-"));
     Schema {
         reference: text("$ref"),
         format: text("format"),
@@ -54,10 +81,7 @@ fn schema(value: &Value) -> Schema {
         items,
         all_of: list("allOf").map(schema).collect(),
         properties,
-        // JSON is valid YAML.
-        vendor_extension: extensions
-            .map(|(key, value)| NamedAny { name: key.clone(), value: Some(Any { yaml: value.to_string() }) })
-            .collect(),
+        vendor_extension: extensions(value),
     }
 }
 
@@ -81,8 +105,61 @@ struct Info {
     version: String,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct Paths {}
+#[derive(Clone, PartialEq, Message)]
+struct Paths {
+    #[prost(message, repeated, tag = "2")]
+    path: Vec<NamedPathItem>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NamedPathItem {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, optional, tag = "2")]
+    value: Option<PathItem>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PathItem {
+    #[prost(message, optional, tag = "8")]
+    patch: Option<Operation>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Operation {
+    #[prost(message, repeated, tag = "8")]
+    parameters: Vec<ParametersItem>,
+    #[prost(message, repeated, tag = "13")]
+    vendor_extension: Vec<NamedAny>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ParametersItem {
+    #[prost(message, optional, tag = "1")]
+    parameter: Option<Parameter>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Parameter {
+    #[prost(message, optional, tag = "2")]
+    non_body: Option<NonBodyParameter>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct NonBodyParameter {
+    #[prost(message, optional, tag = "3")]
+    query: Option<QueryParameter>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct QueryParameter {
+    #[prost(string, tag = "2")]
+    location: String,
+    #[prost(string, tag = "4")]
+    name: String,
+    #[prost(string, tag = "6")]
+    value_type: String,
+}
 
 #[derive(Clone, PartialEq, Message)]
 struct NamedSchemas {
@@ -159,6 +236,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_patch_operation_of_a_kind_lists_dry_run() {
+        let document = super::super::v2_document(naru_kinds::builtin().all());
+        let paths = Document::decode(encode(&document).as_slice()).unwrap().paths.unwrap().path;
+        let kind = json!({ "group": "apps", "version": "v1", "kind": "Deployment" });
+        let is_kind = |extension: &NamedAny| {
+            extension.name == "x-kubernetes-group-version-kind"
+                && serde_yaml::from_str::<Value>(&extension.value.as_ref().unwrap().yaml).unwrap() == kind
+        };
+        // kubectl takes the first operation of the kind.
+        let mut patches = paths.into_iter().filter_map(|path| path.value?.patch);
+        let parameters = patches.find(|patch| patch.vendor_extension.iter().any(is_kind)).unwrap().parameters;
+        let names: Vec<_> =
+            parameters.into_iter().filter_map(|item| Some(item.parameter?.non_body?.query?.name)).collect();
+        assert_eq!(names, ["dryRun", "fieldManager", "fieldValidation", "force"]);
+    }
 
     #[test]
     fn definitions_are_complete_in_the_protobuf_document() {

@@ -1,6 +1,12 @@
 //! An HTTPS server in the test's own process, as webhooks and extension API servers are.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use base64::{
     Engine as _,
@@ -52,6 +58,7 @@ pub struct HttpsServer {
     pub port: u16,
     /// The server's certificate, in PEM.
     pub certificate: String,
+    accepted: Arc<AtomicUsize>,
 }
 
 impl HttpsServer {
@@ -97,8 +104,11 @@ impl HttpsServer {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
+        let accepted = Arc::<AtomicUsize>::default();
+        let counter = accepted.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
+                counter.fetch_add(1, Relaxed);
                 let _ = stream.set_nodelay(true);
                 let (acceptor, handler) = (acceptor.clone(), handler.clone());
                 tokio::spawn(async move {
@@ -112,7 +122,12 @@ impl HttpsServer {
                 });
             }
         });
-        Self { port, certificate: identity.cert.pem() }
+        Self { port, certificate: identity.cert.pem(), accepted }
+    }
+
+    /// The number of connections so far.
+    pub fn connections(&self) -> usize {
+        self.accepted.load(Relaxed)
     }
 
     /// The certificate, encoded for `caBundle`.

@@ -14,7 +14,10 @@ use rustls::{
     client::WantsClientCert,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::https::HttpsServer;
@@ -135,4 +138,15 @@ impl Connection {
         let status = response.status().as_u16();
         (status, response.into_body().collect().await.expect("a body").to_bytes())
     }
+}
+
+/// Sends a POST that is larger than the sockets' buffers, and only then reads, as Python's clients do. Returns the status line.
+pub async fn upload_then_read(address: &str, host: &str, path: &str) -> String {
+    const LENGTH: usize = 32 << 20;
+    let mut stream = TcpStream::connect(address).await.expect("a connection");
+    let head = format!("POST {path} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {LENGTH}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.expect("the head is sent");
+    stream.write_all(&vec![0; LENGTH]).await.expect("the body is sent");
+    let line = BufReader::new(stream).lines().next_line().await;
+    line.expect("a response").unwrap_or_default()
 }

@@ -2,13 +2,16 @@
 
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use http::{HeaderValue, Request};
-use hyper::{body::Incoming, service::service_fn};
+use http::{HeaderValue, Request, Version, header};
+use hyper::{
+    body::{Body as _, Incoming},
+    service::service_fn,
+};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use naru_connections::{BodyWith, Connection};
+use naru_connections::{BodyWith, Connection, Linger, LingeringStream};
 use naru_network::ServesConnections;
 use naru_routing::Protocol;
 use tokio::{
@@ -185,7 +188,15 @@ async fn serve_http(
     let (address, connection) = (client.address, Arc::clone(&client.connection));
     let outdated = Arc::clone(&client.outdated);
     let client = Arc::new(client);
+    let linger = Linger::default();
+    let (stream, on_request) = (LingeringStream::new(stream, linger.clone()), linger.clone());
     let service = service_fn(move |request: Request<Incoming>| {
+        // After an upgrade, the client's data still matters when the other direction is closed.
+        on_request.set(
+            !request.body().is_end_stream()
+                && request.version() != Version::HTTP_2
+                && !request.headers().contains_key(header::UPGRADE),
+        );
         let (gateways, client) = (gateways.clone(), Arc::clone(&client));
         async move {
             let active = client.connection.request();
@@ -205,6 +216,7 @@ async fn serve_http(
         biased;
         result = &mut served => result,
         _ = &mut ending => {
+            linger.set(false);
             served.as_mut().graceful_shutdown();
             tokio::time::timeout(GOAWAY_TIMEOUT, served).await.unwrap_or(Ok(()))
         }

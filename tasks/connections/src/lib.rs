@@ -5,6 +5,7 @@
 //!
 //! Not here: the protocols of connections.
 
+mod lingering;
 mod low_ports;
 
 use std::{
@@ -20,6 +21,7 @@ use std::{
 };
 
 use http_body::{Frame, SizeHint};
+pub use lingering::{Linger, LingeringStream};
 pub use low_ports::{real_address, real_port};
 use parking_lot::Mutex;
 use rustix::{

@@ -123,6 +123,10 @@ async fn hosts_paths_and_annotations_decide() {
         .header("host", "b.example.com")
         .body("a".repeat(2000));
     assert_eq!(large.send().await.unwrap().status(), 413);
+    let status =
+        naru_tests::raw_client::upload_then_read(&format!("127.0.0.1:{port}"), "b.example.com", "/api/x")
+            .await;
+    assert!(status.starts_with("HTTP/1.1 413"), "{status}");
     let without_redirects =
         reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build().unwrap();
     let response =

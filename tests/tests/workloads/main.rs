@@ -20,6 +20,7 @@ mod main_job;
 mod memory_pressure;
 mod mounted_files;
 mod network_policy;
+mod outgoing;
 mod pod_lifecycle;
 mod preemption;
 mod registry;

@@ -76,6 +76,8 @@ async fn annotations_limit_the_concurrency_and_the_memory_of_requests() {
     assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (503, &b"1"[..]));
     drop(upload);
     assert_eq!(get("/").await.status(), 200);
+    // The guest responds without reading the body.
+    assert_eq!(naru_tests::raw_client::upload_then_read(&address, "web", "/").await, "HTTP/1.1 200 OK");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

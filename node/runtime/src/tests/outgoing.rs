@@ -139,6 +139,33 @@ async fn grpc_goes_out_as_http_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_early_response_reaches_a_guest_that_is_still_sending() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    naru_test_needs::privileged_ports();
+    let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
+    let runtime = runtime(&dir, &cidr).await;
+    let pod = run(&runtime, "one", "one").await;
+    let (listener, endpoint) = listen().await;
+    know(&runtime.pods, ("shop", "back"), &service_address(&cidr), endpoint, Vec::new()).await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_exact(&mut [0; 4096]).await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
+        }
+    });
+    let upload = bytes::Bytes::from(vec![0; 16 << 20]);
+    for _ in 0..50 {
+        let body = Full::new(upload.clone()).map_err(|never| match never {}).boxed_unsync();
+        let response = pod.send(Request::post("http://back:443/").body(body).unwrap()).await.unwrap();
+        assert_eq!(response.status(), 413);
+    }
+    runtime.pods.shut_down(std::time::Duration::ZERO, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_s_ca_is_trusted_for_its_api_and_for_nothing_else() {
     naru_test_needs::privileged_ports();
     let (cidr, dir) = (range(), tempfile::tempdir().unwrap());

@@ -71,7 +71,7 @@ impl ContainerFiles {
                 writable.push((parent, file));
             }
         }
-        let root_dir = self.dir.join("root");
+        let root_dir = root_dir(&self.dir);
         if let Some(root) = root {
             Self::make_root(&root_dir, root)
                 .map_err(|error| format!("cannot make the container's root directory: {error}"))?;
@@ -133,6 +133,11 @@ impl ContainerFiles {
         self.made += 1;
         self.dir.join(self.made.to_string())
     }
+}
+
+/// The root directory of the container whose files are in `dir`.
+pub fn root_dir(dir: &Path) -> PathBuf {
+    dir.join("root")
 }
 
 fn mount(dir: PathBuf, guest_path: &str, read_only: bool) -> Mount {

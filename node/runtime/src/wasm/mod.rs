@@ -39,7 +39,7 @@ use naru_wasi_shim::{
     ComponentSpec, Container, ContainerSpec, Engine, Limits, MemoryGuard, Module, Program, Reuse,
 };
 use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
-use outgoing::Outgoing;
+use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
 use pod_host::ContainerHost;
 use pod_network::PodNet;
@@ -77,7 +77,6 @@ pub struct Wasm {
     images: ImageStore,
     network: Network,
     pub local_containers: Arc<LocalContainers>,
-    outgoing: Arc<Outgoing>,
     /// The digests of the Spin images whose components are being loaded.
     loading: Mutex<Vec<Weak<str>>>,
     parsers: Arc<Semaphore>,
@@ -90,14 +89,12 @@ pub struct Wasm {
 impl Wasm {
     pub fn new(engine: Engine, images: ImageStore, network: Network, dir: PathBuf) -> Self {
         let local_containers = Arc::new(LocalContainers::new(network.clone()));
-        let outgoing = Arc::new(Outgoing::new(Arc::clone(&local_containers)));
         let (warnings, key_value) = (Warnings::default(), KeyValueBroker::default());
         Self {
             engine,
             images,
             network,
             local_containers,
-            outgoing,
             loading: Mutex::default(),
             parsers: Arc::new(Semaphore::new(MAX_PARSERS)),
             warnings,
@@ -110,8 +107,13 @@ impl Wasm {
         self.engine.memory_guard()
     }
 
-    /// The network of the sandbox's containers.
+    /// The network of a container without proxies or CAs of its own.
+    #[cfg(test)]
     pub fn pod_network(&self, sandbox: &Sandbox) -> PodNet {
+        self.container_network(sandbox, Proxies::default(), Trust::default())
+    }
+
+    fn container_network(&self, sandbox: &Sandbox, proxies: Proxies, trust: Trust) -> PodNet {
         PodNet {
             network: self.network.clone(),
             address: sandbox.address,
@@ -119,7 +121,7 @@ impl Wasm {
             has_plugins: sandbox.has_plugins(),
             dns: Arc::clone(&sandbox.dns),
             name_servers: NameServers::new(sandbox).map(Arc::new),
-            outgoing: Arc::clone(&self.outgoing),
+            outgoing: Arc::new(Outgoing::new(Arc::clone(&self.local_containers), proxies, trust)),
             namespace: Arc::clone(&sandbox.namespace),
             traffic: self.network.traffic(sandbox.address),
             senders: Arc::default(),
@@ -256,7 +258,9 @@ impl Backend for Wasm {
             )));
         }
         let log = Arc::new(LogFile::new(request.log_root(), log_path)?);
-        let network = self.pod_network(sandbox);
+        let root = files::root_dir(&self.dir.join(id));
+        let trust = Trust::new(&request.env(), &config.mounts, root).map_err(PodError::Start)?;
+        let network = self.container_network(sandbox, Proxies::new(&config.envs), trust);
         let network = match hosts(config).map_err(PodError::Start)? {
             Some(text) => network.with_hosts(&text),
             None => network,

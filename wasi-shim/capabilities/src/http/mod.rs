@@ -4,6 +4,7 @@
 mod host_memory;
 
 use std::{
+    fmt::Display,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -123,9 +124,25 @@ async fn send_03(
     }
 }
 
-/// Sends a guest's request, if its lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a
-/// component, and `self.alt` or no host means its routes. Such requests never reach the network.
+/// Sends a guest's request. A failure is also written to the container's log, as the guest gets little more than a code.
 pub async fn send_request(
+    environment: &Arc<Environment>,
+    request: Request<HttpBody>,
+) -> Result<Response<HttpBody>, NetworkError> {
+    let uri = request.uri().clone();
+    route(environment, request).await.inspect_err(|error| log_failure(environment, &uri, error))
+}
+
+/// Leaves out the URL's user, path and query, which may be secret.
+fn log_failure(environment: &Environment, uri: &Uri, reason: &dyn Display) {
+    let (scheme, host) = (uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or(SELF));
+    let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+    environment.log_line(&format!("a request to {scheme}://{host}{port} failed: {reason}"));
+}
+
+/// Sends a request, if the guest's lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a
+/// component, and `self.alt` or no host means its routes. Such requests never reach the network.
+async fn route(
     environment: &Arc<Environment>,
     mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
@@ -164,9 +181,14 @@ impl WasiHttpHooks for Sender {
         let environment = self.0.clone();
         Box::new(async move {
             let limit = options.and_then(|options| options.first_byte_timeout).unwrap_or(FIRST_BYTE);
+            let uri = request.uri().clone();
             let sent = send_request(&environment, request.map(from_guest));
-            let response = tokio::time::timeout(limit, sent).await.map_err(|_| Error::HttpResponseTimeout)?;
-            let response = response.map_err(|error| to_guest(&error))?.map(into_guest);
+            let Ok(response) = tokio::time::timeout(limit, sent).await else {
+                log_failure(&environment, &uri, &format_args!("no response within {limit:?}"));
+                return Err(Error::HttpResponseTimeout);
+            };
+            let response =
+                response.map_err(|error| to_guest(&error))?.map(|body| into_guest(body, environment, uri));
             Ok((response, Box::new(async { Ok(()) }) as Completion))
         })
     }
@@ -177,9 +199,13 @@ fn from_guest(body: WasiBody) -> HttpBody {
     body.map_err(|error| NetworkError::Other(error.to_string())).boxed_unsync()
 }
 
-/// Converts a body that a guest reads.
-fn into_guest(body: HttpBody) -> WasiBody {
-    body.map_err(|error| to_guest(&error)).boxed_unsync()
+/// Converts the body of the response from `uri`.
+fn into_guest(body: HttpBody, environment: Arc<Environment>, uri: Uri) -> WasiBody {
+    let failed = move |error: NetworkError| {
+        log_failure(&environment, &uri, &error);
+        to_guest(&error)
+    };
+    body.map_err(failed).boxed_unsync()
 }
 
 fn to_guest(error: &NetworkError) -> Error {

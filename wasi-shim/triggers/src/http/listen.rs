@@ -18,9 +18,13 @@ use std::{
 
 use http::{HeaderValue, Request, Version, header};
 use http_body_util::BodyExt;
-use hyper::{body::Incoming, rt::Executor, service::service_fn};
+use hyper::{
+    body::{Body as _, Incoming},
+    rt::Executor,
+    service::service_fn,
+};
 use hyper_util::{rt::TokioIo, server::conn::auto};
-use naru_connections::real_address;
+use naru_connections::{Linger, LingeringStream, real_address};
 use naru_wasm_engine::{Descriptors, HttpBody, NetworkError, PodNetwork, RequestObserver, create_socket};
 use socket2::{SockFilter, SockRef};
 use tokio::{
@@ -202,6 +206,7 @@ struct Connection {
     is_http2: AtomicBool,
     /// The number of reads and writes.
     moves: AtomicU64,
+    linger: Linger,
 }
 
 impl Connection {
@@ -209,6 +214,8 @@ impl Connection {
         let is_http2 = request.version() == Version::HTTP_2;
         if is_http2 {
             self.is_http2.store(true, Relaxed);
+        } else {
+            self.linger.set(!request.body().is_end_stream());
         }
         let mut response = self.server.serve(&self.client, request.map(received)).await;
         if !is_http2 && self.stopping.is_cancelled() {
@@ -243,6 +250,7 @@ async fn serve_connection(server: Arc<HttpServer>, client: Arc<Client>, streams:
         stopping,
         is_http2: AtomicBool::new(false),
         moves: AtomicU64::new(0),
+        linger: Linger::default(),
     });
     let service = service_fn(|request: Request<Incoming>| {
         let known = known.clone();
@@ -251,6 +259,7 @@ async fn serve_connection(server: Arc<HttpServer>, client: Arc<Client>, streams:
     let (on_read, on_write) = (known.clone(), known.clone());
     let stream = InspectWriter::new(stream, move |_: &[u8]| on_write.record_move());
     let stream = InspectReader::new(stream, move |_: &[u8]| on_read.record_move());
+    let stream = LingeringStream::new(stream, known.linger.clone());
     let builder = auto::Builder::new(streams);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
@@ -261,7 +270,11 @@ async fn serve_connection(server: Arc<HttpServer>, client: Arc<Client>, streams:
     tokio::select! {
         biased;
         result = connection.as_mut() => return report(&known.server, result),
-        () = known.may_end() => connection.as_mut().graceful_shutdown(),
+        () = known.may_end() => {
+            // The client is silent, and need not notice that an idle connection is closed.
+            known.linger.set(false);
+            connection.as_mut().graceful_shutdown();
+        }
         () = killed.cancelled() => return,
     }
     tokio::select! {

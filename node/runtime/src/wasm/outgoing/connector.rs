@@ -1,0 +1,177 @@
+//! Opens the connections of a container's HTTP client: to an endpoint, or through a proxy's tunnel.
+
+use std::{
+    error::Error,
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use http::Uri;
+use hyper_util::{
+    client::legacy::connect::{Connected, Connection},
+    rt::TokioIo,
+};
+use naru_host_network::Namespace;
+use naru_model::loopback;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpSocket, TcpStream},
+};
+use tower::Service;
+
+use super::{PodNet, is_tls, proxy::Proxy};
+
+/// The timeout for a TCP connection, including a proxy's tunnel.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub type ConnectError = Box<dyn Error + Send + Sync>;
+
+/// Connects to one endpoint, regardless of the request's host name.
+#[derive(Clone)]
+pub struct Connector {
+    pub endpoint: SocketAddr,
+    pub source: Source,
+    /// Set if the endpoint is a proxy.
+    pub proxy: Option<Proxy>,
+}
+
+/// The source of a connection.
+#[derive(Clone)]
+pub enum Source {
+    /// Any address of the node.
+    Node,
+    /// The pod's own address.
+    Pod(IpAddr),
+    /// The pod's network namespace, with the address to connect to inside it.
+    Namespace(Namespace, SocketAddr),
+}
+
+/// A [`Source`] as part of a key. A container has only one namespace, and one address per IP family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum SourceKind {
+    Node,
+    Pod,
+    Namespace(SocketAddr),
+}
+
+/// A connection to a server.
+///
+/// A server may respond and close before it has read the whole request. So a failed write is not an error yet: the data is
+/// dropped, and the response is read. Without a response, reading fails, too.
+pub struct ServerStream {
+    stream: TcpStream,
+    /// Whether the server is a proxy that needs the whole URL in each request.
+    is_proxy: bool,
+}
+
+impl Source {
+    /// With NetworkPolicies or network plugins, the kernel and other nodes must see which pod is the source. In mode
+    /// `loopback`, nothing checks the source. A pod's IPv6 address is not routable outside the cluster.
+    pub fn of(pod: &PodNet, endpoint: SocketAddr) -> Self {
+        let is_watched = pod.has_plugins || pod.network.has_policies();
+        let is_reachable = endpoint.is_ipv4() || loopback::ipv4(endpoint.ip()).is_some();
+        if !is_watched || !is_reachable || pod.address.is_loopback() || endpoint.ip().is_loopback() {
+            return Self::Node;
+        }
+        if let Some(namespace) = pod.namespace.get() {
+            return Self::Namespace(namespace.clone(), endpoint);
+        }
+        let address = if endpoint.is_ipv4() { Some(pod.address) } else { pod.ipv6.map(IpAddr::V6) };
+        address.map_or(Self::Node, Self::Pod)
+    }
+
+    pub fn kind(&self) -> SourceKind {
+        match self {
+            Self::Node => SourceKind::Node,
+            Self::Pod(_) => SourceKind::Pod,
+            Self::Namespace(_, address) => SourceKind::Namespace(*address),
+        }
+    }
+}
+
+impl Connector {
+    async fn connect(self, target: Uri) -> Result<ServerStream, ConnectError> {
+        let create = |to: SocketAddr| if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let (socket, to) = match &self.source {
+            Source::Namespace(namespace, to) => (namespace.within(|| create(*to))??, *to),
+            Source::Node | Source::Pod(_) => (create(self.endpoint)?, self.endpoint),
+        };
+        if let Source::Pod(address) = self.source {
+            socket.bind((address, 0).into())?;
+        }
+        socket.set_nodelay(true)?;
+        let stream = socket.connect(to).await?;
+        Ok(match self.proxy {
+            Some(proxy) if is_tls(&target) => {
+                ServerStream { stream: proxy.tunnel(stream, &target).await?, is_proxy: false }
+            }
+            proxy => ServerStream { stream, is_proxy: proxy.is_some() },
+        })
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<ServerStream>;
+    type Error = ConnectError;
+    type Future = BoxFuture<'static, Result<Self::Response, ConnectError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, target: Uri) -> Self::Future {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.clone().connect(target));
+        Box::pin(async { Ok(TokioIo::new(connected.await.map_err(io::Error::from)??)) })
+    }
+}
+
+impl Connection for ServerStream {
+    fn connected(&self) -> Connected {
+        Connected::new().proxy(self.is_proxy)
+    }
+}
+
+impl AsyncRead for ServerStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for ServerStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes).map(|written| written.or(Ok(bytes.len())))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        written.map(|written| written.or_else(|_| Ok(slices.iter().map(|slice| slice.len()).sum())))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,279 @@
+//! HTTP requests that guests send: a function call where the endpoint is a container of this process, else TCP.
+//!
+//! **Invariant:** containers share no connections, and NetworkPolicies are checked for every request. Not here: the lists of
+//! allowed hosts, which the shim has checked against the request's own URL, whether or not it goes through a proxy.
+
+mod connector; // Opens connections, also tunnels through a proxy.
+mod errors; // Turns the client's errors into the guest's.
+mod pool; // One client per destination.
+mod proxy; // `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+mod trust; // The container's CAs.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use http::{
+    HeaderValue, Request, Response, Uri, Version, header,
+    uri::{Authority, Scheme},
+};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use naru_connections::{BodyWith, real_address};
+use naru_network::{ActiveRequest, Traffic};
+use naru_wasi_shim::{Caller, HttpBody, NetworkError, PodNetwork as _};
+
+use super::{
+    local_containers::{LocalContainers, count_for},
+    pod_network::PodNet,
+};
+use connector::Connector;
+use pool::{Pool, PoolKey};
+use proxy::Proxy;
+
+pub(super) use connector::Source;
+pub(super) use proxy::Proxies;
+pub(super) use trust::Trust;
+
+/// The number of other endpoints that are tried after a connection is refused.
+const MAX_RETRIES: usize = 4;
+
+/// The HTTP client of one container.
+pub struct Outgoing {
+    local_containers: Arc<LocalContainers>,
+    proxies: Proxies,
+    trust: Trust,
+    pool: Pool,
+}
+
+/// The server that a request is sent to.
+struct Destination {
+    endpoint: SocketAddr,
+    /// The counter of the Service that the request is for.
+    service: Option<Arc<Traffic>>,
+    source: Source,
+    /// The CAs for the certificate of the cluster's API. `None` for other destinations.
+    api_ca_certs: Option<Arc<Vec<Vec<u8>>>>,
+}
+
+impl Outgoing {
+    pub(super) fn new(local_containers: Arc<LocalContainers>, proxies: Proxies, trust: Trust) -> Self {
+        Self { local_containers, proxies, trust, pool: Pool::default() }
+    }
+
+    pub async fn send(
+        &self,
+        pod: &PodNet,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let authority = authority(&request)?;
+        if !request.headers().contains_key(header::HOST)
+            && let Ok(host) = HeaderValue::from_str(authority.as_str())
+        {
+            request.headers_mut().insert(header::HOST, host);
+        }
+        *request.version_mut() = if needs_http2(&request) { Version::HTTP_2 } else { Version::HTTP_11 };
+        let Some(proxy) = self.proxies.choose(pod, request.uri())? else {
+            return self.send_with_retries(pod, &authority, None, request).await;
+        };
+        let authority = proxy.prepare(&mut request)?;
+        // Boxed, so that all other requests stay small.
+        let sent = Box::pin(self.send_with_retries(pod, &authority, Some(&proxy), request)).await;
+        sent.map_err(|error| proxy.explain(error))
+    }
+
+    async fn send_with_retries(
+        &self,
+        pod: &PodNet,
+        authority: &Authority,
+        proxy: Option<&Proxy>,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let (host, port) = match proxy {
+            Some(proxy) => proxy.address(),
+            None => (
+                authority.host(),
+                authority.port_u16().unwrap_or(if is_tls(request.uri()) { 443 } else { 80 }),
+            ),
+        };
+        let (mut failed, mut last_error) = (Vec::new(), None);
+        loop {
+            let destination = match destination(pod, host, port, &failed).await {
+                Ok(destination) => destination,
+                Err(error) => return Err(last_error.unwrap_or(error)),
+            };
+            let endpoint = destination.endpoint;
+            // A request without a body can be retried on another endpoint if it was not accepted.
+            let again =
+                (request.body().is_end_stream() && failed.len() < MAX_RETRIES).then(|| copy_of(&request));
+            match (self.send_to(pod, destination, authority, proxy, request).await, again) {
+                (Err(error @ (NetworkError::Refused(_) | NetworkError::TimedOut(_))), Some(again)) => {
+                    tracing::debug!(%endpoint, %error, "an endpoint refuses a request");
+                    failed.push(endpoint);
+                    (request, last_error) = (again, Some(error));
+                }
+                (response, _) => return response,
+            }
+        }
+    }
+
+    /// Sends a request to one endpoint, and counts it if it was routed through a Service.
+    async fn send_to(
+        &self,
+        pod: &PodNet,
+        to: Destination,
+        authority: &Authority,
+        proxy: Option<&Proxy>,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let Destination { endpoint, service, source, api_ca_certs } = to;
+        let is_tls = is_tls(request.uri());
+        if let Some(container) = self.local_containers.get(endpoint).filter(|_| !is_tls) {
+            // The container counts its pod's requests itself.
+            let address = Some(SocketAddr::new(pod.address, 0));
+            let caller = Caller {
+                address,
+                observer: service.as_ref().map(count_for),
+                is_guest: true,
+                is_nested: false,
+            };
+            return container.handle_from(caller, request).await;
+        }
+        let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));
+        let endpoint = real_address(endpoint);
+        let key = PoolKey {
+            endpoint,
+            source: source.kind(),
+            authority: authority.clone(),
+            is_tls,
+            is_http2_only: !is_tls && request.version() == Version::HTTP_2,
+            api_ca_certs: api_ca_certs.filter(|_| is_tls && proxy.is_none()),
+        };
+        let client = match self.pool.get(&key) {
+            Some(client) => client,
+            None => {
+                let tls = match &key.api_ca_certs {
+                    Some(ca_certs) => trust::only(ca_certs),
+                    None if is_tls => self.trust.settings().await.map_err(NetworkError::Certificate)?,
+                    None => trust::only(&[]),
+                };
+                self.pool.insert(key, Connector { endpoint, source, proxy: proxy.cloned() }, tls)
+            }
+        };
+        *request.uri_mut() = with_authority(request.uri(), authority.clone())?;
+        let response = client.request(request).await.map_err(|error| errors::classify(endpoint, &error))?;
+        let response = response.map(|body| {
+            body.map_err(|error| NetworkError::Other(format!("the response was cut off: {error}")))
+        });
+        let Some(active) = active else { return Ok(response.map(|body| body.boxed_unsync())) };
+        active.record_response(response.status().is_server_error());
+        Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
+    }
+}
+
+/// Resolves a request's destination, using the first routable address of its host name.
+async fn destination(
+    pod: &PodNet,
+    host: &str,
+    port: u16,
+    failed: &[SocketAddr],
+) -> Result<Destination, NetworkError> {
+    if let Some(namespace) = pod.namespace.get().filter(|_| is_localhost(host)) {
+        let endpoint = SocketAddr::new(pod.address, port);
+        if failed.contains(&endpoint) {
+            return Err(NetworkError::Refused(endpoint.to_string()));
+        }
+        let source = Source::Namespace(namespace.clone(), (Ipv4Addr::LOCALHOST, port).into());
+        return Ok(Destination { endpoint, service: None, source, api_ca_certs: None });
+    }
+    let mut last_error = None;
+    for address in pod.resolve(host).await? {
+        match pod.route(SocketAddr::new(address, port), failed).await {
+            Ok((endpoint, _)) if failed.contains(&endpoint) => {}
+            Ok((endpoint, service)) => {
+                return Ok(Destination {
+                    endpoint,
+                    service,
+                    source: Source::of(pod, endpoint),
+                    api_ca_certs: pod.network.api_ca_certs(address),
+                });
+            }
+            Err(error) => _ = last_error.get_or_insert(error),
+        }
+    }
+    Err(last_error.unwrap_or_else(|| NetworkError::NoSuchName(host.to_owned())))
+}
+
+fn is_localhost(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || matches!(host, "127.0.0.1" | "[::1]")
+}
+
+fn is_tls(uri: &Uri) -> bool {
+    uri.scheme() == Some(&Scheme::HTTPS)
+}
+
+/// Whether the request needs HTTP/2: gRPC has no other version, and guests need it for trailers. A guest has no other
+/// way to choose.
+fn needs_http2(request: &Request<HttpBody>) -> bool {
+    let starts_with = |name, start: &[u8]| {
+        let value = request.headers().get(name).map(HeaderValue::as_bytes);
+        let value = value.and_then(|value| value.get(..start.len()));
+        value.is_some_and(|value| value.eq_ignore_ascii_case(start))
+    };
+    starts_with(header::CONTENT_TYPE, b"application/grpc") || starts_with(header::TE, b"trailers")
+}
+
+/// A copy of a request without a body.
+fn copy_of(request: &Request<HttpBody>) -> Request<HttpBody> {
+    let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
+    let mut copy = Request::new(body);
+    copy.method_mut().clone_from(request.method());
+    copy.uri_mut().clone_from(request.uri());
+    copy.headers_mut().clone_from(request.headers());
+    *copy.version_mut() = request.version();
+    copy
+}
+
+fn authority(request: &Request<HttpBody>) -> Result<Authority, NetworkError> {
+    if let Some(authority) = request.uri().authority() {
+        return Ok(authority.clone());
+    }
+    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    host.and_then(|host| host.parse().ok())
+        .ok_or_else(|| NetworkError::Other("the request names no authority to send it to".to_owned()))
+}
+
+fn with_authority(uri: &Uri, authority: Authority) -> Result<Uri, NetworkError> {
+    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    Uri::builder()
+        .scheme(if is_tls(uri) { Scheme::HTTPS } else { Scheme::HTTP })
+        .authority(authority)
+        .path_and_query(path)
+        .build()
+        .map_err(|error| NetworkError::Other(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(headers: &[(&str, &str)], expected: bool) {
+        let mut request = Request::post("http://back/");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
+        assert_eq!(needs_http2(&request.body(body).unwrap()), expected, "{headers:?}");
+    }
+
+    #[test]
+    fn grpc_and_trailers_need_http_2() {
+        check(&[("content-type", "application/grpc")], true);
+        check(&[("content-type", "application/grpc+proto")], true);
+        check(&[("te", "trailers")], true);
+        check(&[("te", "gzip"), ("content-type", "application/json")], false);
+        check(&[], false);
+    }
+}

@@ -1,4 +1,4 @@
-//! Creates the objects that every cluster has from the start: namespaces, roles, and the API's own Service.
+//! Creates the objects that every cluster has from the start: namespaces, roles, and the Services of the API and of DNS.
 
 mod roles;
 
@@ -84,7 +84,7 @@ pub(super) async fn write(
         create_if_absent(client, "priorityclasses.scheduling.k8s.io", &class).await?;
     }
     create_if_absent(client, "services", &kubernetes_service(settings)).await?;
-    update_endpoints(client, addresses).await?;
+    tokio::join!(update_endpoints(client, addresses), create_dns_service(client, settings)).0?;
     create_or_update(client, "configmaps", &client_ca(ca_certs)).await?;
     roles::reconcile(client).await
 }
@@ -125,6 +125,19 @@ pub(super) async fn keep_service(client: ApiClient, settings: ClusterSettings, o
             Err(error) => tracing::warn!(%error, "cannot restore the API's own Service"),
         }
         tokio::time::sleep(SERVICE_PERIOD).await;
+    }
+}
+
+/// Creates the Service `kube-dns`, at the customary tenth address if that is free. The cluster works without it, so a
+/// failure does not stop the start. Unlike the API's Service, it is not restored before the next start: users may replace it.
+async fn create_dns_service(client: &ApiClient, settings: &ClusterSettings) {
+    let customary = dns_service(Some(settings.service_cidr.nth(10).to_string()));
+    let mut created = create_if_absent(client, "services", &customary).await;
+    if matches!(created, Err(ApiError::Invalid { .. })) {
+        created = create_if_absent(client, "services", &dns_service(None)).await;
+    }
+    if let Err(error) = created {
+        tracing::warn!(%error, "cannot create the Service kube-system/kube-dns; the next start tries again");
     }
 }
 
@@ -253,6 +266,21 @@ fn kubernetes_service(settings: &ClusterSettings) -> Service {
     Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
+/// The Service by which charts find the cluster's DNS. It needs no endpoints: each node forwards it to its own server.
+fn dns_service(cluster_ip: Option<String>) -> Service {
+    let ports = [("dns", "UDP"), ("dns-tcp", "TCP")].map(|(name, protocol)| ServicePort {
+        name: Some(name.into()),
+        port: 53,
+        protocol: Some(protocol.into()),
+        ..ServicePort::default()
+    });
+    let spec = ServiceSpec { cluster_ip, ports: Some(ports.into()), ..ServiceSpec::default() };
+    let metadata =
+        labelled("kube-dns", &[("k8s-app", "kube-dns"), ("kubernetes.io/cluster-service", "true")]);
+    let metadata = ObjectMeta { namespace: Some("kube-system".into()), ..metadata };
+    Service { metadata, spec: Some(spec), ..Service::default() }
+}
+
 /// The Endpoints of the `kubernetes` Service. `addresses` must be non-empty and share one port.
 fn kubernetes_endpoints(addresses: &[SocketAddr]) -> Endpoints {
     let port = i32::from(addresses[0].port());
@@ -327,6 +355,25 @@ mod tests {
         assert!(start().await);
         client.delete::<StorageClass>("", "local", Default::default()).await.expect("it was there");
         assert!(!start().await, "a deleted class stays away");
+    }
+
+    #[tokio::test]
+    async fn the_dns_service_gets_another_address_if_the_customary_one_is_taken() {
+        let (client, settings) = (naru_testing::client(), ClusterSettings::default());
+        let start = async || {
+            let (address, ca_certs) =
+                (SocketAddr::from(([127, 0, 0, 1], 6443)), CaCerts { clients: "", proxy: "" });
+            write(&client, &settings, &[address], ca_certs).await.expect("the first objects");
+            let entry = client.store().snapshot().get(&Key::new("services", "kube-system", "kube-dns"));
+            entry.unwrap().typed::<Service>().unwrap().spec.clone().unwrap().cluster_ip.unwrap()
+        };
+        let customary = start().await;
+        assert_eq!(customary, settings.service_cidr.nth(10).to_string());
+        client.delete::<Service>("kube-system", "kube-dns", Default::default()).await.expect("it was there");
+        let other =
+            Service { metadata: metadata("default", "other"), ..dns_service(Some(customary.clone())) };
+        client.create(&other).await.expect("the address is free");
+        assert_ne!(start().await, customary);
     }
 
     #[tokio::test]

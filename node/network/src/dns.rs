@@ -1,7 +1,8 @@
-//! A DNS server for Linux containers. It resolves cluster names, and forwards all other queries to the host's servers.
+//! A DNS server for Linux containers. It resolves cluster names, and forwards all other queries to the servers of their
+//! stub domain, or to the host's.
 //!
-//! It serves A, AAAA, SRV and PTR records. Search domains are left to the client's resolver library, which reads them
-//! from the container's `/etc/resolv.conf`. Queries for other names are forwarded unchanged, and so are their
+//! It serves A, AAAA, CNAME, SRV, PTR and SOA records. Search domains are left to the client's resolver library, which
+//! reads them from the container's `/etc/resolv.conf`. Queries for other names are forwarded unchanged, and so are their
 //! responses.
 
 use std::{
@@ -15,7 +16,7 @@ use hickory_proto::{
     op::{Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{
         Name, RData, Record, RecordType,
-        rdata::{A, AAAA, PTR, SRV},
+        rdata::{A, AAAA, CNAME, PTR, SOA, SRV},
     },
 };
 use tokio::{
@@ -26,7 +27,7 @@ use tokio::{
 
 use super::{
     Network,
-    resolver::{self, Record as Known},
+    resolver::{self, MAX_ALIASES, Record as Known, Records},
 };
 
 /// Seconds for which clients may cache a response, as in cluster DNS.
@@ -37,7 +38,7 @@ const MAX_QUERIES: usize = 1024;
 const MAX_CONNECTIONS: usize = 256;
 /// How long a TCP connection may be idle.
 const IDLE: Duration = Duration::from_secs(10);
-/// How long one of the host's servers has to respond before the next one is queried.
+/// How long an upstream server has to respond before the next one is queried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DATAGRAM: usize = 4096;
 /// The largest UDP response that every client accepts, in bytes.
@@ -50,25 +51,20 @@ const SMALL_DATAGRAM: usize = 512;
 pub async fn serve(network: Network, address: SocketAddr) -> io::Result<()> {
     let udp = Arc::new(UdpSocket::bind(address).await?);
     let tcp = TcpListener::bind(address).await?;
-    let upstreams: Arc<[SocketAddr]> = host_servers(address.ip()).into();
-    tokio::try_join!(serve_udp(&network, &udp, &upstreams), serve_tcp(&network, &tcp, &upstreams)).map(drop)
+    tokio::try_join!(serve_udp(&network, &udp), serve_tcp(&network, &tcp)).map(drop)
 }
 
-async fn serve_udp(
-    network: &Network,
-    socket: &Arc<UdpSocket>,
-    upstreams: &Arc<[SocketAddr]>,
-) -> io::Result<()> {
+async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()> {
     let permits = Arc::new(Semaphore::new(MAX_QUERIES));
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         // The kernel reports here that the client of an earlier response is gone.
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let (network, socket, upstreams) = (network.clone(), Arc::clone(socket), Arc::clone(upstreams));
+        let (network, socket) = (network.clone(), Arc::clone(socket));
         let query = buffer[..length].to_vec();
         tokio::spawn(async move {
-            if let Some(response) = handle(&network, &upstreams, &query, false).await {
+            if let Some(response) = handle(&network, &query, false).await {
                 let _ = socket.send_to(&response, client).await;
             }
             drop(permit);
@@ -76,11 +72,7 @@ async fn serve_udp(
     }
 }
 
-async fn serve_tcp(
-    network: &Network,
-    listener: &TcpListener,
-    upstreams: &Arc<[SocketAddr]>,
-) -> io::Result<()> {
+async fn serve_tcp(network: &Network, listener: &TcpListener) -> io::Result<()> {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
@@ -88,19 +80,19 @@ async fn serve_tcp(
             tokio::time::sleep(Duration::from_millis(50)).await; // Out of file descriptors: wait for some to be closed.
             continue;
         };
-        let (network, upstreams) = (network.clone(), Arc::clone(upstreams));
+        let network = network.clone();
         tokio::spawn(async move {
-            let _ = converse(&network, &upstreams, stream).await;
+            let _ = converse(&network, stream).await;
             drop(permit);
         });
     }
 }
 
 /// Serves a TCP connection, on which queries have a length prefix.
-async fn converse(network: &Network, upstreams: &[SocketAddr], mut stream: TcpStream) -> io::Result<()> {
+async fn converse(network: &Network, mut stream: TcpStream) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(IDLE, read_framed(&mut stream)).await??;
-        let Some(response) = handle(network, upstreams, &query, true).await else { return Ok(()) };
+        let Some(response) = handle(network, &query, true).await else { return Ok(()) };
         write_framed(&mut stream, &response).await?;
     }
 }
@@ -117,51 +109,100 @@ async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> 
 }
 
 /// The response to a query; `None` if the message is not a query.
-async fn handle(network: &Network, upstreams: &[SocketAddr], bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+async fn handle(network: &Network, bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let query = Message::from_vec(bytes).ok()?;
     if query.metadata.message_type != MessageType::Query {
         return None;
     }
-    let refuse = |code| respond(&query, code, Vec::new()).to_vec().ok();
+    let refuse = |code| respond(&query, code).to_vec().ok();
     if query.metadata.op_code != OpCode::Query {
         return refuse(ResponseCode::NotImp);
     }
     let [pending] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
     let name = pending.name().to_ascii().to_ascii_lowercase();
-    let known = resolver::records(&network.table(), name.trim_end_matches('.'));
-    let Some(known) = known else {
-        return match forward(upstreams, bytes, is_tcp).await {
+    let records = resolver::records(&network.table(), name.trim_end_matches('.'));
+    if records == Records::External {
+        return match forward(&upstreams(network, &name), bytes, is_tcp).await {
             Some(encoded) => Some(encoded),
             None => refuse(ResponseCode::ServFail),
         };
-    };
-    let mut known = known;
-    if let [Known::Alias(outside)] = known.as_slice() {
-        // Clients do not follow aliases themselves.
-        let addresses = super::query_host(outside).await;
-        known.extend(addresses.into_iter().map(Known::Address));
     }
-    let code = if known.is_empty() { ResponseCode::NXDomain } else { ResponseCode::NoError };
-    let records = known.into_iter().filter_map(|known| record(pending, known)).collect();
-    let mut response = respond(&query, code, records);
+    let mut response = respond(&query, ResponseCode::NoError);
     response.metadata.authoritative = true;
+    add_records(network, &mut response, pending.clone(), records).await?;
     let encoded = response.to_vec().ok()?;
     let max_size = usize::from(query.max_payload()).clamp(SMALL_DATAGRAM, MAX_DATAGRAM);
     if is_tcp || encoded.len() <= max_size { Some(encoded) } else { response.truncate().to_vec().ok() }
 }
 
-fn respond(query: &Message, code: ResponseCode, answers: Vec<Record>) -> Message {
+fn respond(query: &Message, code: ResponseCode) -> Message {
     let mut response = Message::response(query.metadata.id, query.metadata.op_code);
     response.metadata = Metadata::response_from_request(&query.metadata);
     response.metadata.response_code = code;
     response.metadata.recursion_available = true;
     response.add_queries(query.queries.clone());
-    response.insert_answers(answers);
     response
 }
 
-/// The record for a name, if it has the queried type.
-fn record(query: &Query, known: Known) -> Option<Record> {
+/// Completes the response for a cluster name that has `records`. It follows CNAME records, as clients do not.
+async fn add_records(
+    network: &Network,
+    response: &mut Message,
+    mut query: Query,
+    mut records: Records,
+) -> Option<()> {
+    let (domain, wanted) = (network.cluster_domain(), query.query_type());
+    for _ in 0..MAX_ALIASES {
+        let known = match records {
+            Records::Found(known) => known,
+            Records::NoSuchName => {
+                response.metadata.response_code = ResponseCode::NXDomain;
+                Vec::new()
+            }
+            Records::External => {
+                let servers = upstreams(network, &query.name().to_ascii());
+                if let Some(upstream) = query_upstream(&servers, query).await {
+                    response.metadata.response_code = upstream.metadata.response_code;
+                    response.answers.extend(upstream.answers);
+                    response.authorities = upstream.authorities;
+                } else {
+                    response.metadata.response_code = ResponseCode::ServFail;
+                }
+                return Some(());
+            }
+        };
+        let alias = if let [Known::Alias(target)] = known.as_slice() { Some(target.clone()) } else { None };
+        let answers: Vec<_> = known.into_iter().filter_map(|known| record(&query, known, &domain)).collect();
+        if answers.is_empty() {
+            // The SOA record lets clients cache the absence (RFC 2308).
+            let name = query.name().to_ascii().to_ascii_lowercase();
+            let zone = ["in-addr.arpa.", "ip6.arpa."].into_iter().find(|zone| name.ends_with(zone));
+            let zone = absolute(zone.unwrap_or(&domain))?;
+            response.authorities.push(Record::from_rdata(zone, TTL, start_of_authority(&domain)?));
+        }
+        response.answers.extend(answers);
+        let Some(target) = alias.filter(|_| !matches!(wanted, RecordType::CNAME | RecordType::ANY)) else {
+            return Some(());
+        };
+        records = resolver::records(&network.table(), &target);
+        query = Query::query(absolute(&target)?, wanted);
+    }
+    response.metadata.response_code = ResponseCode::ServFail;
+    Some(())
+}
+
+fn absolute(name: &str) -> Option<Name> {
+    Name::from_ascii(format!("{}.", name.trim_end_matches('.'))).ok()
+}
+
+/// The zone has no secondary servers, so only the last number matters: the TTL of negative responses.
+fn start_of_authority(domain: &str) -> Option<RData> {
+    let server = absolute(&format!("kube-dns.kube-system.svc.{domain}"))?;
+    Some(RData::SOA(SOA::new(server, absolute(&format!("hostmaster.{domain}"))?, 1, 7200, 1800, 86_400, TTL)))
+}
+
+/// The record for a name, if it has the queried type or is a CNAME record.
+fn record(query: &Query, known: Known, domain: &str) -> Option<Record> {
     let data = match (query.query_type(), known) {
         (RecordType::A | RecordType::ANY, Known::Address(IpAddr::V4(address))) => RData::A(A(address)),
         (RecordType::AAAA | RecordType::ANY, Known::Address(IpAddr::V6(address))) => {
@@ -173,12 +214,51 @@ fn record(query: &Query, known: Known) -> Option<Record> {
         (RecordType::PTR | RecordType::ANY, Known::Name(name)) => {
             RData::PTR(PTR(Name::from_ascii(name).ok()?))
         }
+        (RecordType::SOA | RecordType::ANY, Known::StartOfAuthority) => start_of_authority(domain)?,
+        (_, Known::Alias(target)) => RData::CNAME(CNAME(absolute(&target)?)),
         _ => return None,
     };
     Some(Record::from_rdata(query.name().clone(), TTL, data))
 }
 
-/// Queries the host's servers in turn, as its resolver library would.
+/// The servers for a name outside the cluster, in lower case. This server is never among them.
+fn upstreams(network: &Network, name: &str) -> Vec<SocketAddr> {
+    let (upstream, own) = (&network.shared.upstream_dns, network.table().settings.dns_server);
+    let servers = upstream.of_stub_domain(name).unwrap_or_else(|| upstream.of_host());
+    servers.iter().copied().filter(|server| Some(*server) != own).collect()
+}
+
+/// The addresses that `servers` have for a name, those of IPv4 first.
+pub(super) async fn query_addresses(servers: &[SocketAddr], name: &str) -> Vec<IpAddr> {
+    let Some(name) = absolute(name) else { return Vec::new() };
+    let [four, six] = [RecordType::A, RecordType::AAAA].map(|of| Query::query(name.clone(), of));
+    let (four, six) = tokio::join!(query_upstream(servers, four), query_upstream(servers, six));
+    four.iter().chain(&six).flat_map(|response| &response.answers).filter_map(address).collect()
+}
+
+/// The address in an A or AAAA record.
+pub fn address(record: &Record) -> Option<IpAddr> {
+    match &record.data {
+        RData::A(address) => Some(address.0.into()),
+        RData::AAAA(address) => Some(address.0.into()),
+        _ => None,
+    }
+}
+
+/// Sends a query over UDP, and again over TCP if the response is truncated.
+async fn query_upstream(servers: &[SocketAddr], query: Query) -> Option<Message> {
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(query);
+    let bytes = message.to_vec().ok()?;
+    let response = Message::from_vec(&forward(servers, &bytes, false).await?).ok()?;
+    if !response.metadata.truncation {
+        return Some(response);
+    }
+    Message::from_vec(&forward(servers, &bytes, true).await?).ok()
+}
+
+/// Queries the servers in turn, as a resolver library would.
 async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     for upstream in upstreams {
         let pending = async {
@@ -193,9 +273,9 @@ async fn forward(upstreams: &[SocketAddr], query: &[u8], is_tcp: bool) -> Option
         match tokio::time::timeout(TIMEOUT, pending).await {
             Ok(Ok(response)) => return Some(response),
             Ok(Err(error)) => {
-                tracing::debug!(%upstream, %error, "a name server of the host does not respond");
+                tracing::debug!(%upstream, %error, "an upstream name server does not respond");
             }
-            Err(_) => tracing::debug!(%upstream, "a name server of the host does not respond in time"),
+            Err(_) => tracing::debug!(%upstream, "an upstream name server does not respond in time"),
         }
     }
     None
@@ -221,25 +301,113 @@ pub async fn exchange_framed(stream: &mut TcpStream, query: &[u8]) -> io::Result
     read_framed(stream).await
 }
 
-/// The name servers in `/etc/resolv.conf`, excluding this server's own address.
-fn host_servers(own: IpAddr) -> Vec<SocketAddr> {
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse().ok());
-    servers.filter(|server: &IpAddr| *server != own).map(|server| SocketAddr::new(server, 53)).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use naru_protocol::dataplane::{StubDomain, StubDomains};
+
     use super::*;
     use crate::table::tests::{endpoint, service, slice};
 
-    async fn lookup(network: &Network, name: &str, of: RecordType) -> (ResponseCode, Vec<String>) {
+    async fn exchange(network: &Network, name: &str, of: RecordType) -> Message {
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_ascii(name).expect("a name"), of));
         let bytes = query.to_vec().expect("a query");
-        let response = handle(network, &[], &bytes, false).await.expect("a response");
+        let response = handle(network, &bytes, false).await.expect("a response");
         let response = Message::from_vec(&response).expect("a message");
         assert_eq!(response.metadata.id, query.metadata.id);
+        response
+    }
+
+    /// Forwards `domain` to a server that has the address 192.0.2.7 for every name.
+    async fn add_stub_domain(network: &Network, domain: &str) {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let domain =
+            StubDomain { name: domain.into(), servers: vec![socket.local_addr().unwrap().to_string()] };
+        let root = StubDomain { name: String::new(), servers: Vec::new() };
+        network.shared.upstream_dns.set_stub_domains(StubDomains { domains: vec![domain, root] });
+        tokio::spawn(async move {
+            let mut bytes = [0; 512];
+            while let Ok((length, client)) = socket.recv_from(&mut bytes).await {
+                let query = Message::from_vec(&bytes[..length]).unwrap();
+                let mut response = respond(&query, ResponseCode::NoError);
+                response.answers.extend(record(&query.queries[0], Known::Address([192, 0, 2, 7].into()), ""));
+                socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+            }
+        });
+    }
+
+    /// Compares the response code, the answer section and, after `|`, the authority section.
+    async fn check(network: &Network, name: &str, of: RecordType, expected: &str) {
+        let response = exchange(network, &name.replace('@', "cluster.local."), of).await;
+        let answers = response.answers.iter().map(|record| format!("{}={}", record.name, record.data));
+        let zones =
+            response.authorities.iter().map(|record| format!("| {} {}", record.record_type(), record.name));
+        let words =
+            [format!("{:?}", response.metadata.response_code)].into_iter().chain(answers).chain(zones);
+        assert_eq!(
+            words.collect::<Vec<_>>().join(" ").replace("cluster.local.", "@"),
+            expected,
+            "{name} {of}"
+        );
+    }
+
+    #[tokio::test]
+    async fn negative_responses_have_an_soa_record_and_names_with_children_exist() {
+        let network = Network::new();
+        network.commit(None, vec![service("back", "127.64.0.9", |back| back.ports[0].name = "http".into())]);
+        for name in
+            ["@", "svc.@", "shop.svc.@", "pod.@", "shop.pod.@", "back.shop.svc.@", "_tcp.back.shop.svc.@"]
+        {
+            check(&network, name, RecordType::AAAA, "NoError | SOA @").await;
+        }
+        for name in ["x.@", "x.svc.@", "x.shop.svc.@", "_udp.back.shop.svc.@", "_x._tcp.back.shop.svc.@"] {
+            check(&network, name, RecordType::A, "NXDomain | SOA @").await;
+        }
+        check(&network, "9.0.64.127.in-addr.arpa.", RecordType::A, "NoError | SOA in-addr.arpa.").await;
+        let soa = "NoError @=kube-dns.kube-system.svc.@ hostmaster.@ 1 7200 1800 86400 5";
+        check(&network, "@", RecordType::SOA, soa).await;
+    }
+
+    #[tokio::test]
+    async fn external_names_are_cname_records_and_stub_domains_have_their_own_servers() {
+        let network = Network::new();
+        let alias = |name, target: &str| {
+            service(name, "", |alias| {
+                (alias.r#type, alias.external_name) = ("ExternalName".into(), target.into());
+            })
+        };
+        let [inside, lost, circle] = [("in", "back"), ("lost", "none"), ("circle", "circle")]
+            .map(|(name, target)| alias(name, &format!("{target}.shop.svc.cluster.local")));
+        let back = service("back", "127.64.0.9", |_| {});
+        network.commit(None, vec![back, inside, lost, circle, alias("out", "db.corp")]);
+        add_stub_domain(&network, "corp").await;
+        for (name, of, expected) in [
+            ("out.shop.svc.@", RecordType::CNAME, "NoError out.shop.svc.@=db.corp."),
+            ("out.shop.svc.@", RecordType::A, "NoError out.shop.svc.@=db.corp. db.corp.=192.0.2.7"),
+            (
+                "in.shop.svc.@",
+                RecordType::A,
+                "NoError in.shop.svc.@=back.shop.svc.@ back.shop.svc.@=127.64.0.9",
+            ),
+            ("lost.shop.svc.@", RecordType::A, "NXDomain lost.shop.svc.@=none.shop.svc.@ | SOA @"),
+            ("wiki.corp.", RecordType::A, "NoError wiki.corp.=192.0.2.7"),
+            // No server is left for other names.
+            ("example.com.", RecordType::A, "ServFail"),
+        ] {
+            check(&network, name, of, expected).await;
+        }
+        assert_eq!(
+            lookup(&network, "circle.shop.svc.cluster.local.", RecordType::A).await.0,
+            ResponseCode::ServFail
+        );
+        let view = crate::DnsView::cluster_first("shop", "cluster.local");
+        for name in ["wiki.corp", "out"] {
+            assert_eq!(network.resolve(&view, name).await, Ok(vec![[192, 0, 2, 7].into()]), "{name}");
+        }
+    }
+
+    async fn lookup(network: &Network, name: &str, of: RecordType) -> (ResponseCode, Vec<String>) {
+        let response = exchange(network, name, of).await;
         (
             response.metadata.response_code,
             response.answers.iter().map(|record| record.data.to_string()).collect(),
@@ -280,7 +448,5 @@ mod tests {
         assert_eq!(srv, found(&[&format!("0 100 80 {back}")]));
         let unknown = lookup(&network, "none.shop.svc.cluster.local.", RecordType::A).await;
         assert_eq!(unknown, (ResponseCode::NXDomain, vec![]));
-        // There is no upstream server.
-        assert_eq!(lookup(&network, "example.com.", RecordType::A).await.0, ResponseCode::ServFail);
     }
 }

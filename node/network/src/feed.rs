@@ -137,6 +137,11 @@ impl Feed<'_> {
                 Update::DeleteService(key) => self.changes.push(Change::NoService(key)),
                 Update::UpsertSlice(slice) => self.changes.push(Change::Slice(slice)),
                 Update::DeleteSlice(key) => self.changes.push(Change::NoSlice(key)),
+                Update::StubDomains(domains) => {
+                    if self.network.shared.feed.load(Ordering::SeqCst) == self.number {
+                        self.network.shared.upstream_dns.set_stub_domains(domains);
+                    }
+                }
                 Update::ResetPolicies(_) => self.policies.reset(),
                 Update::UpsertPolicy(part) => self.policies.upsert(part)?,
                 Update::DeletePolicy(name) => self.policies.delete(name),

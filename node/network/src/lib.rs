@@ -26,6 +26,7 @@ mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
 mod traffic; // Counts the requests of pods and Services.
 mod udp; // Datagrams.
+mod upstream_dns; // The DNS servers for names outside the cluster.
 
 use std::{
     collections::HashMap,
@@ -49,6 +50,7 @@ use resolver::Resolution;
 use sleepers::Sleepers;
 use table::{Change, Settings, Table};
 use tokio::net::TcpStream;
+use upstream_dns::UpstreamDns;
 
 pub use addresses::AddressError;
 pub use frontend::Frontend;
@@ -127,6 +129,7 @@ struct NetworkInner {
     /// The number of the newest stream of updates; older ones are ignored.
     feed: AtomicU64,
     sleepers: Sleepers,
+    upstream_dns: UpstreamDns,
     /// Locked for a look-up or a change, never over `.await`.
     policies: RwLock<Policies>,
     /// Network namespaces by pod address, for pods that have one.
@@ -318,7 +321,17 @@ impl Network {
         self.table().frontend(listen)
     }
 
-    /// Resolves a name for a pod: in the cluster's DNS first, then with the host's resolver.
+    /// Makes the node's DNS server the endpoint of the Service `kube-dns`. To be called before the agent sends it.
+    pub fn set_dns_server(&self, address: SocketAddr) {
+        self.shared.table.write().settings.dns_server = Some(address);
+    }
+
+    /// Whether `name` belongs to the cluster's DNS, with one of the pod's search domains or without.
+    pub fn is_cluster_name(&self, view: &DnsView, name: &str) -> bool {
+        resolver::is_cluster_name(&self.table(), view, name)
+    }
+
+    /// Resolves a name for a pod: in the cluster's DNS first, then with the servers of its stub domain or the host's resolver.
     pub async fn resolve(&self, view: &DnsView, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
         let response = resolver::resolve(&self.table(), view, name);
         let outside = match response {
@@ -327,7 +340,11 @@ impl Network {
             Resolution::Forward(outside) => outside,
         };
         for candidate in outside {
-            let addresses = query_host(&candidate).await;
+            let addresses = match self.shared.upstream_dns.of_stub_domain(&candidate) {
+                // Boxed, so that all other look-ups stay small.
+                Some(servers) => Box::pin(dns::query_addresses(&servers, &candidate)).await,
+                None => query_host(&candidate).await,
+            };
             if !addresses.is_empty() {
                 return Ok(addresses);
             }

@@ -11,7 +11,7 @@ use std::{
 use super::table::{Entry, Table};
 
 /// The maximum length of a chain of `ExternalName` services that is followed.
-const MAX_ALIASES: usize = 8;
+pub(super) const MAX_ALIASES: usize = 8;
 
 /// The parts of a pod's DNS configuration that matter for look-ups.
 #[derive(Debug, Clone, Default)]
@@ -85,7 +85,7 @@ pub(super) enum Resolution {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     Address(IpAddr),
-    /// A CNAME record that points outside the cluster.
+    /// A CNAME record. Its target is in lower case, without a final dot.
     Alias(String),
     /// An SRV record: a Service port at the host `target`.
     Service {
@@ -94,6 +94,18 @@ pub(super) enum Record {
     },
     /// A PTR record.
     Name(String),
+    /// The SOA record of the cluster's domain.
+    StartOfAuthority,
+}
+
+/// The cluster's data about one name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Records {
+    /// The name exists. It has no records if only names below it have some.
+    Found(Vec<Record>),
+    NoSuchName,
+    /// The cluster is not authoritative for the name.
+    External,
 }
 
 /// The result of a look-up of one name.
@@ -126,37 +138,69 @@ pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Resolution {
     if outside.is_empty() { Resolution::NoSuchName } else { Resolution::Forward(outside) }
 }
 
-/// All records of an absolute name in lower case, without the trailing dot. Empty if the cluster has no such name,
-/// `None` if it is not authoritative for it.
-pub(super) fn records(table: &Table, name: &str) -> Option<Vec<Record>> {
-    if let Some(address) = reverse(name) {
-        return Some(vec![Record::Name(name_of(table, address)?)]);
-    }
-    let domain = &table.settings.cluster_domain;
-    let inside = name.strip_suffix(domain.as_str())?;
-    if !inside.is_empty() && !inside.ends_with('.') {
-        return None;
-    }
-    if let [port, protocol, service, namespace, "svc", ""] = inside.split('.').collect::<Vec<_>>().as_slice()
-        && let (Some(port), Some(protocol)) = (port.strip_prefix('_'), protocol.strip_prefix('_'))
-    {
-        let base = format!("{service}.{namespace}.svc.{domain}.");
-        let entry = table.service(namespace, service);
-        return Some(entry.map(|entry| ports(entry, port, protocol, &base)).unwrap_or_default());
-    }
-    Some(match follow(table, name.to_owned()) {
-        Resolution::Addresses(addresses) => addresses.into_iter().map(Record::Address).collect(),
-        Resolution::Forward(outside) => outside.into_iter().map(Record::Alias).collect(),
-        Resolution::NoSuchName => Vec::new(),
-    })
+/// Whether the name is in the cluster's domain, or a search domain makes it the name of a Service or pod.
+pub(super) fn is_cluster_name(table: &Table, view: &DnsView, name: &str) -> bool {
+    let exists =
+        |name: &String| matches!(look_up(table, name), LookupResult::Addresses(_) | LookupResult::Alias(_));
+    !matches!(look_up(table, name.to_ascii_lowercase().trim_end_matches('.')), LookupResult::External)
+        || view.candidates(name).iter().any(exists)
 }
 
-/// The SRV records for a Service's ports called `name`. They point to the Service, or to its pods if it is headless.
-fn ports(entry: &Entry, name: &str, protocol: &str, base: &str) -> Vec<Record> {
+/// All records of an absolute name in lower case, without the trailing dot.
+pub(super) fn records(table: &Table, name: &str) -> Records {
+    if let Some(address) = reverse(name) {
+        return name_of(table, address)
+            .map_or(Records::External, |name| Records::Found(vec![Record::Name(name)]));
+    }
+    match look_up(table, name) {
+        LookupResult::External => Records::External,
+        LookupResult::Addresses(addresses) => {
+            Records::Found(addresses.into_iter().map(Record::Address).collect())
+        }
+        LookupResult::Alias(target) => {
+            let target = target.trim_end_matches('.').to_ascii_lowercase();
+            Records::Found(vec![target.parse().map_or(Record::Alias(target), Record::Address)])
+        }
+        LookupResult::Nothing => other_records(table, name).map_or(Records::NoSuchName, Records::Found),
+    }
+}
+
+/// The records of a name in the cluster's domain that has no address. `None` if it does not exist.
+///
+/// A name with children exists: NXDOMAIN would tell resolvers that nothing is below it (RFC 8020).
+fn other_records(table: &Table, name: &str) -> Option<Vec<Record>> {
+    let domain = &table.settings.cluster_domain;
+    let service_records = |port: Option<&str>, protocol: &str, service: &str, namespace: &str| {
+        let base = format!("{service}.{namespace}.svc.{domain}.");
+        let records = ports(table.service(namespace, service)?, port, protocol.strip_prefix('_')?, &base);
+        Some(records).filter(|records| !records.is_empty())
+    };
+    match *name.strip_suffix(domain.as_str())?.split_terminator('.').collect::<Vec<_>>() {
+        [] => Some(vec![Record::StartOfAuthority]),
+        ["svc" | "pod"] | [_, "pod"] => Some(Vec::new()),
+        [namespace, "svc"] => {
+            let mut keys = table.services().filter_map(|service| service.key.as_ref());
+            keys.any(|key| key.namespace == namespace).then(Vec::new)
+        }
+        [protocol, service, namespace, "svc"] => {
+            service_records(None, protocol, service, namespace).map(|_| Vec::new())
+        }
+        [port, protocol, service, namespace, "svc"] => {
+            service_records(Some(port.strip_prefix('_')?), protocol, service, namespace)
+        }
+        _ => None,
+    }
+}
+
+/// The SRV records for a Service's ports called `name`, or for all named ones. They point to the Service, or to its pods
+/// if it is headless.
+fn ports(entry: &Entry, name: Option<&str>, protocol: &str, base: &str) -> Vec<Record> {
     let Some(service) = &entry.service else { return Vec::new() };
     let is_requested = |port_name: &str, port_protocol: &str| {
         let port_protocol = if port_protocol.is_empty() { "TCP" } else { port_protocol };
-        port_name == name && port_protocol.eq_ignore_ascii_case(protocol)
+        !port_name.is_empty()
+            && name.is_none_or(|name| name == port_name)
+            && port_protocol.eq_ignore_ascii_case(protocol)
     };
     if !service.cluster_ips.is_empty() {
         let ports = service.ports.iter().filter(|port| is_requested(&port.name, &port.protocol));

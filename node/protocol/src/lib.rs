@@ -2,6 +2,7 @@
 //!
 //! The runtime serves [`dataplane`] on the same socket as CRI v1. The constants name what CRI leaves to each runtime.
 
+pub mod hosts_file;
 mod wasm_options;
 
 pub use wasm_options::{WASM_OPTIONS, WasmOptions};

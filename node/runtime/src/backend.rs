@@ -231,8 +231,8 @@ pub(super) struct ExecRequest {
     pub command: Vec<String>,
     /// Whether the program's stdin is connected. Otherwise it is empty.
     pub stdin: bool,
-    /// Whether to allocate a TTY, if the backend supports it.
-    pub terminal: bool,
+    /// The columns and rows of a TTY to allocate, if the backend supports it.
+    pub terminal: Option<(u16, u16)>,
 }
 
 /// The streams of a program. Dropping them terminates a program that was started with [`RunningContainer::exec`].

@@ -313,6 +313,7 @@ async fn forward_services(network: &Network, address: Ipv4Addr, own_balancers: O
 
 /// Serves DNS for Linux containers on the node's address.
 fn serve_names(network: &Network, address: Ipv4Addr) {
+    network.set_dns_server((address, 53).into());
     let names = network.clone();
     network.supervisor().keep_endless("DNS server", move || {
         let names = names.clone();

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use k8s_cri::v1 as cri;
 use naru_protocol::dataplane::{
     ExecStart, Exited, StreamRequest, StreamResponse, stream_request::Request, stream_response::Response,
@@ -19,6 +22,11 @@ use super::{
 
 /// The maximum number of bytes kept per stream when a program's whole output is requested.
 const MAX_OUTPUT: usize = 16 << 20;
+
+/// How long a program with a terminal waits for its size. Not all clients send one.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of messages with input that are held back while the size has not arrived.
+const MAX_EARLY_INPUT: usize = 8;
 
 /// Messages from a client: the start of a program, then its input.
 type Requests = BoxStream<'static, Result<StreamRequest, Status>>;
@@ -37,7 +45,7 @@ impl Pods {
     ) -> Result<cri::ExecSyncResponse, PodError> {
         let (_, running) = self.running(&request.container_id)?;
         let session =
-            running.exec(ExecRequest { command: request.cmd.clone(), stdin: false, terminal: false }).await?;
+            running.exec(ExecRequest { command: request.cmd.clone(), stdin: false, terminal: None }).await?;
         match u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0) {
             None => collect(session).await,
             Some(seconds) => {
@@ -55,10 +63,17 @@ impl Pods {
         mut requests: Requests,
     ) -> Result<mpsc::Receiver<Result<StreamResponse, Status>>, Status> {
         let first = requests.next().await.transpose()?.and_then(|first| first.request);
+        let (sender, receiver) = mpsc::channel(8);
         let session = match first {
             Some(Request::Exec(ExecStart { container_id, command, stdin, terminal })) => {
                 let (_, running) = self.running(&container_id)?;
-                running.exec(ExecRequest { command, stdin, terminal }).await?
+                let request = ExecRequest { command, stdin, terminal: None };
+                if terminal {
+                    // The client can send the size only after it has the response.
+                    tokio::spawn(exec_with_terminal(running, request, requests, sender));
+                    return Ok(receiver);
+                }
+                running.exec(request).await?
             }
             Some(Request::Attach(start)) => {
                 let (container, running) = self.running(&start.container_id)?;
@@ -72,9 +87,35 @@ impl Pods {
             }
             _ => return Err(Status::invalid_argument("the first message must say what to do")),
         };
-        let (sender, receiver) = mpsc::channel(8);
         tokio::spawn(serve(session, requests, sender));
         Ok(receiver)
+    }
+}
+
+/// Starts a program once the size of its terminal is known, since many programs read the size only at their start.
+async fn exec_with_terminal(
+    running: Arc<dyn RunningContainer>,
+    request: ExecRequest,
+    mut requests: Requests,
+    responses: mpsc::Sender<Result<StreamResponse, Status>>,
+) {
+    let deadline = tokio::time::Instant::now() + SIZE_TIMEOUT;
+    let (mut early, mut size) = (Vec::new(), None);
+    while size.is_none() && early.len() < MAX_EARLY_INPUT {
+        match tokio::time::timeout_at(deadline, requests.next()).await {
+            Ok(Some(Ok(StreamRequest { request: Some(Request::Resize(first)) }))) => {
+                size = Some((first.width as u16, first.height as u16));
+            }
+            Ok(Some(Ok(input))) => early.push(input),
+            Ok(_) => return, // The client has disconnected.
+            Err(_) => break,
+        }
+    }
+    let started = running.exec(ExecRequest { terminal: Some(size.unwrap_or_default()), ..request }).await;
+    drop(running);
+    match started {
+        Ok(session) => serve(session, stream::iter(early).map(Ok).chain(requests).boxed(), responses).await,
+        Err(error) => _ = responses.send(Err(error.into())).await,
     }
 }
 

@@ -26,7 +26,9 @@ async fn names_and_namespaces_are_those_that_the_pod_requests() {
     let linux = LinuxCluster::start_with(&[], use_local_resolver).await;
     let kubectl = linux.cluster.kubectl();
     dns_policies_act(&kubectl);
+    the_hosts_file_has_all_addresses_of_the_pod(&kubectl);
     guests_query_the_name_servers_of_their_pod(&linux.cluster).await;
+    the_node_s_dns_server_follows_its_configuration(&linux.cluster).await;
     the_host_name_can_be_the_full_one(&kubectl).await;
     namespaces_can_be_those_of_the_host(&kubectl);
     containers_can_see_each_others_processes(&kubectl).await;
@@ -156,6 +158,54 @@ async fn guests_query_the_name_servers_of_their_pod(cluster: &Cluster) {
         })
         .await;
     }
+}
+
+fn the_hosts_file_has_all_addresses_of_the_pod(kubectl: &Kubectl) {
+    let hosts = in_pod(kubectl, "added", "cat /etc/hosts");
+    assert!(hosts.starts_with("# Kubernetes-managed hosts file.\n"), "{hosts}");
+    let own: Vec<_> = hosts.lines().filter_map(|line| line.strip_suffix("\tadded")).collect();
+    assert_eq!(own.join(" "), kubectl.pod_field("added", ".status.podIPs[*].ip"));
+    let hosts = in_pod(kubectl, "on-host", "cat /etc/hosts");
+    assert!(hosts.starts_with("# Kubernetes-managed hosts file (host network).\n"), "{hosts}");
+}
+
+/// The Service `kube-dns` leads to the node's server, which follows the host's resolv.conf and the stub domains.
+async fn the_node_s_dns_server_follows_its_configuration(cluster: &Cluster) {
+    let kubectl = cluster.kubectl();
+    let address = ["get", "service/kube-dns", "-n", "kube-system", "-o", "jsonpath={.spec.clusterIP}"];
+    let dns = json!({"nameservers": [kubectl.run(&address).ok()]});
+    start_pod(&kubectl, "by-service", &json!({"dnsPolicy": "None", "dnsConfig": dns}), &json!({}));
+    let resolves = async |name: &str, address: &str| {
+        eventually(&format!("{name} is {address}"), async || {
+            let response =
+                in_pod(&kubectl, "by-service", &format!("ping -4 -c 1 -W 1 {name} 2>&1 | head -1"));
+            if response.contains(&format!("({address})")) { Ok(()) } else { Err(response) }
+        })
+        .await;
+    };
+    let api = kubectl.field("service/kubernetes", ".spec.clusterIP");
+    kubectl
+        .run(&[
+            "create",
+            "service",
+            "externalname",
+            "api",
+            "--external-name=kubernetes.default.svc.cluster.local",
+        ])
+        .ok();
+    resolves("api.default.svc.cluster.local", &api).await;
+
+    serve_own_names("127.0.0.55", Ipv4Addr::new(192, 0, 2, 55));
+    serve_own_names("127.0.0.56", Ipv4Addr::new(192, 0, 2, 56));
+    let resolv_conf = cluster.temp_dir().join("resolv.conf");
+    fs::write(&resolv_conf, "nameserver 127.0.0.55\n").expect("a file");
+    resolves("printer.own.example", "192.0.2.55").await;
+    let domains = r#"--from-literal=stubDomains={"own.example": ["127.0.0.56"]}"#;
+    kubectl.run(&["create", "configmap", "kube-dns", "-n", "kube-system", domains]).ok();
+    resolves("printer.own.example", "192.0.2.56").await;
+    kubectl.run(&["delete", "configmap", "kube-dns", "-n", "kube-system"]).ok();
+    resolves("printer.own.example", "192.0.2.55").await;
+    fs::write(&resolv_conf, RESOLV_CONF).expect("a file");
 }
 
 async fn the_host_name_can_be_the_full_one(kubectl: &Kubectl) {

@@ -55,7 +55,9 @@ pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -
                         is_named_by_a_volume(&view, node, attributes)
                             || is_certificate_of_a_gateway(&view, attributes)
                     } else {
-                        has_ca_certs_of_a_gateway(&view, attributes)
+                        // Every node serves DNS.
+                        (attributes.namespace, attributes.name) == ("kube-system", "kube-dns")
+                            || has_ca_certs_of_a_gateway(&view, attributes)
                     };
                 unless(is_needed, &no_relation)
             }
@@ -445,6 +447,8 @@ mod tests {
             (&amber, "get configmaps shop settings", true),
             (&amber, "get configmaps shop projected", true),
             (&amber, "get configmaps else settings", false),
+            (&amber, "watch configmaps kube-system kube-dns", true),
+            (&amber, "watch secrets kube-system kube-dns", false),
             (&amber, "get pods shop web", true),
             (&birch, "get pods shop web", false),
             (&amber, "list pods - -", false),

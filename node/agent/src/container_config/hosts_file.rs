@@ -8,12 +8,12 @@ use std::{fs, path::Path};
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Container;
+use naru_protocol::hosts_file;
 
 use super::field_path::Addresses;
 use crate::{container_config, pod::PodView};
 
 const PATH: &str = "/etc/hosts";
-const LOCAL: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
 
 /// Writes the pod's hosts `file` and mounts it, unless the container mounts its own `/etc/hosts`.
 ///
@@ -45,13 +45,11 @@ fn content(pod: &PodView, addresses: &Addresses, cluster_domain: &str) -> Option
         return None;
     }
     let mut text = if pod.is_host_network() {
-        let of_node = fs::read_to_string(PATH).unwrap_or_else(|_| LOCAL.into());
-        format!("# Kubernetes-managed hosts file (host network).\n{of_node}")
+        hosts_file::of_host()
     } else {
         let host = container_config::hostname(pod);
         let names = full.map(|full| full + "\t").unwrap_or_default() + &host;
-        let own = addresses.pod_ips.iter().map(|ip| line(ip, &names));
-        format!("# Kubernetes-managed hosts file.\n{LOCAL}") + &own.collect::<String>()
+        hosts_file::of_pod(&addresses.pod_ips, &names)
     };
     if !aliases.is_empty() {
         text.push_str("\n# Entries added by HostAliases.\n");
@@ -91,7 +89,7 @@ mod tests {
         let own = json!([{ "name": "v", "mountPath": "/etc/hosts" }]);
         container.volume_mounts = serde_json::from_value(own).unwrap();
         assert_eq!(super::mount(&pod, &container, &addresses, "cluster.local", &file), Ok(None));
-        Some(text.split_once(LOCAL).map_or(text.clone(), |(_, rest)| rest.to_owned()))
+        Some(text.split_once("ip6-allrouters\n").map_or(text.clone(), |(_, rest)| rest.to_owned()))
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Sends Services, EndpointSlices and the rules of NetworkPolicies to the runtime's data plane.
+//! Sends Services, EndpointSlices, stub domains and the rules of NetworkPolicies to the runtime's data plane.
 //!
 //! A new stream starts with a Reset and everything that is known, so that a restart on either side leaves no gap. After that,
 //! only changes are sent.
@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures::{StreamExt, stream::BoxStream};
-use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::runtime::watcher;
 use naru_model::sleep::{COUNTS_REQUESTS, WAKES_UP};
 use naru_protocol::dataplane::{self as wire, update_request::Update};
@@ -27,9 +30,11 @@ use super::{
     environment::key_of,
     node_feed::AgentAddresses,
     policies::{Policies, RuledPods, Scope},
+    single_objects::apply_event,
+    stub_domains,
 };
 use crate::{
-    cluster::{KubeClient, Listed},
+    cluster::{KubeClient, Listed, WatchEvent},
     node::NodeContext,
     runtime::RuntimeResult,
     settings::AgentSettings,
@@ -53,6 +58,10 @@ pub struct DataPlaneFeed {
     agents: watch::Receiver<AgentAddresses>,
     /// The EndpointSlices that belong to a Service.
     slices: Listed<Key, wire::EndpointSlice>,
+    /// The parsed ConfigMap `kube-dns`.
+    dns_config: Listed<(), Result<wire::StubDomains, String>>,
+    /// The latest valid stub domains. While there are none, the data plane keeps those that it has.
+    stub_domains: Option<wire::StubDomains>,
     /// `None` while the data plane cannot be reached.
     stream: Option<mpsc::Sender<wire::UpdateRequest>>,
     /// The id of the last `Synced` sent. The data plane acknowledges it once it has applied all earlier updates.
@@ -93,6 +102,8 @@ impl DataPlaneFeed {
             services: Listed::default(),
             agents,
             slices: Listed::default(),
+            dns_config: Listed::default(),
+            stub_domains: None,
             stream: None,
             sync_id: 0,
             errors: BTreeSet::new(),
@@ -103,6 +114,7 @@ impl DataPlaneFeed {
         let config = || watcher::Config::default().page_size(2000);
         let mut services = self.client.watch::<Service>(config());
         let mut slices = self.client.watch::<EndpointSlice>(config());
+        let mut dns_config = self.client.watch_one::<ConfigMap>("kube-system", "kube-dns");
         let mut responses: BoxStream<'static, RuntimeResult<wire::UpdateResponse>> =
             futures::stream::pending().boxed();
         let mut connect_at = Some(Instant::now());
@@ -117,6 +129,7 @@ impl DataPlaneFeed {
                     Ok(event) => self.on_slice(event).await,
                     Err(error) => tracing::warn!(%error, "the endpoint watch broke off and will be resumed"),
                 },
+                Some(event) = dns_config.next() => self.on_dns_config(event).await,
                 Ok(()) = self.agents.changed() => self.resend_external_services().await,
                 updates = self.policies.changed() => self.update_policies(updates).await,
                 Some(request) = self.drain_requests.recv() => {
@@ -202,7 +215,8 @@ impl DataPlaneFeed {
         let services = self.services.objects().values();
         let services = services.map(|service| Update::UpsertService(self.to_wire(service)));
         let slices = self.slices.objects().values().cloned().map(Update::UpsertSlice);
-        let updates: Vec<_> = services.chain(slices).chain(self.policies.all()).collect();
+        let stub_domains = self.stub_domains.clone().map(Update::StubDomains);
+        let updates: Vec<_> = services.chain(slices).chain(stub_domains).chain(self.policies.all()).collect();
         self.send_and_sync(updates).await;
         self.hold_pods();
         self.pending_pods.push_back((self.sync_id, self.policies.ruled_pods()));
@@ -285,6 +299,24 @@ impl DataPlaneFeed {
             self.check_drains(&self.pending_drains.pods());
         } else {
             self.check_drains_of(changes.into_iter().filter_map(|(_, old)| old));
+        }
+    }
+
+    async fn on_dns_config(&mut self, event: WatchEvent<ConfigMap>) {
+        // Nodes of other control planes may not read it.
+        if !apply_event(&mut self.dns_config, event, &[403], |config| {
+            ((), Some(stub_domains::parse(&config)))
+        }) {
+            return;
+        }
+        match self.dns_config.objects().get(&()).cloned().transpose() {
+            Ok(domains) => {
+                let domains = self.stub_domains.insert(domains.unwrap_or_default()).clone();
+                self.send_and_sync(vec![Update::StubDomains(domains)]).await;
+            }
+            Err(error) => {
+                tracing::warn!("the ConfigMap kube-system/kube-dns is ignored until it is fixed: {error}");
+            }
         }
     }
 

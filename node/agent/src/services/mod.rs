@@ -11,6 +11,7 @@ mod network_state;
 mod node_feed; // Sends the pod ranges of other hosts to the runtime.
 mod policies; // Compiles NetworkPolicies into rules.
 mod single_objects; // Secrets and ConfigMaps, watched one by one.
+mod stub_domains; // DNS servers for domains outside the cluster.
 
 pub use data_plane_feed::{DataPlaneFeed, reset_of};
 pub use environment::join_host_port;

@@ -60,10 +60,17 @@ impl Entry {
             (service.external_traffic_policy == "Local").then(|| clients_inside(service, settings));
         let outside_addresses = outside_addresses(service, settings);
         let backends = Backends::new(self.slices.values(), settings);
+        // The node serves `kube-dns` itself, unless users run a DNS server behind it.
+        let is_dns =
+            service.key.as_ref().is_some_and(|key| key.name == "kube-dns" && key.namespace == "kube-system");
+        let dns_server = settings.dns_server.filter(|_| is_dns && self.endpoints().next().is_none());
         for port in &service.ports {
             let Some(protocol) = Protocol::parse(&port.protocol) else { continue };
             let targets = |policy: &str| Targets {
-                endpoints: backends.usable(&port.name, protocol, policy == "Local").into(),
+                endpoints: match dns_server.filter(|server| u32::from(server.port()) == port.port) {
+                    Some(server) => [server].into(),
+                    None => backends.usable(&port.name, protocol, policy == "Local").into(),
+                },
                 affinity,
                 sleeper: sleeper.clone(),
                 is_counted: is_counted && protocol != Protocol::Sctp, // Only the kernel forwards SCTP.

@@ -192,7 +192,7 @@ impl Table {
             .map(|(key, _)| Change::NoService(key.clone()));
         let mut all: Vec<_> = gone_slices.chain(gone_services).collect();
         all.extend(changes);
-        self.settings = settings;
+        self.settings = Settings { dns_server: self.settings.dns_server, ..settings };
         self.apply(all);
         // Local traffic policies depend on the node's name.
         let keys: BTreeSet<_> = self.services.keys().map(sort_key).collect();

@@ -20,6 +20,8 @@ pub(crate) struct Settings {
     pub api_ca_certs: Arc<Vec<Vec<u8>>>,
     /// Where this node reaches the API server.
     pub api_address: Option<SocketAddr>,
+    /// The node's DNS server, if it has one. The runtime sets it, not the agent.
+    pub dns_server: Option<SocketAddr>,
 }
 
 impl Default for Settings {
@@ -31,6 +33,7 @@ impl Default for Settings {
             optional_addresses: Vec::new(),
             api_ca_certs: Arc::default(),
             api_address: None,
+            dns_server: None,
         }
     }
 }
@@ -45,6 +48,7 @@ impl Settings {
             optional_addresses: parsed(&reset.optional_addresses).collect(),
             api_ca_certs: Arc::new(reset.api_ca_certs.clone()),
             api_address: reset.api_address.parse().ok(),
+            dns_server: None,
         }
     }
 

@@ -51,9 +51,6 @@ pub use leftovers::Leftovers;
 pub use plugins::{PodPlugins, maps_ports};
 pub use records::{SandboxRecord, StateRecords};
 
-/// The entries in every pod's hosts file.
-const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
-
 /// The node's address. The variant says whether Naru manages the node's network.
 #[derive(Debug, Clone, Copy)]
 pub enum NodeAddress {
@@ -213,7 +210,7 @@ impl Linux {
         }
         let write = || -> io::Result<()> {
             std::fs::write(sandbox.dir.join("resolv.conf"), self.resolv_conf(config))?;
-            std::fs::write(sandbox.dir.join("hosts"), hosts(config, address))?;
+            std::fs::write(sandbox.dir.join("hosts"), hosts(config, sandbox, address))?;
             std::fs::write(sandbox.dir.join("hostname"), format!("{}\n", config.hostname))
         };
         write()
@@ -610,11 +607,14 @@ impl RunningContainer for Running {
 }
 
 /// The content of `/etc/hosts`.
-fn hosts(config: &PodSandboxConfig, address: Option<Ipv4Addr>) -> String {
-    match address {
-        Some(address) => format!("{LOCAL_HOSTS}{address}\t{}\n", config.hostname),
-        None => std::fs::read_to_string("/etc/hosts").unwrap_or_else(|_| LOCAL_HOSTS.to_owned()),
-    }
+fn hosts(config: &PodSandboxConfig, sandbox: &LinuxSandbox, address: Option<Ipv4Addr>) -> String {
+    let Some(address) = address else { return naru_protocol::hosts_file::of_host() };
+    let ipv6 = match &sandbox.attachment {
+        Some(attachment) => attachment.ipv6(),
+        None => naru_host_network::ipv6(address),
+    };
+    let addresses = [Some(address.into()), ipv6.map(std::net::IpAddr::V6)];
+    naru_protocol::hosts_file::of_pod(addresses.into_iter().flatten(), &config.hostname)
 }
 
 /// The pod's own sysctls. Unless they say otherwise, all users may listen on any port of the pod's network, and ping.

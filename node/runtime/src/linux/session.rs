@@ -23,7 +23,7 @@ const CHUNK: usize = 32 << 10;
 pub async fn exec(container: &Container, request: ExecRequest) -> Result<Session, PodError> {
     let mut spec = ExecSpec::new(request.command);
     spec.stdin = request.stdin;
-    spec.terminal = request.terminal.then(TerminalSize::default);
+    spec.terminal = request.terminal.map(|(width, height)| TerminalSize { width, height });
     let mut process = container.exec(spec).await.map_err(|error| PodError::Invalid(error.to_reason()))?;
     let terminal = process.terminal.clone();
     let input = process.stdin.take().map(|writer| Box::new(Stdin(Some(writer))) as Box<dyn Input>);

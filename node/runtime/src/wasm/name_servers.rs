@@ -10,9 +10,9 @@ use std::{
 
 use hickory_proto::{
     op::{Message, Query, ResponseCode},
-    rr::{Name, RData, Record, RecordType},
+    rr::{Name, RecordType},
 };
-use naru_network::dns::{exchange_datagrams, exchange_framed};
+use naru_network::dns::{address, exchange_datagrams, exchange_framed};
 use naru_wasi_shim::{NetworkError, PodNetwork as _, Protocol};
 use tokio::{
     net::{TcpSocket, UdpSocket},
@@ -148,12 +148,4 @@ fn open<T>(
 /// Whether the response is definitive, so that no other server needs to be queried.
 fn is_final(response: &Message) -> bool {
     matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
-}
-
-fn address(record: &Record) -> Option<IpAddr> {
-    match &record.data {
-        RData::A(address) => Some(address.0.into()),
-        RData::AAAA(address) => Some(address.0.into()),
-        _ => None,
-    }
 }

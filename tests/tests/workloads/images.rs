@@ -156,7 +156,7 @@ fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
     std::fs::create_dir(home.path().join(".naru")).unwrap();
     std::fs::write(home.path().join(".naru/network"), "loopback\n").unwrap();
     let file = write_guest(home.path(), "hi.wasm", &wat::parse_str(text).unwrap());
-    let check = || {
+    let check = || loop {
         let output = Command::new(naru_binary())
             .arg("run")
             .arg(&file)
@@ -167,7 +167,12 @@ fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
             .unwrap();
         let (stdout, stderr) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert_eq!((output.status.code(), &*stdout), (Some(3), "hi\n"), "{stderr}");
+        // Between two runs, the cluster of another test may take this one's addresses for a while.
+        if !stderr.contains("are in use by another cluster") {
+            assert_eq!((output.status.code(), &*stdout), (Some(3), "hi\n"), "{stderr}");
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(500)); // Another process can only be polled.
     };
     check();
 

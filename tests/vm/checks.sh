@@ -55,8 +55,8 @@ first_boot() {
   systemctl daemon-reload
   check 'the units start' 0 timeout 600 systemctl enable --now naru-server naru-node || return
   check 'the API is ready when the unit is' 0 kubectl get --raw /readyz
-  naru image import hello.wasm --name hello:v1 >/dev/null
-  naru image import busybox.tar >/dev/null
+  naru image import hello.wasm --name hello:v1 >/dev/null 2>&1
+  naru image import busybox.tar >/dev/null 2>&1
   check 'pods are created' 60 start first
   check 'both kinds of pod are ready' 400 are_ready || return
   check 'no unit has failed' 0 units_are_clean
@@ -81,8 +81,7 @@ first_boot() {
   start limit >/dev/null
   check 'a pod above its limit is OOMKilled' 180 matches OOMKilled field pod/above-limit '{.status}'
   start pressure >/dev/null
-  check "a pod that takes the host's memory goes" 400 matches 'Evicted|OOMKilled' field pod/unlimited '{.status}'
-  field pod/unlimited '{.status.reason} {.status.message}{"\n"}'
+  check "a pod that takes the host's memory is evicted" 400 matches 'Evicted' field pod/unlimited '{.status}'
   check 'Services respond after memory pressure' 90 services_respond
   check 'no other container has restarted' 0 matches '^0 0 0$' restarts
 }

@@ -54,5 +54,13 @@ spec:
   containers:
     - name: main
       image: busybox:v1
-      # Each dd keeps 20 MiB, because nothing reads its output.
-      command: [sh, -c, "while :; do dd if=/dev/zero bs=20M count=1 | sleep 1000 & sleep 1; done"]
+      # Each dd keeps 20 MiB, because nothing reads its output. Towards the end, the pod grows as slowly as the emulated
+      # agent works.
+      command:
+        - sh
+        - -c
+        - |
+          while :; do
+            dd if=/dev/zero bs=20M count=1 | sleep 1000 &
+            sleep $(awk '/MemAvailable/ { print ($2 > 500000 ? 0.5 : 4) }' /proc/meminfo)
+          done

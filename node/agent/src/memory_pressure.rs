@@ -52,7 +52,7 @@ impl MemoryPolicy {
         // The sizes of wasm containers include pages that are shared or were never touched.
         let of_pods = of_pods.min(host.capacity.saturating_sub(host.available));
         let for_pods = host.capacity.saturating_sub(self.reserved_bytes + of_pods);
-        let (threshold, available) = (self.threshold.on(host.capacity), host.available.min(for_pods));
+        let (threshold, available) = (self.threshold.on(host.capacity), host.spare.min(for_pods));
         (available < threshold.max(self.reserved_bytes.min(1))).then_some(Shortage { threshold, available })
     }
 }
@@ -145,7 +145,9 @@ mod tests {
     fn memory_is_short_below_the_threshold_or_when_pods_use_what_is_reserved() {
         let available = |reserved_bytes, available, of_pods| {
             let policy = MemoryPolicy { threshold: Threshold::Bytes(100), reserved_bytes };
-            policy.shortage(HostMemory { capacity: 1000, available }, of_pods).map(|short| short.available)
+            policy
+                .shortage(HostMemory { capacity: 1000, available, spare: available }, of_pods)
+                .map(|short| short.available)
         };
         assert_eq!(available(0, 100, 0), None);
         assert_eq!(available(0, 99, 0), Some(99));

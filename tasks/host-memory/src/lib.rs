@@ -14,7 +14,12 @@ struct Controller {
     usage: &'static str,
     /// The fields of `memory.stat` with the page cache.
     cache: [&'static str; 2],
+    /// The field with the part of it that processes have mapped.
+    mapped: &'static str,
 }
+
+/// The most bytes of mapped files that are taken for programs. Databases map far more, and can do without it.
+const MAX_PROGRAMS: u64 = 256 << 20;
 
 const CONTROLLERS: [Controller; 2] = [
     Controller {
@@ -23,6 +28,7 @@ const CONTROLLERS: [Controller; 2] = [
         limit: "memory.max",
         usage: "memory.current",
         cache: ["inactive_file ", "active_file "],
+        mapped: "file_mapped ",
     },
     Controller {
         name: "memory",
@@ -30,6 +36,7 @@ const CONTROLLERS: [Controller; 2] = [
         limit: "memory.limit_in_bytes",
         usage: "memory.usage_in_bytes",
         cache: ["total_inactive_file ", "total_active_file "],
+        mapped: "total_mapped_file ",
     },
 ];
 
@@ -39,9 +46,17 @@ pub struct HostMemory {
     pub capacity: u64,
     /// Includes the page cache, which the kernel reclaims before it kills a process.
     pub available: u64,
+    /// As `available`, without the cached code of running programs. When the kernel reclaims that, the host thrashes, long
+    /// before the OOM killer acts.
+    pub spare: u64,
 }
 
 impl HostMemory {
+    fn new(capacity: u64, available: u64, mapped: Option<u64>) -> Self {
+        let programs = mapped.unwrap_or_default().min(MAX_PROGRAMS).min(capacity / 6);
+        Self { capacity, available, spare: available.saturating_sub(programs) }
+    }
+
     /// Reads the current figures, from a few small files. `None` if `/proc` does not have them.
     pub fn now() -> Option<Self> {
         Self::read(|path| fs::read_to_string(path).ok())
@@ -49,8 +64,9 @@ impl HostMemory {
 
     fn read(file: impl Fn(&Path) -> Option<String>) -> Option<Self> {
         let meminfo = file("/proc/meminfo".as_ref())?;
-        let total = field(&meminfo, "MemTotal:")? * 1024;
-        let mut memory = Self { capacity: total, available: field(&meminfo, "MemAvailable:")? * 1024 };
+        let bytes = |name| field(&meminfo, name).map(|kibibytes| kibibytes * 1024);
+        let total = bytes("MemTotal:")?;
+        let mut memory = Self::new(total, bytes("MemAvailable:")?, bytes("Mapped:"));
         let cgroups = file("/proc/self/cgroup".as_ref()).unwrap_or_default();
         for controller in &CONTROLLERS {
             for cgroup in controller.own_cgroup(&cgroups).into_iter().flat_map(Path::ancestors) {
@@ -58,6 +74,7 @@ impl HostMemory {
                 if let Some(limited) = controller.below(total, |name| file(&dir.join(name))) {
                     memory.capacity = memory.capacity.min(limited.capacity);
                     memory.available = memory.available.min(limited.available);
+                    memory.spare = memory.spare.min(limited.spare);
                 }
             }
         }
@@ -77,7 +94,8 @@ impl Controller {
         let capacity = number(&file(self.limit)?).filter(|limit| *limit < total)?;
         let (usage, stat) = (number(&file(self.usage)?)?, file("memory.stat")?);
         let cache = self.cache.iter().filter_map(|name| field(&stat, name)).sum();
-        Some(HostMemory { capacity, available: capacity.saturating_sub(usage.saturating_sub(cache)) })
+        let available = capacity.saturating_sub(usage.saturating_sub(cache));
+        Some(HostMemory::new(capacity, available, field(&stat, self.mapped)))
     }
 }
 
@@ -95,26 +113,29 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(files: &[(&str, &str)], capacity: u64, available: u64) {
-        let meminfo = [("/proc/meminfo", "MemTotal: 10 kB\nMemAvailable:       5 kB\n")];
+    fn check(files: &[(&str, &str)], capacity: u64, available: u64, spare: u64) {
+        let meminfo = [("/proc/meminfo", "MemTotal: 10 kB\nMemAvailable:       5 kB\nMapped: 1 kB\n")];
         let file = |path: &Path| {
             let found = files.iter().chain(&meminfo).find(|(name, _)| Path::new(name) == path);
             found.map(|(_, text)| (*text).to_owned())
         };
-        assert_eq!(HostMemory::read(file), Some(HostMemory { capacity, available }));
+        assert_eq!(HostMemory::read(file), Some(HostMemory { capacity, available, spare }));
     }
 
     #[test]
     fn the_tightest_cgroup_above_the_process_counts_and_its_page_cache_is_available() {
-        check(&[], 10_240, 5120);
+        check(&[], 10_240, 5120, 4096);
         let of_v2 = [
             ("/proc/self/cgroup", "0::/system.slice/naru.service\n"),
             ("/sys/fs/cgroup/system.slice/naru.service/memory.max", "max\n"),
             ("/sys/fs/cgroup/system.slice/memory.max", "1000\n"),
             ("/sys/fs/cgroup/system.slice/memory.current", "900\n"),
-            ("/sys/fs/cgroup/system.slice/memory.stat", "anon 3\ninactive_file 40\nactive_file 10\n"),
+            (
+                "/sys/fs/cgroup/system.slice/memory.stat",
+                "anon 3\ninactive_file 40\nactive_file 10\nfile_mapped 30\n",
+            ),
         ];
-        check(&of_v2, 1000, 150);
+        check(&of_v2, 1000, 150, 120);
         // A container without a cgroup namespace sees its own cgroup as the root, but has the host's path.
         let of_v1 = [
             ("/proc/self/cgroup", "5:cpu,cpuacct:/\n4:memory:/docker/1234\n0::/\n"),
@@ -122,6 +143,6 @@ mod tests {
             ("/sys/fs/cgroup/memory/memory.usage_in_bytes", "100\n"),
             ("/sys/fs/cgroup/memory/memory.stat", "total_inactive_file 0\n"),
         ];
-        check(&of_v1, 9000, 5120);
+        check(&of_v1, 9000, 5120, 4096);
     }
 }

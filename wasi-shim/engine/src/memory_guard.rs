@@ -60,7 +60,7 @@ impl MemoryGuard {
             return Ok(None);
         }
         let mut untouched = self.untouched.lock();
-        let Some(HostMemory { capacity, available }) = (self.read)() else { return Ok(None) };
+        let Some(HostMemory { capacity, available, .. }) = (self.read)() else { return Ok(None) };
         let is_culprit = excess > capacity / 10;
         let floor = if is_culprit || is_large { Self::FLOOR } else { Self::FLOOR / 2 };
         self.allowance
@@ -102,7 +102,9 @@ mod tests {
     fn guard(available: u64) -> (MemoryGuard, Arc<AtomicU64>) {
         let available = Arc::new(AtomicU64::new(available));
         let shared = available.clone();
-        let read = move || Some(HostMemory { capacity: 1000 * MIB, available: shared.load(Relaxed) * MIB });
+        let read = move || {
+            Some(HostMemory { capacity: 1000 * MIB, available: shared.load(Relaxed) * MIB, spare: 0 })
+        };
         (MemoryGuard::new(read), available)
     }
 

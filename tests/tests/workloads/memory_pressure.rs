@@ -98,7 +98,7 @@ async fn pods_that_take_the_nodes_memory_are_killed_alone() {
     let host = SmallHost::new();
     let cluster = host.cluster(&["--eviction-hard", "memory.available<0%,nodefs.available<0%"]);
     let kubectl = cluster.kubectl();
-    assert_eq!(kubectl.field("node/naru", ".status.capacity.memory"), format!("{}Ki", HOST_MIB << 10));
+    assert_eq!(kubectl.field("node/naru", ".status.capacity.memory"), "1Gi");
     for name in ["modest", "bomb", "greedy", "sly"] {
         start(&kubectl, name, &json!({}), &json!({}));
     }
@@ -131,10 +131,7 @@ async fn under_memory_pressure_the_pod_of_the_lowest_priority_above_its_request_
     let host = SmallHost::new();
     let cluster = host.cluster(&["--system-reserved", "cpu=100m,memory=500Mi"]);
     let kubectl = cluster.kubectl();
-    assert_eq!(
-        kubectl.field("node/naru", ".status.allocatable.memory"),
-        format!("{}Ki", (HOST_MIB - 600) << 10)
-    );
+    assert_eq!(kubectl.field("node/naru", ".status.allocatable.memory"), format!("{}Mi", HOST_MIB - 600));
     kubectl.run(&["create", "priorityclass", "high", "--value=1000"]).ok();
     start(&kubectl, "important", &json!({"priorityClassName": "high"}), &json!({}));
     start(&kubectl, "batch", &json!({}), &json!({}));

@@ -29,6 +29,18 @@ impl SmallHost {
         Self(dir)
     }
 
+    /// Waits until processes use less than this. The memory of a killed guest is freed after its container has exited.
+    async fn uses_less_than(&self, mebibytes: u64) {
+        naru_tests::eventually("memory is freed", async || {
+            let stat = fs::read_to_string(self.0.join("memory.stat")).expect("the cgroup exists");
+            let bytes =
+                stat.lines().find_map(|line| line.strip_prefix("rss ").or(line.strip_prefix("anon ")));
+            let used = bytes.and_then(|bytes| bytes.parse::<u64>().ok()).expect("a number") >> 20;
+            if used < mebibytes { Ok(()) } else { Err(format!("{used} MiB are in use")) }
+        })
+        .await;
+    }
+
     /// Starts a cluster on this host, with a Guaranteed pod `till`.
     fn cluster(&self, args: &[&str]) -> Cluster {
         let enter = format!(r#"echo $$ >{}/cgroup.procs && exec "$@""#, self.0.display());
@@ -109,6 +121,7 @@ async fn pods_that_take_the_nodes_memory_are_killed_alone() {
 
     Request::begin(&kubectl, "bomb", "bomb", 0).await;
     is_killed("bomb").await;
+    host.uses_less_than(250).await;
 
     // The kernel does not see this memory yet, so the next guest gets it, too.
     let mut sly = Request::accepted(&kubectl, "sly", "touch-later", 650).await;
@@ -121,6 +134,7 @@ async fn pods_that_take_the_nodes_memory_are_killed_alone() {
     is_killed("greedy").await;
     sly.end().await;
     is_killed("sly").await;
+    host.uses_less_than(800).await;
 
     check_unharmed(&kubectl, "till").await;
     check_unharmed(&kubectl, "modest").await;

@@ -32,8 +32,9 @@ use super::KubeClient;
 pub const SERVER_NAME: &str = "kubernetes";
 /// The connect timeout, after which the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of connections that are tracked so that they can be closed. A node has one or two.
-const MAX_CONNECTIONS: usize = 8;
+/// The number of connections that are tracked so that they can be closed. A node keeps one or two, but at its
+/// start each concurrent request opens one, until the first has negotiated HTTP/2.
+const MAX_CONNECTIONS: usize = 64;
 /// The number of addresses beyond which a new one replaces the last. A control plane has nine members at most.
 const MAX_SERVERS: usize = 16;
 /// The delay before a watch that has ended is restarted.
@@ -122,9 +123,13 @@ impl ApiServers {
     async fn connect_client(&self) -> io::Result<TcpStream> {
         let stream = self.connect().await?;
         let mut connections = self.connections();
+        connections.retain(|connection| connection.peer_addr().is_ok());
         connections.push_back(stream.as_fd().try_clone_to_owned()?.into());
-        if connections.len() > MAX_CONNECTIONS {
-            connections.pop_front();
+        if connections.len() > MAX_CONNECTIONS
+            && let Some(oldest) = connections.pop_front()
+        {
+            // It may be the one in use, and could not be closed later.
+            let _ = oldest.shutdown(Shutdown::Both);
         }
         Ok(stream)
     }

@@ -297,8 +297,7 @@ impl ControlPlane {
         let state = Arc::new(state);
         server.open(state.clone());
         if let Some(schedule) = settings.snapshots.clone() {
-            let snapshots =
-                Arc::new(snapshots::ScheduledSnapshots { schedule, member: settings.name.clone() });
+            let snapshots = Arc::new(snapshots::ScheduledSnapshots::new(schedule, &settings.name, pki.ca()));
             supervisor.keep_endless("scheduled snapshots", move || snapshots.clone().run(state.clone()));
         }
         let figures = usages.clone();

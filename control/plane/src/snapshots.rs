@@ -14,6 +14,7 @@ use std::{
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use naru_apiserver::{api::ServerState, backup::Backup};
+use sha2::{Digest as _, Sha256};
 
 /// The time in a file's name, in UTC.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -33,13 +34,21 @@ pub struct SnapshotSchedule {
     pub dir: PathBuf,
 }
 
-/// The snapshots of one member. Their names begin with the member's, so that several can share a directory.
+/// The snapshots of one member. Their names begin with the member's and the cluster's, so that several members can share a
+/// directory, and a server that has lost its data does not delete the snapshots from which it could be restored.
 pub(super) struct ScheduledSnapshots {
-    pub schedule: SnapshotSchedule,
-    pub member: String,
+    schedule: SnapshotSchedule,
+    /// `MEMBER-CLUSTER`, where a cluster is named by a hash of its CA certificate.
+    prefix: String,
 }
 
 impl ScheduledSnapshots {
+    pub fn new(schedule: SnapshotSchedule, member: &str, ca: &str) -> Self {
+        let hash = Sha256::digest(ca);
+        let prefix = format!("{member}-{:08x}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]));
+        Self { schedule, prefix }
+    }
+
     /// Saves each snapshot when it is due. Never returns.
     pub async fn run(self: Arc<Self>, state: Arc<ServerState>) {
         loop {
@@ -69,7 +78,7 @@ impl ScheduledSnapshots {
     }
 
     fn path(&self, time: Timestamp) -> PathBuf {
-        self.schedule.dir.join(format!("{}-{}{EXTENSION}", self.member, time.strftime(TIME_FORMAT)))
+        self.schedule.dir.join(format!("{}-{}{EXTENSION}", self.prefix, time.strftime(TIME_FORMAT)))
     }
 
     /// The times of this member's snapshots up to `now`, the newest first. Later ones are from a clock that was ahead, or
@@ -77,7 +86,7 @@ impl ScheduledSnapshots {
     fn saved(&self, now: Timestamp) -> io::Result<Vec<Timestamp>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.schedule.dir)?;
         let time_of = |name: &str| {
-            let time = name.strip_prefix(&self.member)?.strip_prefix('-')?.strip_suffix(EXTENSION)?;
+            let time = name.strip_prefix(&self.prefix)?.strip_prefix('-')?.strip_suffix(EXTENSION)?;
             TimeZone::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?).ok()
         };
         let mut times = Vec::new();
@@ -98,7 +107,7 @@ impl ScheduledSnapshots {
     fn write(&self, backup: Backup, now: Timestamp) -> io::Result<()> {
         let dir = &self.schedule.dir;
         // The name is fixed, so that the remains of a crash are replaced.
-        let partial = dir.join(format!(".{}.partial", self.member));
+        let partial = dir.join(format!(".{}.partial", self.prefix));
         let _ = fs::remove_file(&partial);
         let disk = rustix::fs::statvfs(dir)?;
         let (free, needed) = (disk.f_bavail.saturating_mul(disk.f_frsize), backup.size() + RESERVED_BYTES);
@@ -129,19 +138,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let schedule =
             SnapshotSchedule { interval: Duration::from_hours(6), retention: 2, dir: dir.path().into() };
-        let snapshots = ScheduledSnapshots { schedule, member: "amber".into() };
+        let snapshots = ScheduledSnapshots::new(schedule, "amber", "ca");
         let now = "2026-03-02T04:00:00Z".parse().unwrap();
         assert_eq!(snapshots.due_in(now).unwrap(), Duration::ZERO);
 
         let kept = [
-            "amber-2-20260302T030000Z.snapshot",
-            "amber-20260301T180000Z.snapshot",
-            "amber-20260302T000000Z.snapshot",
-            "amber-20990101T000000Z.snapshot",
+            "amber-00000000-20260301T000000Z.snapshot",
+            "amber-2-69590970-20260302T030000Z.snapshot",
+            "amber-69590970-20260301T180000Z.snapshot",
+            "amber-69590970-20260302T000000Z.snapshot",
+            "amber-69590970-20990101T000000Z.snapshot",
             "amber-before-upgrade.snapshot",
             "birch-20250101T000000Z.snapshot",
         ];
-        for name in kept.iter().chain(&["amber-20260301T120000Z.snapshot"]) {
+        for name in kept.iter().chain(&["amber-69590970-20260301T120000Z.snapshot"]) {
             fs::write(dir.path().join(name), "").unwrap();
         }
         assert_eq!(snapshots.due_in(now).unwrap(), Duration::from_hours(2));

@@ -140,7 +140,7 @@ pub struct RuntimeSpec {
     pub node_dir: PathBuf,
     /// Whether the runtime exits with this process (`naru up`) or outlives it (`naru node`).
     pub exit_with_parent: bool,
-    pub harden_guests: bool,
+    pub guests: crate::args::GuestArgs,
     pub oci_runtime: Option<PathBuf>,
     /// The node's address in network mode `host`.
     pub host_address: Option<Ipv4Addr>,
@@ -172,9 +172,9 @@ fn spawn_runtime(spec: &RuntimeSpec) -> anyhow::Result<Child> {
     if spec.exit_with_parent {
         command.arg("--exit-with-parent").arg(std::process::id().to_string());
     }
-    if spec.harden_guests {
-        command.arg("--harden-guests");
-    }
+    command.args(spec.guests.harden_guests.then_some("--harden-guests"));
+    command.args(spec.guests.allow_link_local.then_some("--allow-link-local"));
+    command.args(spec.guests.reserved_ports.iter().map(|port| format!("--reserved-ports={port}")));
     if let Some(program) = &spec.oci_runtime {
         command.arg("--oci-runtime").arg(program);
     }

@@ -54,7 +54,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
     };
     // Containers have other working directories.
     let data_dir = std::path::absolute(data_dir)?;
-    std::fs::create_dir_all(&data_dir)
+    naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     let credentials = NodeCredentials::open(args.credentials, &name, &data_dir).await?;
     let reached = shutdown.run_until_cancelled(wait_for_cluster(&credentials)).await;
@@ -72,7 +72,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
         host_address: addresses.on_host,
         load_balancer_range: None,
         network_plugins: Some(plugins),
-        harden_guests: args.guests.harden_guests,
+        guests: args.guests.clone(),
         oci_runtime: args.linux.oci_runtime,
         eviction: args.eviction.eviction_hard,
     };

@@ -37,6 +37,8 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.image_limits.stall = args.image_pull_progress_timeout;
     settings.max_instances = args.max_instances;
     settings.harden_guests = args.guests.harden_guests;
+    settings.allow_link_local = args.guests.allow_link_local;
+    settings.reserved_ports = args.guests.reserved_ports;
     settings.oci_runtime = args.linux.oci_runtime;
     let shutdown = signals::shutdown_token()?;
     serve(settings, shutdown.cancelled_owned()).await.context("the runtime cannot run")

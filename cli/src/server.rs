@@ -41,7 +41,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(args.data_dir.map_or_else(cluster::default_data_dir, Ok)?)?;
     let grace = args.node_monitor_grace_period.map(Duration::from_secs);
     let authentication = args.authentication.into();
-    std::fs::create_dir_all(&data_dir)
+    naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     let _lock = lock(&data_dir)?;
     let saved = Contact::load(&data_dir);
@@ -101,6 +101,9 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     for address in args.floating_address {
         let added = member.plane.add_floating_address(address).await;
         added.with_context(|| format!("cannot add the floating address {address}"))?;
+    }
+    if args.exclusive_hosts {
+        member.plane.make_hosts_exclusive().await.context("cannot apply --exclusive-hosts")?;
     }
     crate::systemd::ready();
     output::say(format_args!("naru server is ready; KUBECONFIG={}", member.kubeconfig.display()))?;

@@ -79,7 +79,7 @@ pub async fn serve(
     let data_dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
     // Containers and users of the kubeconfig have other working directories.
     let data_dir = std::path::absolute(data_dir)?;
-    std::fs::create_dir_all(&data_dir)
+    naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     if naru_plane::has_others(&data_dir.join("server")) {
         bail!(
@@ -342,7 +342,7 @@ impl NodePlan {
             socket: self.socket(),
             node_dir: self.data_dir.clone(),
             exit_with_parent: true,
-            harden_guests: args.guests.harden_guests,
+            guests: args.guests.clone(),
             oci_runtime: args.linux.oci_runtime.clone(),
             host_address: block.node_address(index).filter(|_| block.is_on_host()),
             load_balancer_range: balancers,

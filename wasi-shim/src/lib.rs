@@ -11,8 +11,8 @@ use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, O
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
 use naru_wasm_engine::{Capability as _, Extensions};
 pub use naru_wasm_engine::{
-    Descriptors, Engine, EngineSettings, FileFormat, HostDir, HttpBody, Inspection, Limits, LoadError,
-    LogStream, LogWriter, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
+    Descriptors, Engine, EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
+    LoadError, LogStream, LogWriter, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
     NetworkNamespace, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver,
     Reuse,
 };

@@ -100,14 +100,22 @@ pub struct IngressArgs {
     pub no_host_ingress: bool,
 }
 
-/// Settings for running WebAssembly.
-#[derive(Debug, Clone, Copy, Args)]
+/// Settings that confine workloads. They do not affect a runtime that is already running.
+#[derive(Debug, Clone, Args)]
 pub struct GuestArgs {
     /// Compile WebAssembly with wasmtime's defences against speculative execution (Spectre), for tenants that
     /// do not trust each other. With a new instance per request, requests take about twice the CPU time. Does
     /// not affect a runtime that is already running.
     #[arg(long)]
     pub harden_guests: bool,
+    /// Let WebAssembly containers connect to link-local addresses, such as a cloud's metadata service. That hands out the
+    /// host's credentials to every pod.
+    #[arg(long)]
+    pub allow_link_local: bool,
+    /// Ports of the host that no pod, load balancer or gateway gets. As root, those on which programs of the host listen are
+    /// reserved anyway.
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub reserved_ports: Vec<u16>,
 }
 
 /// Settings for running Linux containers.

@@ -50,6 +50,10 @@ pub struct ServerArgs {
     /// takes over when that node fails. May be repeated. The cluster keeps it for later starts.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = floating_address)]
     pub floating_address: Vec<std::net::IpAddr>,
+    /// Give each host name of Ingresses to the first namespace that uses it, also without a certificate. The cluster keeps
+    /// this for later starts.
+    #[arg(long)]
+    pub exclusive_hosts: bool,
     /// Seconds without a heartbeat after which a node counts as lost [default: 50].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub node_monitor_grace_period: Option<u64>,

@@ -12,6 +12,7 @@ mod client_metrics;
 pub mod fairness;
 pub mod images;
 mod node_client; // Requests to node agents.
+mod node_verifier; // Verifies the certificates of agents.
 pub mod pod_traffic;
 pub mod registry;
 pub mod resource_metrics;

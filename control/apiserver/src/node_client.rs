@@ -1,7 +1,7 @@
 //! Connections to the agents of nodes.
 //!
-//! The API server authenticates with a client certificate. The agent's own certificate is self-signed and not
-//! verified, as with a kubelet that has none from the cluster.
+//! The API server authenticates with a client certificate, and verifies the agent's. A stock kubelet signs its own by default, and
+//! is not verified, as in Kubernetes.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -13,12 +13,15 @@ use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{ClientConfig, client::Resumption, pki_types::ServerName};
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use crate::upstream::{Upstream, unverified_tls};
-use naru_access::auth::pki::RenewedIdentity;
+use crate::{
+    node_verifier::{NodeCa, NodeVerifier},
+    upstream::{Upstream, unverified_tls},
+};
+use naru_access::auth::pki::Pki;
 use naru_model::ApiError;
 use naru_store::{Key, Store};
 
@@ -27,21 +30,31 @@ const KUBELET_PORT: i32 = 10250;
 /// Connects to node agents, and to other servers whose certificates are not verified.
 #[derive(Clone)]
 pub struct NodeClient {
-    agents: Arc<ClientConfig>,
+    kubelets: Arc<ClientConfig>,
+    ca: Arc<NodeCa>,
     others: Arc<ClientConfig>,
 }
 
 impl NodeClient {
-    /// A client that authenticates to agents as `identity`.
-    pub fn new(identity: &Arc<RenewedIdentity>) -> Result<Self, String> {
-        Ok(Self { agents: unverified_tls(Some(identity))?, others: unverified_tls(None)? })
+    pub fn new(pki: &Pki) -> Result<Self, String> {
+        let ca = Arc::new(NodeCa::new(pki.ca())?);
+        Ok(Self { kubelets: unverified_tls(Some(&pki.kubelet_client))?, ca, others: unverified_tls(None)? })
     }
 
     /// The address of the agent of `node`, and how to connect to it.
     pub fn agent(&self, store: &Store, node: &str) -> Result<Upstream, ApiError> {
-        let (address, port) = agent_of(store, node)?;
+        let not_found = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
+        let entry = store.snapshot().get(&Key::new("nodes", "", node)).ok_or_else(not_found)?;
+        let object: Arc<Node> = entry.typed().map_err(|error| ApiError::Internal(error.to_string()))?;
+        let (address, port) = agent_of(&object, node)?;
+        let mut tls = ClientConfig::clone(&self.kubelets);
+        // A resumed session is not verified, and may be that of another node at this address.
+        tls.resumption = Resumption::disabled();
+        if !is_stock_kubelet(&object) {
+            tls.dangerous().set_certificate_verifier(Arc::new(NodeVerifier::new(self.ca.clone(), node)));
+        }
         let name = ServerName::IpAddress(address.into());
-        Ok(Upstream { host: address.to_string(), port, tls: Some((self.agents.clone(), name)) })
+        Ok(Upstream { host: address.to_string(), port, tls: Some((Arc::new(tls), name)) })
     }
 
     /// A server that is known only by its address.
@@ -102,11 +115,14 @@ where
     response.map_err(|error| ApiError::Internal(format!("Get {url:?}: {error}")))
 }
 
-/// Address and port of the agent of `node`.
-fn agent_of(store: &Store, node: &str) -> Result<(IpAddr, u16), ApiError> {
-    let not_found = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
-    let entry = store.snapshot().get(&Key::new("nodes", "", node)).ok_or_else(not_found)?;
-    let object: Arc<Node> = entry.typed().map_err(|error| ApiError::Internal(error.to_string()))?;
+/// Only the node itself and administrators can write the version.
+fn is_stock_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| info.kubelet_version.starts_with('v') && !info.kubelet_version.contains("naru"))
+}
+
+/// Address and port of the agent of the Node `object`, which is called `node`.
+fn agent_of(object: &Node, node: &str) -> Result<(IpAddr, u16), ApiError> {
     let status = object.status.clone().unwrap_or_default();
     let address = status
         .addresses

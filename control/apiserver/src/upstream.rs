@@ -114,8 +114,8 @@ where
     Ok(sender)
 }
 
-/// TLS settings that do not verify the server's certificate, as Kubernetes uses for pods and for agents
-/// without a known certificate. `identity` is our client certificate, if any.
+/// TLS settings that do not verify the server's certificate, as Kubernetes uses for pods and for
+/// kubelets. `identity` is our client certificate, if any.
 ///
 /// # Errors
 /// `identity` cannot be used for TLS.

@@ -34,7 +34,7 @@ use naru_model::{
     pod::SYSTEM_PRIORITY_CLASSES,
     storage::{DIRECTORY_PROVISIONER, IS_DEFAULT_CLASS},
 };
-use naru_routing::{INGRESS_CONTROLLER, floating_address};
+use naru_routing::{EXCLUSIVE_HOSTS, INGRESS_CONTROLLER, floating_address};
 use naru_store::{Key, Store};
 
 /// The interval at which the `kubernetes` Service is checked.
@@ -95,6 +95,17 @@ pub(super) async fn add_floating_address(client: &ApiClient, address: IpAddr) ->
     create_if_absent(client, "namespaces", &namespace).await?;
     let metadata = metadata(floating_address::NAMESPACE, &floating_address::lease_name(address));
     create_if_absent(client, floating_address::LEASES, &Lease { metadata, spec: None }).await
+}
+
+/// Annotates the default IngressClass, from which nodes learn it, too.
+pub(super) async fn make_hosts_exclusive(client: &ApiClient) -> Result<(), ApiError> {
+    const CLASSES: &str = "ingressclasses.networking.k8s.io";
+    let default = ingress_class();
+    let stored = client.store().snapshot().get(&Key::new(CLASSES, "", default.name()));
+    let stored = stored.and_then(|entry| entry.typed::<IngressClass>().ok());
+    let mut class = stored.map_or(default, |stored| IngressClass::clone(&stored));
+    class.metadata.annotations.get_or_insert_default().insert(EXCLUSIVE_HOSTS.into(), "true".into());
+    create_or_update(client, CLASSES, &class).await
 }
 
 /// The addresses at which clients reach the API: those of all reachable members, and `own`.

@@ -176,7 +176,7 @@ impl ControlPlane {
         let encryptor =
             settings.encryption.as_deref().map_or_else(|| Ok(Encryptor::default()), Encryptor::open);
         let encryptor = encryptor.map_err(StartError::Encryption)?;
-        std::fs::create_dir_all(data_dir)
+        naru_files::data_dir::create(data_dir)
             .map_err(|source| StartError::DataDir { path: data_dir.clone(), source })?;
         // Opening the store takes its lock, so that a second process fails before it changes anything.
         let transport = Arc::new(MemberTransport::default());
@@ -301,7 +301,7 @@ impl ControlPlane {
             fairness.clone(),
             images.clone(),
             aggregator.clone(),
-            &pki.kubelet_client,
+            &pki,
             supervisor.clone(),
         )
         .map_err(StartError::Tls)?
@@ -408,6 +408,11 @@ impl ControlPlane {
     /// Makes `address` a floating address of the cluster, unless it is one.
     pub async fn add_floating_address(&self, address: IpAddr) -> Result<(), ApiError> {
         bootstrap::add_floating_address(&self.client, address).await
+    }
+
+    /// Gives each host name of Ingresses to the first namespace that uses it, from now on.
+    pub async fn make_hosts_exclusive(&self) -> Result<(), ApiError> {
+        bootstrap::make_hosts_exclusive(&self.client).await
     }
 
     /// A kubeconfig for the agent of node `name`, which runs in this process.

@@ -144,6 +144,7 @@ fn attach_one(
         let name = format!("{} {key}", route.kind);
         let part = Route {
             name,
+            namespace: key.namespace.clone(),
             created: route.metadata.creation_timestamp.clone(),
             attachments,
             is_wildcard_narrow: false,

@@ -13,6 +13,7 @@ use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
     expressions,
+    host_owners::{HostOwners, SHARED_WITH},
     listeners::{gateway_service, node_port},
     objects::ObjectKey,
     status::Problem,
@@ -69,19 +70,22 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
 
 /// Adds the Ingresses that Naru serves to the routing table.
 pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
-    let mut own: Vec<_> = own(objects).map(|ingress| Annotated { ingress, cluster }).collect();
+    let own: Vec<_> =
+        oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster }).collect();
     if own.is_empty() {
         return;
     }
-    own.sort_by_cached_key(|of| (of.ingress.metadata.creation_timestamp.clone(), of.key()));
-    let owners = CertificateOwners::new(&own);
+    let owners = HostOwners::new(objects);
     let (namespace, name) = INGRESS_SERVICE;
     let key = ObjectKey::new(namespace, name);
     let service = gateway_service(cluster, &key);
     if let Ok(Some(service)) = &service {
         let certificates = own.iter().flat_map(Annotated::certificates);
         let certificates = certificates
-            .filter(|of| owners.allow(of) && cluster.certificate_problem(&of.secret).is_none())
+            .filter(|of| {
+                !owners.is_foreign(&of.hostname, &of.secret.namespace)
+                    && cluster.certificate_problem(&of.secret).is_none()
+            })
             .collect();
         let options = options(objects);
         for (part, port, protocol, certificates) in
@@ -96,6 +100,7 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
                     hostname,
                     certificates,
                     has_default_certificate: protocol == Protocol::Https,
+                    host_owners: owners.to_table(),
                     client_validation: None,
                     backend_certificate: None,
                     options,
@@ -115,41 +120,19 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
     let canaries = own.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
     for ingress in &own {
         let problems =
-            unassigned.iter().cloned().chain(ingress.problems()).chain(owners.problems(ingress)).collect();
+            unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(&owners)).collect();
         routing.statuses.ingresses.insert(ingress.key(), problems);
         if !ingress.is("canary") {
-            ingress.add_routes(&canaries, routing);
+            ingress.add_routes(&canaries, &owners, routing);
         }
     }
 }
 
-/// For each host, the namespace of the oldest Ingress that names a certificate for it. Certificates from other
-/// namespaces are ignored for that host, even while the owner's Secret is missing.
-struct CertificateOwners(BTreeMap<String, String>);
-
-impl CertificateOwners {
-    fn new(oldest_first: &[Annotated<'_>]) -> Self {
-        let mut owners = BTreeMap::new();
-        for certificate in oldest_first.iter().flat_map(Annotated::certificates) {
-            owners.entry(certificate.hostname).or_insert(certificate.secret.namespace);
-        }
-        Self(owners)
-    }
-
-    /// Whether the certificate's namespace owns its hostname. Certificates without a hostname are fallbacks, and may
-    /// come from any namespace.
-    fn allow(&self, of: &Certificate) -> bool {
-        of.hostname.is_empty() || self.0.get(&of.hostname) == Some(&of.secret.namespace)
-    }
-
-    fn problems(&self, ingress: &Annotated<'_>) -> Vec<Problem> {
-        let problem = |of: Certificate| {
-            let message =
-                format!("an older Ingress of another namespace has the certificate for {}", of.hostname);
-            Problem::new("HostnameConflict", message)
-        };
-        ingress.certificates().into_iter().filter(|of| !self.allow(of)).map(problem).collect()
-    }
+/// The Ingresses of our classes, in the order in which their claims count.
+pub(super) fn oldest_first(objects: &Objects) -> Vec<&Ingress> {
+    let mut own: Vec<_> = own(objects).collect();
+    own.sort_by_key(|of| (&of.metadata.creation_timestamp, &of.metadata.namespace, &of.metadata.name));
+    own
 }
 
 /// The Ingresses of our classes.
@@ -237,6 +220,21 @@ impl Annotated<'_> {
             .collect()
     }
 
+    /// Reports the rules and certificates that have no effect, because their hosts belong to another namespace.
+    fn conflicts(&self, owners: &HostOwners<'_>) -> Vec<Problem> {
+        let namespace = self.namespace();
+        let hosts: BTreeSet<_> = self.paths().map(|(host, _)| host).collect();
+        let rules = hosts.into_iter().filter(|host| !owners.admit(host, namespace)).map(|host| {
+            format!("the rules for {host} have no effect: it belongs to another namespace, which can share it with the annotation {SHARED_WITH}")
+        });
+        let certificates =
+            self.certificates().into_iter().filter(|of| owners.is_foreign(&of.hostname, namespace));
+        let certificates = certificates.map(|of| {
+            format!("an older Ingress of another namespace has the certificate for {}", of.hostname)
+        });
+        certificates.chain(rules).map(|message| Problem::new("HostnameConflict", message)).collect()
+    }
+
     fn invalid_values(&self) -> impl Iterator<Item = Problem> {
         let paths =
             self.paths().filter_map(|(_, path)| expressions::problem(&by_path(self.path_match(path))));
@@ -274,9 +272,9 @@ impl Annotated<'_> {
         self.paths().map(canary).collect()
     }
 
-    fn add_routes(&self, canaries: &Canaries, routing: &mut Routing) {
+    fn add_routes(&self, canaries: &Canaries, owners: &HostOwners<'_>, routing: &mut Routing) {
         let mut by_host: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
-        for (host, path) in self.paths() {
+        for (host, path) in self.paths().filter(|(host, _)| owners.admit(host, self.namespace())) {
             let key = (
                 ObjectKey::new(self.namespace(), ""),
                 host.to_owned(),
@@ -317,6 +315,7 @@ impl Annotated<'_> {
         let created = self.ingress.metadata.creation_timestamp.as_ref();
         Part::Route(Route {
             name: format!("Ingress {}", self.key()),
+            namespace: self.namespace().to_owned(),
             created: created.map(|time| time.0.to_string()).unwrap_or_default(),
             attachments: listeners.iter().map(attachment).collect(),
             is_wildcard_narrow: true,

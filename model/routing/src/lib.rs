@@ -14,6 +14,7 @@ mod expressions; // Regular expressions.
 mod filters; // Matches and filters of rules.
 pub mod floating_address;
 mod gateway_tls; // Certificates of clients, and for backends.
+mod host_owners; // The namespace of each host of Ingresses.
 mod hostnames;
 mod ingress; // Ingresses, as routes.
 mod listeners; // The listeners of Gateways.
@@ -26,6 +27,7 @@ mod tests;
 
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::compile_regex;
+pub use host_owners::{EXCLUSIVE_HOSTS, taken_host};
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations};
 pub use listeners::leads_to_gateway;

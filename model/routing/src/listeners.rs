@@ -260,6 +260,7 @@ impl CheckedListener<'_> {
 
     fn to_part(&self, node_port: u16, options: Options, backend_certificate: Option<ObjectKey>) -> Part {
         Part::Listener(Listener {
+            host_owners: Vec::new(),
             port: self.spec.port,
             node_port,
             protocol: self.protocol.expect("a usable listener has a protocol"),

@@ -94,11 +94,23 @@ pub struct Listener {
     /// Whether names without a certificate get a self-signed one.
     #[serde(default)]
     pub has_default_certificate: bool,
+    /// The hosts that belong to a namespace. Their requests must not reach another's routes for a wildcard or for all hosts.
+    #[serde(default)]
+    pub host_owners: Vec<HostOwner>,
     /// How client certificates are validated. Identical for all HTTPS listeners of a port.
     pub client_validation: Option<ClientValidation>,
     /// The Secret with the client certificate for backends. Identical for all listeners of a gateway.
     pub backend_certificate: Option<ObjectKey>,
     pub options: Options,
+}
+
+/// Who may route the requests for a host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostOwner {
+    /// A `*` matches one label. The most specific entry counts.
+    pub hostname: String,
+    /// `None` for all.
+    pub namespaces: Option<Vec<String>>,
 }
 
 /// The validation of client certificates.
@@ -140,6 +152,8 @@ pub struct Certificate {
 pub struct Route {
     /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
+    #[serde(default)]
+    pub namespace: String,
     /// The creation timestamp. Among routes that match equally well, the oldest wins.
     pub created: String,
     pub attachments: Vec<Attachment>,

@@ -13,7 +13,8 @@ use ahash::AHashMap;
 use http::Request;
 use ipnet::IpNet;
 use naru_routing::{
-    Backend, BackendService, ObjectKey, Options, Part, Protocol, Retry, Route, is_wildcard, source_range,
+    Backend, BackendService, HostOwner, ObjectKey, Options, Part, Protocol, Retry, Route, is_wildcard,
+    source_range,
 };
 
 use super::{
@@ -54,6 +55,7 @@ pub struct Listener {
     identities: Hosts<Vec<Arc<Identity>>>,
     has_default_certificate: bool,
     hosts: Hosts<Paths>,
+    owners: Hosts<Option<HostOwner>>,
     /// The routes of non-HTTP traffic. Those of TCP and UDP have the empty hostname.
     streams: Hosts<Option<StreamRoute>>,
 }
@@ -70,6 +72,7 @@ struct StreamRoute {
 pub struct Rule {
     /// The route's name, for logs.
     pub route: String,
+    namespace: String,
     pub changes: Changes,
     pub backends: Vec<Target>,
     pub timeout: Option<Duration>,
@@ -102,9 +105,7 @@ pub struct ReadyPart {
 impl ReadyPart {
     pub fn new(part: Part) -> Self {
         let rules = match &part {
-            Part::Route(route) => {
-                route.rules.iter().map(|rule| Arc::new(Rule::new(&route.name, rule))).collect()
-            }
+            Part::Route(route) => route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule))).collect(),
             Part::Listener(_) => Vec::new(),
         };
         let validation = match &part {
@@ -130,11 +131,15 @@ impl Router {
                 identities: Hosts::default(),
                 has_default_certificate: of.has_default_certificate,
                 hosts: Hosts::default(),
+                owners: Hosts::default(),
                 streams: Hosts::default(),
             };
             for certificate in &of.certificates {
                 let identity = identities.get(&certificate.secret).cloned();
                 listener.identities.entry(&certificate.hostname, false).extend(identity);
+            }
+            for owner in &of.host_owners {
+                *listener.owners.entry(&owner.hostname, true) = Some(owner.clone());
             }
             listeners.insert(name, (of, listener));
         }
@@ -224,7 +229,10 @@ impl Listener {
     }
 
     pub fn find<B>(&self, host: &str, path: &str, request: &Request<B>) -> Option<(&Arc<Rule>, MatchedPath)> {
-        self.hosts.covering(host).find_map(|paths| paths.find(path, request))
+        let admitted =
+            self.owners.covering(host).flatten().next().and_then(|owner| owner.namespaces.as_ref());
+        let mut matches = self.hosts.covering(host).filter_map(|paths| paths.find(path, request));
+        matches.find(|(rule, _)| admitted.is_none_or(|namespaces| namespaces.contains(&rule.namespace)))
     }
 
     pub fn stream(&self, host: &str) -> Option<&Arc<Rule>> {
@@ -243,9 +251,10 @@ impl Listener {
 }
 
 impl Rule {
-    fn new(route: &str, of: &naru_routing::Rule) -> Self {
+    fn new(route: &Route, of: &naru_routing::Rule) -> Self {
         Self {
-            route: route.to_owned(),
+            route: route.name.clone(),
+            namespace: route.namespace.clone(),
             changes: Changes::new(&of.filters),
             backends: of.backends.iter().map(Target::new).collect(),
             timeout: of.timeout_millis.map(Duration::from_millis),
@@ -296,6 +305,7 @@ mod tests {
     #[test]
     fn the_oldest_tls_route_has_the_hostname() {
         let listener = naru_routing::Listener {
+            host_owners: Vec::new(),
             port: 443,
             node_port: 30443,
             protocol: Protocol::Tls { is_ended_here: false },
@@ -313,6 +323,7 @@ mod tests {
                 name: name.to_owned(),
                 created: created.to_owned(),
                 attachments: vec![naru_routing::Attachment { listener: "tls".to_owned(), hostnames }],
+                namespace: String::new(),
                 is_wildcard_narrow: false,
                 rules: vec![naru_routing::Rule::default()],
             };

@@ -19,6 +19,7 @@ mod listeners; // Listening sockets.
 mod nftables; // Services that nftables forwards.
 mod policies; // Enforces NetworkPolicies.
 mod policy_rules; // nftables rules for NetworkPolicies.
+mod reserved_ports; // The ports of the host's programs.
 mod resolver; // Cluster names.
 mod rules; // nftables rules for Services.
 mod sleepers; // Services that get endpoints when somebody connects.
@@ -57,6 +58,7 @@ use upstream_dns::UpstreamDns;
 pub use addresses::AddressError;
 pub use frontend::Frontend;
 pub use nftables::RulesCheck;
+pub use reserved_ports::PortScanner;
 pub use resolver::DnsView;
 pub use rules::Family;
 pub use sleepers::Choice;
@@ -130,6 +132,8 @@ struct NetworkInner {
     nftables: OnceLock<Nftables>,
     /// Whether the last update of the nftables rules failed.
     is_nftables_outdated: AtomicBool,
+    /// Whether guests may connect to link-local addresses.
+    is_link_local_allowed: AtomicBool,
     pods: Mutex<AddressPool>,
     supervisor: Supervisor,
     /// Reports whether too few file descriptors are left for more connections. `None` if they are not tracked.
@@ -385,6 +389,11 @@ impl Network {
         if self.may_reach(address.ip()) { Route::To(address) } else { Route::Denied }
     }
 
+    /// Lets guests connect to link-local addresses, where clouds hand out the credentials of the host.
+    pub fn allow_link_local(&self) {
+        self.shared.is_link_local_allowed.store(true, Relaxed);
+    }
+
     /// Whether a pod must connect to the Service's address instead of an endpoint, so that this process can count its
     /// requests for scale-to-zero or an autoscaler. Without root, this process cannot listen on ports below 1024, and
     /// counts nothing there.
@@ -435,6 +444,7 @@ impl Network {
     /// host's own services trust, they may reach only the cluster's block.
     fn may_reach(&self, address: IpAddr) -> bool {
         match address {
+            _ if is_link_local(address) => self.shared.is_link_local_allowed.load(Relaxed),
             IpAddr::V4(address) if address.is_loopback() => {
                 let block = |address: Ipv4Addr| u32::from(address) >> 18;
                 let own = self
@@ -492,6 +502,17 @@ async fn query_host(name: &str) -> Vec<IpAddr> {
     let mut addresses: Vec<_> = found.into_iter().flatten().map(|address| address.ip()).collect();
     addresses.dedup();
     addresses
+}
+
+/// Includes the IPv6 addresses of the metadata services of AWS and Google Cloud, which are not link-local.
+fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => {
+            address.is_unicast_link_local()
+                || matches!(address.segments(), [0xfd00, 0xec2, 0, ..] | [0xfd20, 0xce, 0, ..])
+        }
+    }
 }
 
 fn is_localhost(address: IpAddr) -> bool {

@@ -104,7 +104,14 @@ impl Listeners {
     fn open(&mut self, network: &Network, listen: Listen, wanted: SocketRules, has_nftables: bool) {
         // A floating address may move to this host at any time.
         let may_be_foreign = has_nftables && wanted.is_shared;
-        let opened = if wanted.is_published && self.is_left_to_host(listen) {
+        // Host ports, node ports and published ports are an administrator's choice, and may replace a program of the host.
+        let reserved = network.table().settings.reserved.clone();
+        let is_reserved = if wanted.is_shared {
+            reserved.contains(listen)
+        } else {
+            reserved.named.contains(&listen.address.port())
+        };
+        let opened = if is_reserved || wanted.is_published && self.is_left_to_host(listen) {
             Err(io::ErrorKind::AddrInUse.into())
         } else {
             open(network, listen, wanted.is_shared, may_be_foreign)
@@ -150,6 +157,7 @@ impl Listeners {
     /// The published ports and the ports of load balancers that are not served, each once and in a stable order.
     pub(super) fn unavailable(&self, table: &Table) -> Vec<UnavailablePort> {
         let mut ports = table.shadowed();
+        ports.extend(table.reserved());
         ports.extend(
             self.failed.iter().filter_map(|(listen, failure)| table.unavailable(*listen, failure.kind)),
         );
@@ -163,6 +171,10 @@ impl Listeners {
     /// Whether a connection from this host to `listen` is known to reach a listener.
     pub(super) fn has(&self, listen: Listen) -> bool {
         self.running.get(&listen).is_some_and(|running| running.is_local)
+    }
+
+    pub(super) fn is_open(&self, listen: Listen) -> bool {
+        self.running.contains_key(&listen)
     }
 
     pub(super) fn close(&mut self, network: &Network) {

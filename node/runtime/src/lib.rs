@@ -102,6 +102,10 @@ pub struct RuntimeSettings {
     pub max_instances: Option<u32>,
     /// As in [`EngineSettings`].
     pub harden_guests: bool,
+    /// Whether guests may connect to link-local addresses.
+    pub allow_link_local: bool,
+    /// Ports of the host that no pod or Service gets, beside those on which programs are seen.
+    pub reserved_ports: Vec<u16>,
     /// The node's address among those of the cluster, in network mode `host`; `None` in mode `loopback`, which has no
     /// Linux containers. If other hosts reach the node at another address, only the agent knows it.
     pub host_address: Option<Ipv4Addr>,
@@ -129,6 +133,8 @@ impl RuntimeSettings {
             exit_with_parent: None,
             max_instances: None,
             harden_guests: false,
+            allow_link_local: false,
+            reserved_ports: Vec::new(),
             host_address: None,
             kubelet_address: None,
             oci_runtime: None,
@@ -164,7 +170,8 @@ pub async fn serve(
 ) -> Result<(), RuntimeError> {
     process::raise_file_limit();
     let images_dir = settings.data_dir.join("images");
-    create_dir(&settings.data_dir)?;
+    let private = naru_files::data_dir::create(&settings.data_dir);
+    private.map_err(|source| RuntimeError::Io { path: settings.data_dir.clone(), source })?;
     // A runtime whose parent was killed first stops its containers, while the next `naru up` may already start.
     let timeout = if settings.exit_with_parent.is_some() { PREDECESSOR } else { GLANCE };
     let deadline = Instant::now() + timeout;
@@ -176,6 +183,14 @@ pub async fn serve(
     let listener = socket.listener.take().expect("a socket that was just bound has its listener");
 
     let (pods, gateways, wasm) = open(&settings, &images_dir).await?;
+    // On loopback addresses, a pod could not move to a namespace, and the host's programs are those of one user.
+    let scanner = match settings.host_address {
+        Some(_) => Some(
+            naru_network::PortScanner::start(pods.network.clone(), settings.data_dir.join("reserved-ports"))
+                .await,
+        ),
+        None => None,
+    };
     let closing = CancellationToken::new();
     let host = settings.host_address.map(|address| Arc::new(HostState::new(address)));
     let server = Server::builder()
@@ -210,6 +225,7 @@ pub async fn serve(
         never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
         never = oom_killer::run(&pods, wasm.memory_guard()) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
+        Some(never) = async { Some(scanner?.run().await) } => match never {},
         // Naru's agent instead requests a measurement for the containers whose files matter.
         never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},
     };
@@ -255,6 +271,10 @@ async fn open(
     let containers = settings.data_dir.join("containers");
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
+    network.reserve_ports(settings.reserved_ports.iter().copied());
+    if settings.allow_link_local {
+        network.allow_link_local();
+    }
     telemetry::configure_tracing(network.telemetry());
     let images = images.map_err(RuntimeError::Images)?;
     let wasm = Arc::new(Wasm::new(engine, images.clone(), network.clone(), containers));

@@ -248,11 +248,14 @@ impl Pods {
         Ok(())
     }
 
-    /// Gives a WebAssembly-only pod a network namespace if a host program has bound one of its ports on all addresses.
-    /// Without a namespace, those include the pod's address.
+    /// Gives a WebAssembly-only pod a network namespace if one of its ports is reserved, or a host program has bound it on
+    /// all addresses. Without a namespace, those include the pod's address.
     async fn avoid_taken_ports(&self, sandbox: &Sandbox, ports: &[u16]) -> Result<(), PodError> {
         let shares_network = sandbox.own_address.is_some() && sandbox.namespace.get().is_none();
-        if !(self.linux.is_ok() && shares_network && ports.iter().copied().any(is_taken_on_all_addresses)) {
+        let is_taken = |port: &u16| {
+            self.network.is_reserved(naru_network::Protocol::Tcp, *port) || is_taken_on_all_addresses(*port)
+        };
+        if !(self.linux.is_ok() && shares_network && ports.iter().any(is_taken)) {
             return Ok(());
         }
         let creation = sandbox.begin_creation().await;

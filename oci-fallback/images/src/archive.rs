@@ -253,7 +253,7 @@ impl Import<'_> {
         let digest = store_document(self.store, &found.manifest)?;
         self.leases.push(self.store.lease_all(vec![digest.clone()]));
         names.iter().try_for_each(|name| check_pin(name, &digest))?;
-        let names = Names { names, repo_digests: Vec::new() };
+        let names = Names { names, repo_digests: Vec::new(), is_public: true };
         let draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
         self.leases.push(self.store.lease_all(draft.diff_ids()));
         for layer in draft.linux_layers() {

@@ -1,7 +1,7 @@
 //! Downloads a blob into `partial/`, resuming an earlier attempt, even one of an earlier process.
 //!
 //! Each registry has a file and a lock of its own for a blob. Images share layers, so a slow or lying registry could
-//! otherwise hold up or spoil the pulls from all others.
+//! otherwise hold up or spoil the pulls from all others. With credentials, each repository has: what it has delivered is not for others.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -35,23 +35,24 @@ const LEAST: u64 = 64 << 10;
 /// Bytes written between checks of the disk's free space.
 const SPACE_CHECK: u64 = 16 << 20;
 
-/// Makes sure that the blob is in the store or in `partial/`, complete and verified.
+/// Makes sure that the blob is in the store or in `partial/`, complete and verified. Pulls with the same `source` share downloads.
 pub(crate) async fn fetch(
     store: &ImageStore,
-    registry: &Registry,
+    (registry, source): (&Registry, &str),
     blob: &Descriptor,
     image: &str,
     progress: &Progress,
 ) -> Result<(), PullError> {
-    let path = store.dirs().download(&blob.digest, &registry.origin());
+    let path = store.dirs().download(&blob.digest, source);
     let turn = store.download_turn(&path).lock_owned().await;
     let complete = store.dirs().partial(&blob.digest);
-    let stored = store.shared_content_size(&blob.digest);
+    let receipt = store.dirs().receipt(&blob.digest, source);
+    let stored = store.shared_content_size(&blob.digest, image);
     if let Some(size) = stored.filter(|size| *size != blob.size) {
         let reason = format!("{} has {size} bytes, but the manifest says {}", blob.digest, blob.size);
         return Err(RegistryError::Refused(reason).pulling(image));
     }
-    if stored.is_some() || is_complete(complete.clone(), blob.clone()).await? {
+    if stored.is_some() || receipt.exists() && is_complete(complete.clone(), blob.clone()).await? {
         progress.add(blob.size);
         return Ok(());
     }
@@ -84,7 +85,7 @@ pub(crate) async fn fetch(
         sleep(RETRY_DELAY).await;
     }
     let (image, blob) = (image.to_owned(), blob.clone());
-    blocking(move || partial.finish(&image, &blob, &complete)).await
+    blocking(move || partial.finish(&image, &blob, &complete, &receipt)).await
 }
 
 /// Whether the file already holds the whole blob, left by an unfinished pull.
@@ -207,10 +208,17 @@ impl Partial {
     }
 
     /// Flushes the blob to disk and moves it to `complete`, or removes it if it isn't the requested content.
-    fn finish(self, image: &str, blob: &Descriptor, complete: &Path) -> Result<(), PullError> {
+    fn finish(
+        self,
+        image: &str,
+        blob: &Descriptor,
+        complete: &Path,
+        receipt: &Path,
+    ) -> Result<(), PullError> {
         let digest = digest_of(self.hash);
         if digest == blob.digest {
             self.file.sync_all()?;
+            File::create(receipt)?;
             return Ok(fs::rename(&self.path, complete)?);
         }
         fs::remove_file(&self.path)?;

@@ -21,6 +21,8 @@ const MAX_WASM: u64 = 512 << 20;
 pub(crate) struct Names {
     pub names: Vec<String>,
     pub repo_digests: Vec<String>,
+    /// Whether the image came without credentials.
+    pub is_public: bool,
 }
 
 pub(crate) struct Draft {
@@ -62,6 +64,7 @@ impl Draft {
             linux: None,
             layout: WasmLayout::Program,
             blobs,
+            is_public: names.is_public,
             sequence: 0,
         };
         Ok(Self { store, name, manifest, content, record })

@@ -299,16 +299,20 @@ impl ImageStore {
         content.find(|(has, _)| *has == digest).map(|(_, size)| size)
     }
 
-    /// As [`Self::content_size`], but not for files that only images of namespaces have. To get those, a registry must
-    /// serve them: knowing a digest is not enough.
-    pub(crate) fn shared_content_size(&self, digest: &str) -> Option<u64> {
+    /// As [`Self::content_size`], but only for files that a pull of `reference` may use: those of public images, and those of
+    /// its own repository. To get others, its registry must serve them: knowing a digest is not enough.
+    pub(crate) fn shared_content_size(&self, digest: &str, reference: &str) -> Option<u64> {
         let is_shared = |record: &&Record| {
             let mut names = record.names.iter().chain(&record.repo_digests);
-            names.any(|name| naru_image_name::namespace(name).is_none())
+            names.any(|name| {
+                naru_image_name::namespace(name).is_none()
+                    && (record.is_public || is_same_repository(name, reference))
+            })
         };
+        let size_in =
+            |record: &Record| record.content().find(|(has, _)| *has == digest).map(|(_, size)| size);
         let index = self.index();
-        let mut content = index.records.values().filter(is_shared).flat_map(Record::content);
-        content.find(|(has, _)| *has == digest).map(|(_, size)| size)
+        index.records.values().filter(|record| size_in(record).is_some()).find(is_shared).and_then(size_in)
     }
 
     /// Removes the leftovers of failed pulls.
@@ -363,7 +367,7 @@ impl ImageStore {
         let turn = self.shared.unpacking.of(&layer.diff_id);
         let _turn = turn.lock();
         if dir.exists() {
-            return Ok(());
+            return self.check_layer(image, layer);
         }
         if let Some(reason) = self.unpack_obstacle() {
             return Err(PullError::Unsupported { image: image.to_owned(), reason: reason.to_owned() });
@@ -378,6 +382,23 @@ impl ImageStore {
             delete(vec![temporary]);
             unpack::describe(image, &layer.digest, error)
         })
+    }
+
+    /// Checks that the layer's blob has the content that its diff ID names. Otherwise an image could name another's layer.
+    fn check_layer(&self, image: &str, layer: &Layer) -> Result<(), PullError> {
+        let is_same = |known: &Layer| known.digest == layer.digest && known.diff_id == layer.diff_id;
+        if self
+            .index()
+            .records
+            .values()
+            .flat_map(|record| &record.linux)
+            .any(|linux| linux.layers.iter().any(is_same))
+        {
+            return Ok(());
+        }
+        let file = self.shared.dirs.open(&layer.digest);
+        file.and_then(|file| unpack::check(file, &layer.diff_id, &self.settings().limits))
+            .map_err(|error| unpack::describe(image, &layer.digest, error))
     }
 
     /// Adds an image to the index, taking over its names from any other images. Its blobs come from `content` or from
@@ -397,6 +418,7 @@ impl ImageStore {
             if let Some(known) = index.records.get(&record.digest) {
                 merge(&mut record.names, &known.names);
                 merge(&mut record.repo_digests, &known.repo_digests);
+                record.is_public |= known.is_public;
             }
             index.sequence += 1;
             record.sequence = index.sequence;

@@ -77,6 +77,7 @@ impl PendingFile {
             linux: None,
             layout: WasmLayout::Program,
             blobs: Vec::new(),
+            is_public: true,
             sequence: 0,
         };
         store.file(record, Some(verified))

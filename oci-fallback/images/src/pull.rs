@@ -33,7 +33,14 @@ pub(crate) async fn pull(
     for host in hosts {
         // Credentials are for the registry, not for its mirrors.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
+        let is_public = matches!(auth, PullAuth::Anonymous);
         let pull = Registry::new(&host, &reference, auth, Access::Pull).map(|registry| Pull {
+            source: if is_public {
+                registry.origin()
+            } else {
+                format!("{}/{}", registry.origin(), reference.repository())
+            },
+            is_public,
             store,
             name,
             reference: &reference,
@@ -72,6 +79,10 @@ struct Pull<'a> {
     name: &'a str,
     reference: &'a Reference,
     registry: Registry,
+    /// Whether the pull has no credentials.
+    is_public: bool,
+    /// Identifies the pulls with which this one shares downloads.
+    source: String,
     progress: &'a Progress,
 }
 
@@ -95,19 +106,30 @@ impl Pull<'_> {
         let names = Names {
             names: vec![self.reference.whole()],
             repo_digests: digests.iter().map(|digest| format!("{repository}@{digest}")).collect(),
+            is_public: self.is_public,
         };
         let (store, name, parsed) = (self.store.clone(), self.name.to_owned(), manifest.clone());
         let draft = blocking(move || Draft::new(store, name, &bytes, parsed, names)).await?;
         let _layers = self.store.lease_all(draft.diff_ids());
         self.fetch_layers(&manifest, draft.linux_layers()).await?;
-        blocking(move || draft.finish()).await
+        let blobs = manifest.layers.iter().chain([&manifest.config]);
+        let receipts: Vec<_> =
+            blobs.map(|blob| self.store.dirs().receipt(&blob.digest, &self.source)).collect();
+        blocking(move || {
+            let image = draft.finish()?;
+            for receipt in receipts {
+                _ = std::fs::remove_file(receipt); // Blobs that were stored already have none.
+            }
+            Ok(image)
+        })
+        .await
     }
 
     /// Downloads layers, and unpacks those of Linux images as soon as they are here.
     async fn fetch_layers(&self, manifest: &Manifest, unpacked: &[Layer]) -> Result<(), PullError> {
         let unpacked = if self.store.unpack_obstacle().is_none() { unpacked } else { &[] };
         let layers = manifest.layers.iter().enumerate().map(|(at, layer)| async move {
-            fetch(self.store, &self.registry, layer, self.name, self.progress).await?;
+            fetch(self.store, (&self.registry, &self.source), layer, self.name, self.progress).await?;
             let Some(layer) = unpacked.get(at).cloned() else { return Ok(()) };
             let (store, name) = (self.store.clone(), self.name.to_owned());
             blocking(move || store.unpack_layer(&name, &layer)).await
@@ -147,7 +169,7 @@ impl Pull<'_> {
                 self.refused(format!("{} has {} bytes, the limit is {MAX_DOCUMENT}", blob.digest, blob.size))
             );
         }
-        fetch(self.store, &self.registry, blob, self.name, &Progress::default()).await
+        fetch(self.store, (&self.registry, &self.source), blob, self.name, &Progress::default()).await
     }
 
     fn refused(&self, reason: String) -> PullError {

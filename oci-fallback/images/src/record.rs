@@ -43,6 +43,9 @@ pub(crate) struct Record {
     /// The original manifest, config and layers, for pushing and saving. Empty for imported Wasm files.
     #[serde(default)]
     pub blobs: Vec<Blob>,
+    /// Whether it came without credentials. Only then may images of other repositories use its content.
+    #[serde(default)]
+    pub is_public: bool,
     pub sequence: u64,
 }
 
@@ -188,9 +191,14 @@ impl StoreDirs {
         self.partials.join(hexadecimal(digest))
     }
 
-    /// The path of a partial, unverified download from the registry at `origin`.
-    pub(crate) fn download(&self, digest: &str, origin: &str) -> PathBuf {
-        self.partial(digest).with_extension(hex::encode(Sha256::digest(origin)))
+    /// The path of a partial, unverified download from `source`.
+    pub(crate) fn download(&self, digest: &str, source: &str) -> PathBuf {
+        self.partial(digest).with_extension(hex::encode(Sha256::digest(source)))
+    }
+
+    /// The path of an empty file that says that `source` has delivered the whole blob.
+    pub(crate) fn receipt(&self, digest: &str, source: &str) -> PathBuf {
+        self.download(digest, &format!("receipt of {source}"))
     }
 
     pub(crate) fn layer(&self, diff_id: &str) -> PathBuf {

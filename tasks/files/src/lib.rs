@@ -2,6 +2,7 @@
 //!
 //! Containers may write to some of them at any time. See [`guest_files`] for how to open paths there safely.
 
+pub mod data_dir;
 mod disk_usage;
 pub mod guest_files;
 pub mod memory_dir; // Volumes with text from the API.

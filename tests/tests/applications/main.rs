@@ -14,3 +14,4 @@ mod key_value;
 mod legacy;
 mod requests;
 mod spin;
+mod tenants;

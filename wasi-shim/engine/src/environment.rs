@@ -23,7 +23,16 @@ pub struct Program {
     pub env: Vec<(String, String)>,
     pub working_dir: Option<String>,
     pub mounts: Vec<Mount>,
+    /// The owner of the files and directories that it creates. `None` for this process's user.
+    pub owner: Option<FileOwner>,
     pub settings: ComponentSettings,
+}
+
+/// A container's `runAsUser` and `runAsGroup`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileOwner {
+    pub user: u32,
+    pub group: Option<u32>,
 }
 
 /// A guest's standard streams. By default, the input is empty and the output goes to the log.

@@ -56,7 +56,7 @@ pub use cpu_scheduler::{CpuAccount, GuestRun, Metered};
 pub use descriptors::Descriptors;
 pub use egress::{Connection, Egress};
 pub use engine::{Engine, EngineSettings, Reuse};
-pub use environment::{CapabilityStates, Environment, Program, Streams, WeighHandle};
+pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams, WeighHandle};
 pub use failure::{OutOfCpuTime, Termination, failure_of};
 pub use guest::Guest;
 pub use inspection::{FileFormat, Inspection, inspect};

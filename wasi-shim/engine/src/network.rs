@@ -77,6 +77,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn namespace(&self) -> Option<&dyn NetworkNamespace> {
         None
     }
+    /// Whether guests may not listen on this port, because a program of the host needs it.
+    fn is_reserved(&self, _protocol: Protocol, _port: u16) -> bool {
+        false
+    }
     /// Resolves a name with the pod's search domains.
     async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError>;
     /// Checks whether a guest may connect or send datagrams to `address`. Returns the address to use instead, since a

@@ -58,7 +58,7 @@ pub(super) trait Plugin: Send + Sync {
     }
 }
 
-static PLUGINS: [&dyn Plugin; 11] = [
+static PLUGINS: [&dyn Plugin; 12] = [
     &limit_ranger::LimitRanger,
     &mountable_secrets::MountableSecrets,
     &node_taint::TaintNodesByCondition,
@@ -68,6 +68,7 @@ static PLUGINS: [&dyn Plugin; 11] = [
     &runtime_class::RuntimeClasses,
     &pod_security::PodSecurity,
     &ingress::DefaultIngressClass,
+    &ingress::HostOwnership,
     &topology::PodTopologyLabels,
     &declared_features::NodeDeclaredFeatures,
 ];

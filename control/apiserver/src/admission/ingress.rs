@@ -1,4 +1,6 @@
-//! DefaultIngressClass: an Ingress that names no class gets the default one.
+//! Ingresses: one that names no class gets the default one, and none takes a host from another namespace.
+
+use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
@@ -7,9 +9,12 @@ use super::{
     default_class,
 };
 use naru_apimachinery::AnyObject;
-use naru_model::ApiError;
+use naru_model::{ApiError, Object};
+use naru_routing::{Objects, taken_host};
+use naru_store::{Scope, Snapshot};
 
 const CLASSES: &str = "ingressclasses.networking.k8s.io";
+const INGRESSES: &str = "ingresses.networking.k8s.io";
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The annotation that named an Ingress's class before there was a field for it.
 const ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -31,4 +36,27 @@ impl Plugin for DefaultIngressClass {
         }
         Ok(())
     }
+}
+
+/// Hosts belong to the oldest Ingress that claims them. Without this plugin, an old one could be changed to take any.
+pub(super) struct HostOwnership;
+
+impl Plugin for HostOwnership {
+    fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
+        let Some(new) = object.get::<Ingress>() else { return Ok(()) };
+        let (ingress_classes, ingresses) = (all(write.view, CLASSES), all(write.view, INGRESSES));
+        let before = Objects { ingress_classes, ingresses, ..Objects::default() };
+        let mut after = before.clone();
+        let (namespace, name) = (&new.metadata.namespace, &new.metadata.name);
+        after.ingresses.retain(|old| (&old.metadata.namespace, &old.metadata.name) != (namespace, name));
+        after.ingresses.push(Arc::new(new.clone()));
+        match taken_host(&before, &after, namespace.as_deref().unwrap_or_default()) {
+            Some(host) => Err(write.refuse(object, format!("the host {host} belongs to another namespace"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn all<T: Object>(view: &Snapshot, resource: &str) -> Vec<Arc<T>> {
+    view.range(&Scope::all(resource), None).filter_map(|entry| entry.typed().ok()).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! Steps of a write, in this order:
 //! 1. Built-in rules with a file of their own: namespaces exist (`lifecycle`), nobody grants rights that they lack
-//!    (`rbac`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
+//!    (`rbac`) or takes addresses without a right (`external_ips`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
 //!    authorized users (`certificates`, `pod_certificates`), and pods get a service account with a token
 //!    (`service_account`), a priority (`priority`) and default tolerations (`pods`).
 //! 2. The small plugins of `chain`.
@@ -16,6 +16,7 @@
 mod certificates;
 mod chain;
 mod declared_features;
+mod external_ips;
 mod ingress;
 mod lifecycle;
 mod limit_ranger;
@@ -204,6 +205,7 @@ impl Admission {
         let write =
             Write { call, subresource: preparation.subresource(), view: &view, old: preparation.old() };
         chain::validate(&write, object)?;
+        external_ips::admit(&self.authorizer, call, object, preparation.old())?;
         self.run_validating(
             store,
             call,

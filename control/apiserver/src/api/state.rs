@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use naru_access::auth::{Authenticator, pki::RenewedIdentity};
+use naru_access::auth::{Authenticator, pki::Pki};
 use naru_keyvalue::KeyValue;
 use naru_model::version::Build;
 use naru_tasks::Supervisor;
@@ -46,7 +46,7 @@ pub struct ServerState {
 }
 
 impl ServerState {
-    /// `fairness` gives requests their seats. `kubelet_client` is the client certificate for node agents. The shutdown
+    /// `fairness` gives requests their seats. `pki` secures the connections to node agents. The shutdown
     /// of `supervisor` ends long-running responses.
     ///
     /// # Errors
@@ -57,10 +57,10 @@ impl ServerState {
         fairness: Arc<Fairness>,
         images: Arc<ImageLibrary>,
         aggregator: Arc<Aggregator>,
-        kubelet_client: &Arc<RenewedIdentity>,
+        pki: &Pki,
         supervisor: Supervisor,
     ) -> Result<Self, String> {
-        let nodes = NodeClient::new(kubelet_client)?;
+        let nodes = NodeClient::new(pki)?;
         let resource_metrics = ResourceMetrics::new(registry.store().clone(), nodes.clone());
         let shutdown = supervisor.shutdown().clone();
         let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());

@@ -128,7 +128,7 @@ impl Cluster {
             Arc::new(Fairness::new(DEFAULT_SEATS, &client.store().snapshot())),
             Arc::new(images),
             Arc::new(super::aggregation::Aggregator::new(pki.proxy_client.clone())),
-            &pki.kubelet_client,
+            &pki,
             naru_tasks::Supervisor::new(shutdown.clone()),
         );
         let state = Arc::new(state.expect("a state").with_request_timeout(request_timeout));

@@ -194,7 +194,7 @@ mod tests {
     async fn nodes_are_scraped_only_while_metrics_are_requested() {
         let dir = tempfile::tempdir().expect("a temp dir");
         let pki = Pki::open(dir.path(), &["localhost".into()]).expect("certificates");
-        let nodes = NodeClient::new(&pki.kubelet_client).expect("a client");
+        let nodes = NodeClient::new(&pki).expect("a client");
         let metrics = ResourceMetrics::new(Store::in_memory(), nodes);
         let delay = Duration::from_millis(2);
         let schedule =

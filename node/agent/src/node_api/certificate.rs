@@ -1,7 +1,8 @@
 //! The node API's serving certificate.
 //!
-//! It is self-signed at first. The node then requests one for its address from the cluster's CA, as a kubelet with
-//! `serverTLSBootstrap` does, so that scrapers can verify it. That one is kept on disk, and renewed.
+//! The node requests one for its address from the cluster's CA, as a kubelet with `serverTLSBootstrap` does, so that scrapers can
+//! verify it. That one is kept on disk, and renewed. Until then it presents its client certificate, by which the API server
+//! knows it, too. A node without either has a self-signed one.
 
 use std::{
     fs,
@@ -39,6 +40,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
 
+use super::metrics::ClientCertificate;
 use crate::{
     cluster::{ClusterError, ClusterResult, KubeClient, certificate_outcome},
     settings::AgentSettings,
@@ -57,6 +59,7 @@ pub struct ServingCertificate {
     address: IpAddr,
     file: PathBuf,
     pub(super) cluster_cas: Arc<RootCertStore>,
+    client: ClientCertificate,
     self_signed: Arc<CertifiedKey>,
     /// The lock is held only briefly.
     issued: RwLock<Option<Arc<CertifiedKey>>>,
@@ -84,6 +87,7 @@ impl ServingCertificate {
             address: settings.api_address,
             file,
             cluster_cas: Arc::new(cas),
+            client: ClientCertificate::of(settings),
             self_signed: parse(&(own.cert.pem() + &own.signing_key.serialize_pem()))?,
             issued: RwLock::default(),
             renewal_errors: AtomicU64::new(0),
@@ -173,7 +177,10 @@ impl ServingCertificate {
 
 impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.issued.read().as_ref().unwrap_or(&self.self_signed).clone())
+        let is_current =
+            |issued: &Arc<CertifiedKey>| Validity::of(issued).is_some_and(|of| of.remaining_seconds() > 0);
+        let issued = self.issued.read().clone().filter(is_current);
+        Some(issued.or_else(|| self.client.current()).unwrap_or_else(|| self.self_signed.clone()))
     }
 }
 

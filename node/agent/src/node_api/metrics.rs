@@ -27,6 +27,7 @@ use crate::{
 };
 
 /// The certificate with which the agent authenticates to the API.
+#[derive(Debug)]
 pub(super) struct ClientCertificate {
     resolver: Option<Arc<dyn ResolvesClientCert>>,
     renewal_errors: Arc<AtomicU64>,
@@ -41,8 +42,12 @@ impl ClientCertificate {
         Self { resolver, renewal_errors: settings.client_renewal_errors.clone() }
     }
 
+    pub fn current(&self) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        self.resolver.as_ref()?.resolve(&[], &[])
+    }
+
     fn validity(&self) -> Option<Validity> {
-        Validity::of(&*self.resolver.as_ref()?.resolve(&[], &[])?)
+        Validity::of(&*self.current()?)
     }
 }
 

@@ -207,6 +207,12 @@ impl DataPlaneFeed {
         for addresses in [&mut service.external_ips, &mut service.load_balancer_ips] {
             addresses.retain(|address| !address.parse().is_ok_and(has_reserved_port));
         }
+        // Only that node knows which of its ports belong to programs of its host.
+        let is_of_other_node = |address: &String| {
+            !self.reset.node_addresses.contains(address)
+                && self.agents.borrow().iter().flatten().any(|agent| address.parse() == Ok(agent.ip()))
+        };
+        service.load_balancer_ips.retain(|address| !is_of_other_node(address));
         service
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct Entry {
     pub(super) frontend_keys: Vec<FrontendKey>,
     /// The frontends of a headless Service, by port. It has no cluster IP to look them up by.
     pub(super) headless: HashMap<(u16, Protocol), Arc<Frontend>>,
+    /// The addresses of the host at which the Service is not served, because the port is reserved.
+    pub(super) reserved: Vec<Listen>,
     /// The Service's request counters.
     pub(super) traffic: Arc<Traffic>,
 }
@@ -45,6 +47,7 @@ impl Entry {
     pub(super) fn derive(&mut self, settings: &Settings) -> Vec<(FrontendKey, Targets)> {
         let mut derived = Vec::new();
         let mut headless = std::mem::take(&mut self.headless);
+        self.reserved.clear();
         let Some(service) = &self.service else { return derived };
         if service.r#type == "ExternalName" {
             return derived;
@@ -110,8 +113,14 @@ impl Entry {
                 let (address, sources) = (SocketAddr::new(*address, port.port as u16), Arc::clone(sources));
                 let targets = Targets { sources, ..external().of_family(address) }.refuse_strangers();
                 // A pod with `hostNetwork` serves at its node's address itself. A listener there would connect to itself.
-                if !targets.has(address) {
-                    derived.push((FrontendKey::Service(Listen { address, protocol }), targets));
+                if targets.has(address) {
+                    continue;
+                }
+                let listen = Listen { address, protocol };
+                if settings.node_addresses.contains(&address.ip()) && settings.reserved.contains(listen) {
+                    self.reserved.push(listen);
+                } else {
+                    derived.push((FrontendKey::Service(listen), targets));
                 }
             }
             for address in published.iter().filter(|_| protocol == Protocol::Tcp) {

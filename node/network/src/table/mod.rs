@@ -199,12 +199,25 @@ impl Table {
             .map(|(key, _)| Change::NoService(key.clone()));
         let mut all: Vec<_> = gone_slices.chain(gone_services).collect();
         all.extend(changes);
-        self.settings = Settings { dns_server: self.settings.dns_server, ..settings };
+        self.settings = Settings {
+            dns_server: self.settings.dns_server,
+            reserved: self.settings.reserved.clone(),
+            ..settings
+        };
         self.apply(all);
         // Local traffic policies depend on the node's name.
         let keys: BTreeSet<_> = self.services.keys().map(sort_key).collect();
         self.derive_all(keys);
         self.tell_all();
+    }
+
+    pub(super) fn set_reserved(&mut self, reserved: Arc<crate::reserved_ports::ReservedPorts>) {
+        self.settings.reserved = reserved;
+        let is_external =
+            |service: &&Service| !service.external_ips.is_empty() || !service.load_balancer_ips.is_empty();
+        let external =
+            self.services().filter(is_external).map(|service| sort_key(&key_of(service))).collect();
+        self.derive_all(external);
     }
 
     /// Marks everything as pending for nftables and the listeners.

@@ -37,6 +37,16 @@ impl Table {
         (is_published || is_balanced).then(|| report(service, listen, why))
     }
 
+    /// The ports of load balancers and external addresses that are reserved.
+    pub(crate) fn reserved(&self) -> impl Iterator<Item = UnavailablePort> {
+        let why = "it is reserved for a program of the host, until an hour after that has last listened";
+        let entries =
+            self.services.values().filter_map(|entry| Some((entry.service.as_ref()?, &entry.reserved)));
+        entries.flat_map(move |(service, reserved)| {
+            reserved.iter().map(move |listen| report(service, *listen, why))
+        })
+    }
+
     /// The published ports that a pod's host port or another Service has.
     pub(crate) fn shadowed(&self) -> Vec<UnavailablePort> {
         let mut reports = Vec::new();

@@ -9,6 +9,7 @@ use naru_host_network::is_local_api_address;
 use naru_protocol::dataplane::Reset;
 
 use super::parsed;
+use crate::reserved_ports::ReservedPorts;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
@@ -23,6 +24,8 @@ pub(crate) struct Settings {
     pub api_address: Option<SocketAddr>,
     /// The node's DNS server, if it has one. The runtime sets it, not the agent.
     pub dns_server: Option<SocketAddr>,
+    /// The runtime sets these, too.
+    pub reserved: Arc<ReservedPorts>,
 }
 
 impl Default for Settings {
@@ -35,6 +38,7 @@ impl Default for Settings {
             api_ca_certs: Arc::default(),
             api_address: None,
             dns_server: None,
+            reserved: Arc::default(),
         }
     }
 }
@@ -50,6 +54,7 @@ impl Settings {
             api_ca_certs: Arc::new(reset.api_ca_certs.clone()),
             api_address: reset.api_address.parse().ok(),
             dns_server: None,
+            reserved: Arc::default(),
         }
     }
 

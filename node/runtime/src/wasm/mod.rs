@@ -231,6 +231,13 @@ impl Loaded {
         };
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let read_only = security.is_some_and(|security| security.readonly_rootfs);
+        program.owner = security.and_then(|security| {
+            let id = |id: &Option<k8s_cri::v1::Int64Value>| u32::try_from(id.as_ref()?.value).ok();
+            Some(naru_wasi_shim::FileOwner {
+                user: id(&security.run_as_user)?,
+                group: id(&security.run_as_group),
+            })
+        });
         // Components from Spin's SDKs expect its headers, also without a manifest.
         let is_spin = |name: &String| name.starts_with("fermyon:spin/") || name.starts_with("spin:");
         let triggers = (is_http && module.imports().iter().any(is_spin)).then(|| {

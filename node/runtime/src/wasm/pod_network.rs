@@ -130,6 +130,13 @@ impl PodNetwork for PodNet {
         self.namespace.get().map(|_| self as &dyn NetworkNamespace)
     }
 
+    fn is_reserved(&self, protocol: naru_wasi_shim::Protocol, port: u16) -> bool {
+        // With `hostNetwork`, a pod is a program of the host itself.
+        self.namespace.get().is_none()
+            && self.network.node_address() != Some(self.address)
+            && self.network.is_reserved(of_network(protocol), port)
+    }
+
     async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
         if let Some(servers) = &self.name_servers {
             // Boxed, so that the look-ups of all other pods stay small.
@@ -146,10 +153,7 @@ impl PodNetwork for PodNet {
         protocol: naru_wasi_shim::Protocol,
         address: SocketAddr,
     ) -> Result<SocketAddr, NetworkError> {
-        let protocol = match protocol {
-            naru_wasi_shim::Protocol::Tcp => Protocol::Tcp,
-            naru_wasi_shim::Protocol::Udp => Protocol::Udp,
-        };
+        let protocol = of_network(protocol);
         let route = self.network.route(self.address, protocol, address);
         let (endpoint, service) = match &route {
             Route::To(endpoint) => (self.check(protocol, *endpoint), None),
@@ -209,6 +213,13 @@ impl NetworkNamespace for PodNet {
                 Ok(())
             }
         }
+    }
+}
+
+fn of_network(protocol: naru_wasi_shim::Protocol) -> Protocol {
+    match protocol {
+        naru_wasi_shim::Protocol::Tcp => Protocol::Tcp,
+        naru_wasi_shim::Protocol::Udp => Protocol::Udp,
     }
 }
 

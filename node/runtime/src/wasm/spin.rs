@@ -52,6 +52,7 @@ pub fn read(
             env: component.env,
             working_dir: None,
             mounts: mount.into_iter().collect(),
+            owner: None,
             settings: component.settings,
         };
         components.push(SpinComponent {

@@ -323,3 +323,28 @@ async fn ten_pulls_at_once_end_in_one_image() {
     }
     assert_eq!(store.list().len(), 1);
 }
+
+#[tokio::test]
+async fn content_that_came_with_credentials_must_be_delivered_again() {
+    let (private, hostile, dir) =
+        (Registry::start(true), Registry::start(false), tempfile::tempdir().unwrap());
+    let (store, secret) = (store(dir.path()), tar_of(&[file("secret", b"canary")]));
+    let config = linux_config(std::slice::from_ref(&secret), serde_json::json!({"Cmd": ["sh"]}));
+    private.push("linux:v1", &[(GZIP_LAYER, &gzip(&secret))], (IMAGE_CONFIG, &config)).await;
+    private.push_artifact("wasm:v1").await;
+    for name in ["linux:v1", "wasm:v1"] {
+        let auth = PullAuth::Basic { username: "naru".to_owned(), password: "secret".to_owned() };
+        store.pull(&private.name(name), auth).await.unwrap();
+    }
+
+    hostile.push_artifact("by-digest:v1").await;
+    fs::remove_file(hostile.blob(WASM)).unwrap();
+    store.pull(&hostile.name("by-digest:v1"), PullAuth::Anonymous).await.unwrap_err();
+    if is_able_to_unpack(&store) {
+        hostile.push("by-diff-id:v1", &[(GZIP_LAYER, &gzip(&tar_of(&[])))], (IMAGE_CONFIG, &config)).await;
+        let error = store.pull(&hostile.name("by-diff-id:v1"), PullAuth::Anonymous).await.unwrap_err();
+        assert!(error.to_string().contains("its content has the digest"), "{error}");
+    }
+    hostile.push("honest:v1", &[(GZIP_LAYER, &gzip(&secret))], (IMAGE_CONFIG, &config)).await;
+    store.pull(&hostile.name("honest:v1"), PullAuth::Anonymous).await.unwrap();
+}

@@ -107,10 +107,11 @@ async fn responds(client: &Host, authority: &str) {
 }
 
 #[tokio::test]
-async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
+async fn no_gateway_or_service_takes_the_port_of_a_node_agent_or_of_another_program() {
     let mut network = naru_tests::hosts::Network::start();
     let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
-    amber.serve(&[]).await;
+    let database = birch.inside(|| std::net::TcpListener::bind("0.0.0.0:5432").unwrap());
+    amber.serve(&["--exclusive-hosts"]).await;
     let (url, token) = (amber.url(), amber.token("node"));
     // The API server's requests to birch pass the rules of both nodes.
     amber.join_as_node(&url, &token);
@@ -143,4 +144,15 @@ async fn no_gateway_or_service_takes_the_port_of_a_node_agent() {
     }
     assert_eq!(kubectl.run(&["get", "--raw", "/api/v1/nodes/birch/proxy/healthz"]).ok().trim(), "ok");
     birch.run("curl", &["-sSk", "--max-time", "10", &format!("{url}/healthz")]).ok();
+    assert!(kubectl.field("ingressclass/naru", ".metadata.annotations").contains("exclusive-hosts"));
+
+    // A program of one host restarts. Its clients on other nodes must not reach the Service either.
+    drop(database);
+    balance(&kubectl, "database", 5432, "");
+    kubectl.eventually_event("database", "port 5432 is not available: it is reserved").await;
+    responds(&birch, &format!("{}:5432", amber.address)).await;
+    for client in [&amber, &birch] {
+        client.get(&format!("{}:5432", birch.address)).unwrap_err();
+    }
+    birch.inside(|| std::net::TcpListener::bind("0.0.0.0:5432").expect("the program can start again"));
 }

@@ -25,6 +25,7 @@ macro_rules! define_how {
                 sync: flags.contains(DescriptorFlags::FILE_INTEGRITY_SYNC)
                     || flags.contains(DescriptorFlags::DATA_INTEGRITY_SYNC)
                     || flags.contains(DescriptorFlags::REQUESTED_WRITE_SYNC),
+                owner: None,
             }
         }
     };

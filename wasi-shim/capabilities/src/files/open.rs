@@ -10,11 +10,12 @@
 use std::{
     fs::File,
     io,
-    os::fd::AsRawFd as _,
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
 
 use cap_primitives::fs::{FollowSymlinks, OpenOptions, OpenOptionsExt as _, open as open_below, read_link};
+use naru_wasm_engine::FileOwner;
 use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
@@ -41,9 +42,21 @@ pub struct OpenHow {
     pub write: bool,
     /// Whether synchronous writes were requested. They are not supported.
     pub sync: bool,
+    /// Who gets the file if it is created. With `directory`, who gets that: see [`OpenHow::new_dir`].
+    pub owner: Option<FileOwner>,
 }
 
 impl OpenHow {
+    /// Opens a directory that the guest has just created, and gives it to `owner`.
+    pub fn new_dir(owner: FileOwner) -> Self {
+        Self { directory: true, owner: Some(owner), ..Self::default() }
+    }
+
+    /// Gives the file to `owner` if it is created.
+    pub fn creating_for(self, owner: Option<FileOwner>) -> Self {
+        Self { owner: owner.filter(|_| self.create && !self.directory), ..self }
+    }
+
     fn mode(self) -> OpenMode {
         let mut mode = OpenMode::empty();
         mode.set(OpenMode::READ, self.read || !self.write);
@@ -71,6 +84,9 @@ pub async fn open(dir: Descriptor, path: String, how: OpenHow) -> io::Result<Des
     let opened = spawn_blocking(move || {
         let file = open_or_create(&dir, path.into(), how)?;
         let is_dir = file.metadata()?.is_dir();
+        if let Some(owner) = how.owner.filter(|_| how.directory) {
+            give(&file, owner);
+        }
         io::Result::Ok((file, is_dir))
     });
     let (file, is_dir) = opened.await.unwrap_or_else(|panic| Err(panic.into()))?;
@@ -94,7 +110,9 @@ fn open_or_create(dir: &File, mut path: PathBuf, how: OpenHow) -> io::Result<Fil
         options.read(how.mode().contains(OpenMode::READ)).write(true).create_new(true);
         match open_below(dir, &path, &options) {
             Err(error) if !how.exclusive && error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => return created,
+            created => {
+                return created.inspect(|file| how.owner.into_iter().for_each(|owner| give(file, owner)));
+            }
         }
         // Either somebody else has just created the file, or the path is a link to a missing file, which is to be
         // created.
@@ -103,6 +121,13 @@ fn open_or_create(dir: &File, mut path: PathBuf, how: OpenHow) -> io::Result<Fil
         }
     }
     Err(Errno::LOOP.into())
+}
+
+/// Changes the owner of what was just created. A group from its directory stays: that is the pod's `fsGroup`.
+fn give(file: &File, owner: FileOwner) {
+    let has_own_group = file.metadata().is_ok_and(|file| file.gid() == rustix::process::getegid().as_raw());
+    // Without root, and on some network file systems, the file stays this process's.
+    let _ = std::os::unix::fs::fchown(file, Some(owner.user), owner.group.filter(|_| has_own_group));
 }
 
 /// An `O_PATH` handle to `path`, which does not open the file for I/O.

@@ -54,6 +54,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 };
                 let Ok(name) = String::from_utf8(name) else { return Ok(Errno::Ilseq as i32) };
                 let Ok(how) = open_how(lookup, how, rights, flags) else { return Ok(Errno::Inval as i32) };
+                let how = how.creating_for(guest.environment().program.owner);
                 Ok(match open_at(guest.preview1(), fd, name, how, flags).await? {
                     Ok(number) => {
                         copy(&mut memory, &number.to_le_bytes(), opened)?;
@@ -61,6 +62,27 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                     }
                     Err(errno) => errno as i32,
                 })
+            })
+        },
+    )?;
+    linker.func_wrap_async(
+        MODULE,
+        "path_create_directory",
+        |mut caller: Caller<'_, Guest>, (fd, path, length): (i32, i32, i32)| {
+            Box::new(async move {
+                let exported = caller.get_export("memory");
+                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
+                let (owner, context) = (guest.environment().program.owner, guest.preview1());
+                let errno = wasi::path_create_directory(context, &mut memory, fd, path, length).await?;
+                if let Some(owner) =
+                    owner.filter(|_| errno == Errno::Success as i32 && length.cast_unsigned() <= MAX_PATH)
+                {
+                    let name = String::from_utf8_lossy(&memory.as_cow(text(path, length))?).into_owned();
+                    if let Ok(number) = open_at(context, fd, name, OpenHow::new_dir(owner), 0).await? {
+                        wasi::fd_close(context, &mut memory, number).await?;
+                    }
+                }
+                Ok(errno)
             })
         },
     )?;
@@ -184,6 +206,7 @@ fn open_how(lookup: i32, how: i32, rights: i64, flags: i32) -> Result<OpenHow, G
         read: rights.contains(Rights::FD_READ),
         write: rights.contains(Rights::FD_WRITE),
         sync: flags.intersects(Fdflags::SYNC | Fdflags::DSYNC | Fdflags::RSYNC),
+        owner: None,
     })
 }
 

@@ -45,7 +45,8 @@ pub async fn open_at(
     let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
     let path = mounted_file(guest, &dir, path);
     let dir = guest.table().get(&dir)?.clone();
-    let opened = open(dir, path, how(path_flags, open_flags, flags)).await;
+    let how = how(path_flags, open_flags, flags).creating_for(guest.environment().program.owner);
+    let opened = open(dir, path, how).await;
     handle_to::<ErrorCode>(guest, opened)
 }
 
@@ -54,6 +55,20 @@ pub fn replace_file_functions(types: &mut LinkerInstance<'_, Guest>) -> wasmtime
     types.func_wrap_async("[method]descriptor.open-at", |mut store: Context<'_>, arguments: Open| {
         Box::new(async move { open_at(store.data_mut(), arguments).await })
     })?;
+    types.func_wrap_async(
+        "[method]descriptor.create-directory-at",
+        |mut store: Context<'_>, (dir, path): (Resource<Descriptor>, String)| {
+            Box::new(async move {
+                let guest = store.data_mut();
+                let parent = guest.table().get(&dir)?.clone();
+                let created: FsResult<()> = guest.filesystem().create_directory_at(dir, path.clone()).await;
+                if let Some(owner) = guest.environment().program.owner.filter(|_| created.is_ok()) {
+                    let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
+                }
+                to_guest(created)
+            })
+        },
+    )?;
     type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
     types.func_wrap_async(
         "[method]descriptor.set-times-at",

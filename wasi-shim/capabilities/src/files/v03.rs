@@ -56,8 +56,30 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let Some(_slot) = slot else { return Ok((Err(ErrorCode::Quota),)) };
                 let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
                 let dir = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
-                let opened = open(dir, path, how(path_flags, open_flags, flags)).await;
+                let owner = accessor.with(|mut guest| guest.get().environment().program.owner);
+                let opened = open(dir, path, how(path_flags, open_flags, flags).creating_for(owner)).await;
                 accessor.with(|mut guest| handle_to::<ErrorCode>(guest.get(), opened))
+            })
+        },
+    )?;
+    types.func_wrap_concurrent(
+        "[method]descriptor.create-directory-at",
+        |accessor: &Accessor<Guest>, (dir, path): (Resource<Descriptor>, String)| {
+            Box::pin(async move {
+                let owner = accessor.with(|mut guest| guest.get().environment().program.owner);
+                let parent = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
+                let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
+                let created: FilesystemResult<()> =
+                    <WasiFilesystem as HostDescriptorWithStore<Guest>>::create_directory_at(
+                        &files,
+                        dir,
+                        path.clone(),
+                    )
+                    .await;
+                if let Some(owner) = owner.filter(|_| created.is_ok()) {
+                    let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
+                }
+                to_guest(created)
             })
         },
     )?;

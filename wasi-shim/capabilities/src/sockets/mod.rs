@@ -59,6 +59,8 @@ enum AddressError {
     Invalid,
     /// The address belongs to another host.
     NotOwn,
+    /// The port belongs to a program of the host.
+    Reserved,
     Unreachable,
     Network(NetworkError),
 }
@@ -66,6 +68,7 @@ enum AddressError {
 /// The address to bind to when a guest requests `wanted`, and the name that the guest knows it by.
 fn own_address(
     network: &dyn PodNetwork,
+    protocol: Protocol,
     is_ipv6: bool,
     wanted: SocketAddr,
 ) -> Result<(SocketAddr, Name), AddressError> {
@@ -78,6 +81,9 @@ fn own_address(
     let is_own = wanted.ip() == pod || wanted.ip().is_unspecified() || is_localhost;
     if !is_own || pod.is_ipv6() != is_ipv6 && !pod.is_ipv4() {
         return Err(AddressError::NotOwn);
+    }
+    if network.is_reserved(protocol, wanted.port()) {
+        return Err(AddressError::Reserved);
     }
     let name = Name { is_localhost, is_ipv6: is_ipv6 && pod.is_ipv4() };
     let real = match network.namespace() {
@@ -204,7 +210,7 @@ mod tests {
     fn check_bind(wanted: &str, expected: Option<&str>) {
         let pod = Pod("127.5.0.9".parse().unwrap());
         let wanted: SocketAddr = wanted.parse().unwrap();
-        let bound = own_address(&pod, wanted.is_ipv6(), wanted);
+        let bound = own_address(&pod, Protocol::Tcp, wanted.is_ipv6(), wanted);
         assert_eq!(bound.ok().map(|(real, _)| real), expected.map(|address| address.parse().unwrap()));
     }
 

@@ -106,6 +106,7 @@ fn code(rejection: &AddressError) -> ErrorCode {
     match rejection {
         AddressError::Invalid => ErrorCode::InvalidArgument,
         AddressError::NotOwn => ErrorCode::AddressNotBindable,
+        AddressError::Reserved => ErrorCode::AddressInUse,
         AddressError::Unreachable => ErrorCode::RemoteUnreachable,
         AddressError::Network(error) => code_of(error),
     }
@@ -128,6 +129,8 @@ fn again<T: 'static>(resource: &Resource<T>) -> Resource<T> {
 
 /// The functions that TCP and UDP sockets have in common. Addresses are the real ones.
 trait Socket: Sized + Send + 'static {
+    const PROTOCOL: Protocol;
+
     fn key(socket: &Resource<Self>) -> Key;
     fn family(guest: &mut Guest, socket: &Resource<Self>) -> wasmtime::Result<IpAddressFamily>;
     fn local(guest: &mut Guest, socket: &Resource<Self>) -> SocketResult<IpSocketAddress>;
@@ -143,6 +146,8 @@ trait Socket: Sized + Send + 'static {
 }
 
 impl Socket for TcpSocket {
+    const PROTOCOL: Protocol = Protocol::Tcp;
+
     fn key(socket: &Resource<Self>) -> Key {
         Key::Tcp(socket.rep())
     }
@@ -200,6 +205,8 @@ impl Socket for TcpSocket {
 }
 
 impl Socket for UdpSocket {
+    const PROTOCOL: Protocol = Protocol::Udp;
+
     fn key(socket: &Resource<Self>) -> Key {
         Key::Udp(socket.rep())
     }
@@ -265,7 +272,7 @@ fn of_both_kinds<S: Socket>(linker: &mut LinkerInstance<'_, Guest>, kind: &str) 
             Box::new(async move {
                 let guest = store.data_mut();
                 let is_ipv6 = is_ipv6(guest, &socket)?;
-                match own_address(&*guest.environment().network, is_ipv6, address.into()) {
+                match own_address(&*guest.environment().network, S::PROTOCOL, is_ipv6, address.into()) {
                     Ok(own) => to_guest(bind_as(guest, &socket, &network, own)),
                     Err(rejection) => Ok((Err(code(&rejection)),)),
                 }

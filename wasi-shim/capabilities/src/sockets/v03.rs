@@ -55,6 +55,7 @@ fn code(rejection: &AddressError) -> ErrorCode {
     match rejection {
         AddressError::Invalid => ErrorCode::InvalidArgument,
         AddressError::NotOwn => ErrorCode::AddressNotBindable,
+        AddressError::Reserved => ErrorCode::AddressInUse,
         AddressError::Unreachable => ErrorCode::RemoteUnreachable,
         AddressError::Network(NetworkError::Denied(_) | NetworkError::NotAllowed(_)) => {
             ErrorCode::AccessDenied
@@ -205,7 +206,7 @@ fn bind_as<S: Socket>(
 
 fn bind<S: Socket>(guest: &mut Guest, socket: &Resource<S>, address: IpSocketAddress) -> HostResult<()> {
     let is_ipv6 = is_ipv6(guest, socket)?;
-    match own_address(&*guest.environment().network, is_ipv6, address.into()) {
+    match own_address(&*guest.environment().network, S::PROTOCOL, is_ipv6, address.into()) {
         Ok((real, name)) => to_guest(bind_as(guest, socket, real, name)),
         Err(rejection) => Ok((Err(code(&rejection)),)),
     }

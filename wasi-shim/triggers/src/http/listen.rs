@@ -59,6 +59,11 @@ pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
 
 /// Listens on the pod's addresses and, if the pod has a network namespace, on its localhost.
 pub fn bind(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
+    if network.is_reserved(naru_wasm_engine::Protocol::Tcp, port) {
+        return Err(format!(
+            "cannot listen on port {port}: it is reserved for a program of the host; choose another"
+        ));
+    }
     let (first, second) = match network.namespace() {
         Some(_) => (Ipv4Addr::UNSPECIFIED.into(), network.ipv6().map(|_| Ipv6Addr::UNSPECIFIED)),
         None => (network.address(), network.ipv6()),

@@ -67,6 +67,7 @@ impl Script {
             ["env", name] => Ok(std::env::var(name).ok().show()),
             ["read", path] => show(fs::read(path)),
             ["write", path, text] => show(fs::write(path, text)),
+            ["mkdir", path] => show(fs::create_dir(path)),
             ["remove", path] => show(fs::remove_file(path)),
             ["list", path] => show(list(path).map(sorted)),
             ["print", text] => Ok(println!("{text}").show()),

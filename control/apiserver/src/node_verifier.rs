@@ -1,0 +1,119 @@
+//! Verifies that a server is the agent of one particular node.
+//!
+//! The certificate must come from the cluster's CA, and name the node as its subject. Addresses prove less: nodes report their
+//! own, and several may share one. An agent presents its client certificate until it has a serving certificate.
+
+use std::sync::Arc;
+
+use naru_access::{auth::pki::subject, trust};
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor,
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+};
+
+/// The cluster's CA.
+#[derive(Debug)]
+pub struct NodeCa {
+    roots: Arc<RootCertStore>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+#[derive(Debug)]
+pub struct NodeVerifier {
+    ca: Arc<NodeCa>,
+    user: String,
+}
+
+impl NodeCa {
+    pub fn new(pem: &str) -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+        let roots = Arc::new(roots);
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), Arc::new(trust::crypto_provider()));
+        Ok(Self { roots, clients: clients.build().map_err(|error| error.to_string())? })
+    }
+}
+
+impl NodeVerifier {
+    pub fn new(ca: Arc<NodeCa>, node: &str) -> Self {
+        Self { ca, user: format!("system:node:{node}") }
+    }
+}
+
+impl ServerCertVerifier for NodeVerifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = trust::crypto_provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.ca.roots, intermediates, now, algorithms)
+            .or_else(|error| {
+                self.ca.clients.verify_client_cert(certificate, intermediates, now).map(drop).or(Err(error))
+            })?;
+        let is_of_node = subject(certificate).is_some_and(|(user, groups)| {
+            user == self.user && groups.iter().any(|group| group == "system:nodes")
+        });
+        if is_of_node {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::NotValidForName.into())
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.ca.clients.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.ca.clients.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.ca.clients.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_access::auth::pki::{Identity, Pki};
+
+    use super::*;
+
+    #[test]
+    fn only_the_certificate_of_that_node_from_that_cluster_is_accepted() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [ours, theirs] = dirs.each_ref().map(|dir| Pki::open(dir.path(), &["amber".into()]).unwrap());
+        let verifier = NodeVerifier::new(Arc::new(NodeCa::new(ours.ca()).unwrap()), "amber");
+        let is_accepted = |identity: Identity| {
+            let (chain, _) = identity.to_rustls().unwrap();
+            verifier
+                .verify_server_cert(&chain[0], &[], &"amber".try_into().unwrap(), &[], UnixTime::now())
+                .is_ok()
+        };
+        assert!(is_accepted(ours.issue_node("amber").unwrap()));
+        assert!(!is_accepted(ours.issue_node("birch").unwrap()));
+        assert!(!is_accepted(theirs.issue_node("amber").unwrap()));
+        assert!(!is_accepted(ours.server.identity()));
+    }
+}

@@ -1,0 +1,218 @@
+//! What a user with the role `edit` in one namespace cannot take from other namespaces, or from the host.
+
+use std::{
+    net::TcpListener,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+};
+
+use naru_tests::{
+    Cluster, Echo, Kubectl, Options,
+    applications::{Fixture, Pod},
+    eventually,
+    https::tls_secret,
+    linux, write_guest,
+};
+use serde_json::{Value, json};
+
+/// Creates a namespace in which the user of the same name has `edit`.
+fn add_tenant(kubectl: &Kubectl, name: &str) {
+    kubectl.run(&["create", "namespace", name]).ok();
+    kubectl.run(&["create", "rolebinding", name, "-n", name, "--clusterrole=edit", "--user", name]).ok();
+}
+
+fn apply_as(kubectl: &Kubectl, tenant: &str, object: &Value) -> naru_tests::CommandOutput {
+    kubectl.run_with(&["--as", tenant, "-n", tenant, "apply", "-f", "-"], &object.to_string())
+}
+
+#[tokio::test]
+async fn gateways_and_external_addresses_need_rights_of_their_own() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    add_tenant(&kubectl, "b");
+    let may_create =
+        |resource: &str| kubectl.run(&["auth", "can-i", "create", resource, "--as=b", "-n", "b"]).code == 0;
+    kubectl.established("gateways.gateway.networking.k8s.io");
+    eventually("`edit` has its rules", async || may_create("httproutes").then_some(()).ok_or("no")).await;
+    assert!(!may_create("gateways"));
+
+    let service = |addresses: &[&str], port: u16| {
+        let spec = json!({ "externalIPs": addresses, "ports": [{ "port": port }] });
+        apply_as(
+            &kubectl,
+            "b",
+            &json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" }, "spec": spec }),
+        )
+    };
+    assert!(service(&["192.0.2.1"], 80).refused().contains("naru:external-ips"));
+    kubectl
+        .run(&["create", "rolebinding", "ips", "-n", "b", "--clusterrole=naru:external-ips", "--user=b"])
+        .ok();
+    service(&["192.0.2.1", "192.0.2.2"], 80).ok();
+    kubectl.run(&["delete", "rolebinding", "ips", "-n", "b"]).ok();
+    service(&["192.0.2.1"], 80).ok();
+    service(&["192.0.2.1"], 22).refused();
+    service(&["192.0.2.3"], 80).refused();
+}
+
+/// An Ingress with one path to the Service `web`.
+fn ingress(name: &str, host: &str, path: &str, has_certificate: bool) -> Value {
+    let backend = json!({ "service": { "name": "web", "port": { "number": 80 } } });
+    let rule = json!({ "host": host, "http": { "paths": [{ "path": path, "pathType": "Prefix", "backend": backend }] } });
+    let tls = has_certificate.then(|| json!([{ "hosts": [host], "secretName": "tls" }]));
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": { "name": name },
+        "spec": { "rules": [rule], "tls": tls },
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_it() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let (owner, neighbour) = (Echo::start("owner").await, Echo::start("neighbour").await);
+    let certificate = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).unwrap();
+    for (tenant, server) in [("a", &owner), ("b", &neighbour)] {
+        add_tenant(&kubectl, tenant);
+        let objects = server.service("web") + &tls_secret("tls", &certificate);
+        kubectl.run_with(&["-n", tenant, "apply", "-f", "-"], &objects).ok();
+    }
+    let older = ingress("older", "", "/any", false);
+    eventually("`edit` has its rules", async || {
+        (apply_as(&kubectl, "b", &older).code == 0).then_some(()).ok_or("no")
+    })
+    .await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await; // The age of an object has whole seconds.
+    let mut shop = ingress("shop", "shop.test", "/shop", true);
+    apply_as(&kubectl, "a", &shop).ok();
+    apply_as(&kubectl, "b", &ingress("login", "shop.test", "/shop/login", false)).ok();
+    apply_as(&kubectl, "b", &ingress("wildcard", "*.test", "/wild", false)).ok();
+
+    let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
+    let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
+    let port =
+        eventually("Ingresses have a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
+    // Who gets a request.
+    let receiver = async |host: &str, path: &str| {
+        let before = (owner.requests(), neighbour.requests());
+        let _ =
+            cluster.http().get(format!("http://127.0.0.1:{port}{path}")).header("host", host).send().await;
+        match (owner.requests() > before.0, neighbour.requests() > before.1) {
+            (true, _) => "a",
+            (_, true) => "b",
+            _ => "nobody",
+        }
+    };
+    let until_b_gets = async |host: &str, path: &str| {
+        eventually(path, async || Some(receiver(host, path).await).filter(|who| *who == "b").ok_or("another"))
+            .await
+    };
+    until_b_gets("other.test", "/wild").await;
+    assert_eq!(receiver("shop.test", "/shop/login").await, "a");
+    assert_eq!([receiver("shop.test", "/wild").await, receiver("shop.test", "/any").await], ["nobody"; 2]);
+    eventually("an event says why", async || {
+        let events = kubectl.run(&["events", "-n", "b", "--for", "ingress/login"]).stdout;
+        if events.contains("the rules for shop.test have no effect") { Ok(()) } else { Err(events) }
+    })
+    .await;
+    let refused = apply_as(&kubectl, "b", &ingress("older", "shop.test", "/", true)).refused();
+    assert!(refused.contains("the host shop.test belongs to another namespace"), "{refused}");
+
+    shop["metadata"]["annotations"] = json!({ "gateway.naru.dev/share-hosts-with": "b" });
+    apply_as(&kubectl, "a", &shop).ok();
+    until_b_gets("shop.test", "/shop/login").await;
+}
+
+#[test]
+fn the_api_server_sends_nothing_to_a_server_that_is_not_the_nodes_agent() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let health = |node: &str| kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/healthz")]);
+    assert_eq!(health("naru").ok().trim(), "ok");
+
+    // Even a certificate of the cluster's CA for that address is not enough.
+    let mut node: Value =
+        serde_json::from_str(&kubectl.run(&["get", "node", "naru", "-o", "json"]).ok()).unwrap();
+    (node["metadata"], node["spec"]) = (json!({ "name": "other" }), json!({}));
+    kubectl.run_with(&["create", "-f", "-"], &node.to_string()).ok();
+    let refused = health("other").refused();
+    assert!(refused.contains("certificate"), "{refused}");
+}
+
+#[test]
+fn only_its_owner_can_enter_the_data_directory() {
+    let mut cluster = Cluster::start();
+    cluster.stop();
+    let dirs = ["", "server", "nodes/naru/runtime"].map(|dir| cluster.data_dir().join(dir));
+    dirs.iter().for_each(|dir| std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap());
+    cluster.up();
+    assert_eq!(dirs.map(|dir| dir.metadata().unwrap().mode() & 0o777), [0o700; 3]);
+}
+
+#[tokio::test]
+async fn guests_get_neither_the_ports_of_a_program_that_restarts_nor_link_local_addresses() {
+    linux::leave_network();
+    linux::run("ip", &["address", "add", "169.254.169.254/32", "dev", "lo"]);
+    let _metadata = TcpListener::bind("169.254.169.254:80").unwrap();
+    let program = TcpListener::bind("0.0.0.0:8080").unwrap();
+    let other_program = TcpListener::bind("0.0.0.0:5432").unwrap();
+    let args = vec!["--reserved-ports=7000".into()];
+    let mut fixture =
+        Fixture::start_with(Options { is_on_host: true, args, ..Options::default() }, &["service02"]).await;
+    drop((program, other_program));
+    // As after a reboot, when Naru starts first.
+    fixture.cluster.stop();
+    fixture.cluster.up();
+
+    let task = async |fixture: &Fixture, pod: &str, port: u16, path: &str| {
+        let address = fixture.cluster.kubectl().pod_field(pod, ".status.podIP");
+        linux::get(&format!("http://{address}:{port}/{path}"))
+    };
+    fixture
+        .run(Pod::new("shares", "service02:v1").container(json!({ "ports": [{ "containerPort": 9000 }] })))
+        .await;
+    for (port, outcome) in [(5432, "address-in-use"), (7000, "address-in-use"), (7001, "Ok(")] {
+        let response = task(&fixture, "shares", 9000, &format!("bind/0.0.0.0:{port}")).await;
+        assert!(response.contains(outcome), "{port}: {response}");
+    }
+    let response = task(&fixture, "shares", 9000, "connect/169.254.169.254:80").await;
+    assert!(response.contains("access-denied"), "{response}");
+
+    // A pod that declares a reserved port gets a network namespace.
+    fixture.run(Pod::new("moves", "service02:v1")).await;
+    assert!(task(&fixture, "moves", 8080, "bind/0.0.0.0:5432").await.contains("Ok("));
+    TcpListener::bind("0.0.0.0:8080").expect("the program can start again");
+}
+
+/// Makes the directory `old` in its second mount, and the file `old/file`.
+const WASI_01: &str = r#"(module
+    (import "wasi_snapshot_preview1" "path_create_directory" (func $mkdir (param i32 i32 i32) (result i32)))
+    (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+    (memory (export "memory") 1) (data (i32.const 0) "old/file")
+    (func (export "_start")
+        (drop (call $mkdir (i32.const 4) (i32.const 0) (i32.const 3)))
+        (drop (call $open (i32.const 4) (i32.const 0) (i32.const 0) (i32.const 8) (i32.const 1) (i64.const 64) (i64.const 0)
+            (i32.const 0) (i32.const 16)))))"#;
+
+#[tokio::test]
+async fn the_files_of_guests_belong_to_their_user() {
+    linux::leave_network();
+    let fixture = Fixture::start(&["spin5"]).await;
+    let (dir, cluster) = (fixture.cluster.temp_dir().join("shared"), &fixture.cluster);
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("theirs"), "").unwrap();
+    cluster.import(&write_guest(cluster.temp_dir(), "old.wasm", &wat::parse_str(WASI_01).unwrap()), "old:v1");
+    let pod = |name: &str| {
+        let spec = json!({ "securityContext": { "runAsUser": 1000, "runAsGroup": 2000 }, "automountServiceAccountToken": false });
+        Pod::new(name, &format!("{name}:v1"))
+            .spec(spec)
+            .mount("/data", json!({ "hostPath": { "path": dir } }))
+    };
+    fixture.create(pod("old").spec(json!({ "restartPolicy": "Never" }))).await;
+    let script = "mkdir | /data/new\nwrite | /data/new/file | text\nwrite | /data/theirs | text";
+    fixture.run(pod("spin5")).await.call(script).await;
+    cluster.kubectl().eventually_field("old", ".status.phase", "Succeeded").await;
+
+    let owner = |path: &str| dir.join(path).metadata().map(|file| (file.uid(), file.gid())).ok();
+    assert_eq!(["old", "old/file", "new", "new/file"].map(owner), [Some((1000, 2000)); 4]);
+    assert_eq!(owner("theirs"), Some((0, 0)));
+}

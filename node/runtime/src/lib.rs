@@ -360,10 +360,6 @@ async fn parent_is_gone(parent: Option<i32>) {
     std::future::pending::<()>().await;
 }
 
-fn create_dir(path: &Path) -> Result<(), RuntimeError> {
-    fs::create_dir_all(path).map_err(|source| RuntimeError::Io { path: path.to_owned(), source })
-}
-
 fn write_pid(data_dir: &Path) -> Result<(), RuntimeError> {
     let path = data_dir.join("runtime.pid");
     fs::write(&path, format!("{}\n", std::process::id())).map_err(|source| RuntimeError::Io { path, source })

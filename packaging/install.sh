@@ -63,14 +63,24 @@ $files
 L
 }
 
+# A node's runtime and containers outlive its agent.
+stop_containers() {
+  if [ -n "$is_own" ]; then
+    settings=${XDG_CONFIG_HOME:-$HOME/.config}/naru.env default=$HOME/.naru
+  else
+    settings=/etc/naru.env default=$data
+  fi
+  chosen=$($sudo sed -n 's/^NARU_DATA_DIR=//p' "$settings" 2>/dev/null | tail -n 1 | tr -d '"')
+  $sudo "$root/bin/naru" down --data-dir "${chosen:-$default}/nodes/$(uname -n)" >/dev/null || true
+}
+
 uninstall_files() {
   for unit in naru-node.service naru-server.service; do
     # Another installation may have units of the same name.
     path=$($systemctl show --property FragmentPath --value $unit 2>/dev/null) || continue
     if [ -n "$path" ] && [ "$(readlink -f "$path")" = "$(readlink -f "$root/$units/$unit")" ]; then
-      # Kill all processes: a node's runtime would keep running without its agent.
-      $sudo $systemctl kill $unit 2>/dev/null || true
       $sudo $systemctl disable --now $unit
+      [ $unit != naru-node.service ] || stop_containers
     fi
   done
   echo "$files" | while read -r _ to; do $sudo rm -f "$root/$to"; done

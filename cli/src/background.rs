@@ -46,7 +46,7 @@ pub async fn detach() -> anyhow::Result<ExitCode> {
         let mut output = pin!(futures::future::join(stdout.read_to_string(&mut ready), pass_on(stderr)));
         let is_interrupted = interrupt.run_until_cancelled(&mut output).await.is_none();
         if is_interrupted {
-            terminate(child.id().context("the cluster's process is gone")? as i32)?;
+            send(child.id().context("the cluster's process is gone")? as i32, Signal::TERM)?;
             let _ = output.await;
         }
         is_interrupted
@@ -88,6 +88,9 @@ pub fn report_ready(data_dir: &Path, text: &str) -> anyhow::Result<AbortOnDropHa
 /// Stops the cluster of a data directory as Ctrl-C would, and waits until its process has exited.
 pub async fn down(args: DownArgs) -> anyhow::Result<()> {
     let data_dir = args.data_dir.map_or_else(cluster::default_data_dir, Ok)?;
+    if let Some(pid) = runtime_of_node(&data_dir) {
+        return stop_node(pid).await;
+    }
     let Some(pid) = data_lock::owner(&data_dir)? else {
         return output::say(format_args!("no cluster runs in {}", data_dir.display()));
     };
@@ -100,7 +103,7 @@ pub async fn down(args: DownArgs) -> anyhow::Result<()> {
         );
     }
     let mut exit = pin!(until_exit(pid));
-    terminate(pid)?;
+    send(pid, Signal::TERM)?;
     let exited = match tokio::time::timeout(QUIET_STOP, &mut exit).await {
         Ok(exited) => exited,
         Err(_) => {
@@ -112,8 +115,25 @@ pub async fn down(args: DownArgs) -> anyhow::Result<()> {
     output::say(format_args!("naru is stopped; its data stays in {}", data_dir.display()))
 }
 
-fn terminate(pid: i32) -> anyhow::Result<()> {
-    match kill_process(Pid::from_raw(pid).context("0 is no process id")?, Signal::TERM) {
+/// The process id of the runtime that `naru node` has started for `data_dir`, if it runs.
+fn runtime_of_node(data_dir: &Path) -> Option<i32> {
+    let pid = std::fs::read_to_string(data_dir.join("runtime/runtime.pid")).ok()?.trim().parse().ok()?;
+    // The id may be that of another process by now.
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let agent_dir = line.split('\0').skip_while(|word| *word != "--agent-dir").nth(1)?;
+    (Path::new(agent_dir).canonicalize().ok()? == data_dir.canonicalize().ok()?).then_some(pid)
+}
+
+async fn stop_node(runtime: i32) -> anyhow::Result<()> {
+    send(runtime, Signal::USR1)?;
+    until_exit(runtime).await.with_context(|| format!("cannot wait for process {runtime}"))?;
+    output::say(
+        "the node's runtime and containers are stopped; a `naru node` that still runs starts them again",
+    )
+}
+
+fn send(pid: i32, signal: Signal) -> anyhow::Result<()> {
+    match kill_process(Pid::from_raw(pid).context("0 is no process id")?, signal) {
         Err(rustix::io::Errno::SRCH) => Ok(()),
         sent => sent.with_context(|| format!("cannot stop process {pid}")),
     }

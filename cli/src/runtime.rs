@@ -4,7 +4,8 @@ use std::net::UdpSocket;
 
 use anyhow::Context as _;
 use naru_cni::Plugins;
-use naru_runtime::{RuntimeSettings, serve};
+use naru_runtime::{RuntimeSettings, Shutdown, serve};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     args::{CNI_CONF_DIR, RuntimeArgs},
@@ -40,6 +41,12 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.allow_link_local = args.guests.allow_link_local;
     settings.reserved_ports = args.guests.reserved_ports;
     settings.oci_runtime = args.linux.oci_runtime;
-    let shutdown = signals::shutdown_token()?;
-    serve(settings, shutdown.cancelled_owned()).await.context("the runtime cannot run")
+    let (terminate, mut naru_down) = (signals::shutdown_token()?, signal(SignalKind::user_defined1())?);
+    let shutdown = async move {
+        tokio::select! {
+            () = terminate.cancelled() => Shutdown::Process,
+            _ = naru_down.recv() => Shutdown::Node,
+        }
+    };
+    serve(settings, shutdown).await.context("the runtime cannot run")
 }

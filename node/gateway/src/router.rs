@@ -299,7 +299,15 @@ mod tests {
     fn rule(weights: &[u32]) -> Rule {
         let backends =
             weights.iter().map(|weight| Backend { weight: *weight, service: None, filters: vec![] });
-        Rule::new("r", &naru_routing::Rule { backends: backends.collect(), ..Default::default() })
+        let route = Route {
+            name: "r".into(),
+            namespace: "a".into(),
+            created: String::new(),
+            attachments: vec![],
+            is_wildcard_narrow: false,
+            rules: vec![],
+        };
+        Rule::new(&route, &naru_routing::Rule { backends: backends.collect(), ..Default::default() })
     }
 
     #[test]

@@ -160,13 +160,22 @@ pub enum RuntimeError {
     Server(#[from] tonic::transport::Error),
 }
 
+/// What a shutdown stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shutdown {
+    /// This process. Another may follow it.
+    Process,
+    /// All containers, with their mounts and firewall rules: no runtime will follow.
+    Node,
+}
+
 /// Serves until `shutdown` or, if so set, until the parent process exits. WebAssembly containers stop then, too.
 ///
-/// Linux containers keep running, and the next call with the same directory adopts them. They are only stopped if the
-/// runtime belongs to its parent process and the parent requests the shutdown: such a runtime will not come back.
+/// Linux containers keep running, and the next call with the same directory adopts them. They are only stopped by
+/// [`Shutdown::Node`], or by any shutdown of a runtime that belongs to its parent process: it will not come back.
 pub async fn serve(
     settings: RuntimeSettings,
-    shutdown: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = Shutdown> + Send + 'static,
 ) -> Result<(), RuntimeError> {
     process::raise_file_limit();
     let images_dir = settings.data_dir.join("images");
@@ -217,7 +226,7 @@ pub async fn serve(
     let mut server = std::pin::pin!(server);
     let keeps_linux = tokio::select! {
         result = &mut server => return Ok(result?),
-        () = shutdown => settings.exit_with_parent.is_none(),
+        shutdown = shutdown => shutdown == Shutdown::Process && settings.exit_with_parent.is_none(),
         () = parent_is_gone(settings.exit_with_parent) => {
             tracing::info!("the parent process is gone");
             true

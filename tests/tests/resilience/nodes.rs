@@ -555,6 +555,17 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     assert_eq!(kubectl.run(&["get", "pods", "-l", "app=web", "-o", restarts]).ok(), "0");
     assert!(linux::get(&format!("http://{address}/")).contains("Welcome to nginx!"));
 
+    cluster.kill_node("amber");
+    let node_dir = cluster.dir.path().join("amber");
+    let is_mounted = || {
+        std::fs::read_to_string("/proc/thread-self/mounts").unwrap().contains(text(&node_dir.join("runtime")))
+    };
+    assert!(is_mounted());
+    let down = Command::new(naru_binary()).args(["down", "--data-dir", text(&node_dir)]).output().unwrap();
+    assert!(down.status.success() && !is_mounted(), "{down:?}");
+    cluster.start_node("amber");
+    eventually("the node starts its pods again", responses).await;
+
     kubectl.run(&["delete", "deployments", "--all"]).ok();
     linux::leaves_nothing(&kubectl, cluster.dir.path()).await;
 }

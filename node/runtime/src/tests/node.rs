@@ -22,7 +22,7 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-use crate::{RuntimeSettings, serve};
+use crate::{RuntimeSettings, Shutdown, serve};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -50,7 +50,8 @@ impl Node {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(&dir);
         let stop = CancellationToken::new();
-        let task = tokio::spawn(serve(settings.clone(), stop.clone().cancelled_owned()));
+        let shutdown = futures::FutureExt::map(stop.clone().cancelled_owned(), |()| Shutdown::Process);
+        let task = tokio::spawn(serve(settings.clone(), shutdown));
         let channel = connect(settings.socket).await;
         Self {
             pods: RuntimeServiceClient::new(channel.clone()),

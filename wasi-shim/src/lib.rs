@@ -9,14 +9,14 @@
 
 use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
-use naru_wasm_engine::{Capability as _, Extensions};
+use naru_wasm_engine::{Capability as _, Converter, Extensions};
 pub use naru_wasm_engine::{
     Descriptors, Engine, EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
     LoadError, LogStream, LogWriter, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
     NetworkNamespace, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver,
     Reuse,
 };
-use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert};
+use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
 use naru_wasm_storage::{Blobstore, KeyValue};
 pub use naru_wasm_triggers::{
     Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus, Stats,
@@ -39,7 +39,10 @@ fn extensions() -> Extensions {
         .with::<Redis>()
         .with::<SpinHttp>()
         .with::<WasiCandidate>()
-        .with_converter(convert)
+        .with_converter(Converter {
+            is_needed: needs_conversion,
+            convert: |module| convert(module)?.ok_or_else(|| "it needs no conversion".into()),
+        })
 }
 
 /// Creates a node's engine, with all capabilities.
@@ -48,6 +51,14 @@ fn extensions() -> Extensions {
 /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
 pub fn engine(settings: EngineSettings) -> std::io::Result<Engine> {
     Engine::new(settings, extensions())
+}
+
+/// The main function of the process that [`EngineSettings::compiler`] starts.
+///
+/// # Errors
+/// The process cannot be confined, or the runtime is gone.
+pub fn run_compiler() -> std::io::Result<()> {
+    naru_wasm_engine::run_compiler(&extensions())
 }
 
 /// Checks whether an [`Engine`] can run `wasm`, without compiling it.

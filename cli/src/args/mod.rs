@@ -138,6 +138,9 @@ pub enum Command {
     /// Monitor a Linux container. Started by the runtime, once per container.
     #[command(hide = true)]
     ContainerMonitor { dir: PathBuf },
+    /// Compile a WebAssembly file. Started by the runtime, once per file.
+    #[command(hide = true)]
+    Compiler,
 }
 
 #[cfg(test)]

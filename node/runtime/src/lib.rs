@@ -102,6 +102,8 @@ pub struct RuntimeSettings {
     pub max_instances: Option<u32>,
     /// As in [`EngineSettings`].
     pub harden_guests: bool,
+    /// As in [`EngineSettings`].
+    pub compiler: Option<Vec<std::ffi::OsString>>,
     /// Whether guests may connect to link-local addresses.
     pub allow_link_local: bool,
     /// Ports of the host that no pod or Service gets, beside those on which programs are seen.
@@ -133,6 +135,7 @@ impl RuntimeSettings {
             exit_with_parent: None,
             max_instances: None,
             harden_guests: false,
+            compiler: None,
             allow_link_local: false,
             reserved_ports: Vec::new(),
             host_address: None,
@@ -269,6 +272,7 @@ async fn open(
         cache_dir: settings.data_dir.join("modules"),
         max_instances: settings.max_instances,
         harden: settings.harden_guests,
+        compiler: settings.compiler.clone(),
     };
     let engine = tokio::task::spawn_blocking(move || naru_wasi_shim::engine(engine_settings));
     let (images_dir, limits) = (images_dir.to_owned(), settings.image_limits.clone());

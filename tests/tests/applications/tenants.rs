@@ -10,7 +10,7 @@ use naru_tests::{
     applications::{Fixture, Pod},
     eventually,
     https::tls_secret,
-    linux, write_guest,
+    linux, sample, write_guest,
 };
 use serde_json::{Value, json};
 
@@ -215,4 +215,59 @@ async fn the_files_of_guests_belong_to_their_user() {
     let owner = |path: &str| dir.join(path).metadata().map(|file| (file.uid(), file.gid())).ok();
     assert_eq!(["old", "old/file", "new", "new/file"].map(owner), [Some((1000, 2000)); 4]);
     assert_eq!(owner("theirs"), Some((0, 0)));
+}
+
+/// The sample `hello` with `count` unused modules, each with two bytes of data that are 16 MB apart.
+fn with_sparse_data(count: usize) -> Vec<u8> {
+    let module = r#"(module (memory 256) (data (i32.const 0) "x") (data (i32.const 16700000) "x"))"#;
+    let module = wat::parse_str(module).unwrap();
+    let section = [&[1, u8::try_from(module.len()).unwrap()][..], &module].concat();
+    [std::fs::read(sample("hello")).unwrap(), section.repeat(count)].concat()
+}
+
+/// A line of `/proc/PID/status`, without its name.
+fn status_of(pid: &str, name: &str) -> Option<String> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
+}
+
+fn children_of(pid: &str) -> Vec<String> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+    lists.flat_map(|list| list.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).collect()
+}
+
+#[tokio::test]
+async fn a_confined_process_compiles_and_ends_at_its_limits_instead_of_the_runtime() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let runtime = std::fs::read_to_string(cluster.data_dir().join("nodes/naru/runtime/runtime.pid")).unwrap();
+    let runtime = runtime.trim().to_owned();
+    let peak_kib = || status_of(&runtime, "VmHWM:").unwrap().trim_end_matches(" kB").parse::<u64>().unwrap();
+    let before = peak_kib();
+
+    let (parent, (found, user)) = (runtime.clone(), std::sync::mpsc::channel());
+    let watcher = std::thread::spawn(move || {
+        while status_of(&parent, "Pid:").is_some() {
+            let is_filtered = |pid: &&String| status_of(pid, "Seccomp:").as_deref() == Some("2");
+            let compiler_user =
+                children_of(&parent).iter().filter(is_filtered).find_map(|pid| status_of(pid, "Uid:"));
+            if let Some(user) = compiler_user {
+                return found.send(user).unwrap();
+            }
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+    });
+    for (name, count, limit) in [("many", 100, "MiB of memory"), ("some", 4, "MiB of output")] {
+        cluster.import(
+            &write_guest(cluster.temp_dir(), "sparse.wasm", &with_sparse_data(count)),
+            &format!("{name}:v1"),
+        );
+        kubectl.run(&["run", name, "--image", &format!("{name}:v1")]).ok();
+        kubectl.eventually_event(name, limit).await;
+    }
+    assert!(peak_kib() < before + (100 << 10), "{before} KiB became {}", peak_kib());
+    let user = user.try_recv().expect("a compiler with a seccomp filter");
+    assert!(user.split_whitespace().all(|id| id != "0"), "{user}");
+    watcher.join().unwrap();
 }

@@ -35,7 +35,12 @@ impl Fixture {
 
     pub fn with(settings: ContainerSettings) -> Self {
         let (cache, pod) = (TempDir::new().unwrap(), Arc::<FakePod>::default());
-        let engine = EngineSettings { cache_dir: cache.path().into(), max_instances: Some(1), harden: false };
+        let engine = EngineSettings {
+            cache_dir: cache.path().into(),
+            max_instances: Some(1),
+            harden: false,
+            compiler: None,
+        };
         let limits = Limits { memory_bytes: Some(MEMORY_LIMIT), ..Limits::default() };
         let accounts = Engine::new(engine, Extensions::default()).unwrap().accounts(limits);
         let context =

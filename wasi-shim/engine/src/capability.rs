@@ -43,15 +43,20 @@ pub trait Capability: 'static {
 #[error("{0}")]
 pub struct SettingsError(pub String);
 
-/// Turns a core module into a component. Returns `None` for a module that runs as it is, and a message for one that
-/// cannot be converted.
-pub type ConvertModule = fn(&[u8]) -> Result<Option<Vec<u8>>, String>;
+/// Turns core modules into components.
+#[derive(Debug, Clone, Copy)]
+pub struct Converter {
+    /// Whether a module has to be converted. The runtime calls this, so it takes linear time and memory.
+    pub is_needed: fn(&[u8]) -> bool,
+    /// Returns the component, or a message. A compiler's process calls this.
+    pub convert: fn(&[u8]) -> Result<Vec<u8>, String>,
+}
 
 /// The capabilities of an engine, and its converter of core modules.
 #[derive(Debug, Clone, Default)]
 pub struct Extensions {
     capabilities: Vec<Registration>,
-    convert: Option<ConvertModule>,
+    converter: Option<Converter>,
 }
 
 /// A capability without its types.
@@ -77,8 +82,8 @@ impl Extensions {
         self
     }
 
-    pub fn with_converter(self, convert: ConvertModule) -> Self {
-        Self { convert: Some(convert), ..self }
+    pub fn with_converter(self, converter: Converter) -> Self {
+        Self { converter: Some(converter), ..self }
     }
 
     /// Configures the capabilities of a container whose components have these `imports`. May block.
@@ -107,14 +112,24 @@ impl Extensions {
         Ok(linkers)
     }
 
-    /// The binary to compile for the content of a file.
-    pub(crate) fn binary(&self, wasm: Vec<u8>) -> Result<Binary, LoadError> {
+    /// The binary to compile for the content of a file. `convert` is, or leads to, [`Extensions::convert`].
+    pub(crate) fn binary(
+        &self,
+        wasm: Vec<u8>,
+        convert: impl FnOnce(&[u8]) -> Result<Vec<u8>, LoadError>,
+    ) -> Result<Binary, LoadError> {
         let binary = Binary::new(wasm)?;
-        let Some(convert) = self.convert.filter(|_| binary.format() == Format::Core) else {
-            return Ok(binary);
-        };
-        compile_cost::check(binary.wasm())?;
-        convert(binary.wasm()).map_err(LoadError::Invalid)?.map_or(Ok(binary), Binary::converted)
+        let is_needed = |converter: Converter| (converter.is_needed)(binary.wasm());
+        if binary.format() == Format::Core && self.converter.is_some_and(is_needed) {
+            return Binary::converted(convert(binary.wasm())?);
+        }
+        Ok(binary)
+    }
+
+    pub(crate) fn convert(&self, module: &[u8]) -> Result<Vec<u8>, LoadError> {
+        let converter = self.converter.ok_or(LoadError::NothingToRun("module"))?;
+        compile_cost::check(module)?;
+        (converter.convert)(module).map_err(LoadError::Invalid)
     }
 }
 

@@ -1,6 +1,6 @@
-//! Estimates the cost of compiling a file, and rejects files that would harm the node.
+//! Estimates the cost of compiling a file, and rejects hopeless ones at once, with the reason.
 //!
-//! Compilers cannot be given a limit of time or memory. A few kilobytes can take all that a node has, for example a
+//! On nodes, the limits of the compiler's process catch what this misses. A few kilobytes can take gigabytes, for example a
 //! function with thousands of branches and thousands of variables, or nested components of which each level doubles
 //! the number of instances: the compiler repeats all definitions of a component for each of its instances. Reading the
 //! file once takes a fraction of the time.

@@ -74,7 +74,7 @@ impl Code {
     #[allow(unsafe_code, reason = "the bytes come from the compiler, a moment ago")]
     pub fn into_memory(self, engine: &Engine) -> wasmtime::Result<Compiled> {
         Ok(match Engine::detect_precompiled(&self.bytes) {
-            // SAFETY: `Compiled::compile` has just created the bytes, and nobody could change them.
+            // SAFETY: our compiler has just created the bytes, and nobody could change them.
             Some(Precompiled::Module) => {
                 Compiled::Core(unsafe { wasmtime::Module::deserialize(engine, &self.bytes) }?)
             }

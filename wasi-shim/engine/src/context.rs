@@ -88,6 +88,11 @@ impl ContainerContext {
         })
     }
 
+    /// The namespace that pays for what the container takes of shared resources.
+    pub fn namespace(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
+    }
+
     /// See [`PodHost::warn`].
     pub fn warn(&self, reason: &'static str, message: impl Into<String>) {
         self.host.warn(reason, message.into());

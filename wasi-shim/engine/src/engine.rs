@@ -2,28 +2,31 @@
 
 use std::{
     collections::VecDeque,
+    ffi::OsString,
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
+    time::{Duration, Instant},
 };
 
 use ahash::AHashMap;
 use naru_host_memory::HostMemory;
+use naru_shares::{Permit, Pool};
 use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
     CpuAccount, Extensions, Limits, LoadError, MemoryAccount, MemoryGuard, ModuleKind,
-    compile_queue::CompileQueue,
+    binary::Binary,
+    compiler::{BACKGROUND, Compiler},
     cpu_scheduler::CpuScheduler,
     engine_kind::EngineKind,
     event_loops::EventLoops,
-    function_cache::FunctionCache,
     module::Module,
     module_cache,
-    pooled_engine::{Compiler, PooledEngine},
+    pooled_engine::PooledEngine,
 };
 
 /// Settings of a runtime's engine.
@@ -37,6 +40,9 @@ pub struct EngineSettings {
     /// Whether to compile all guests with Spectre mitigations. Otherwise, guests that get a new instance per request
     /// have none for indirect calls, and run twice as fast.
     pub harden: bool,
+    /// The program and the arguments of a process that calls [`run_compiler`](crate::run_compiler). With `None`, files
+    /// are compiled in this process, without limits: that is only for files that are trusted.
+    pub compiler: Option<Vec<OsString>>,
 }
 
 /// Whether an instance serves more than one request.
@@ -73,14 +79,19 @@ struct EngineInner {
     memory_guard: Arc<MemoryGuard>,
     /// The inner lock is held while a module is being loaded, so that it is compiled once.
     modules: Mutex<AHashMap<ModuleKey, Arc<Loading>>>,
-    /// Held while a file is read to choose its engine. Many pods may start at the same time with the same large file.
-    choosing: tokio::sync::Mutex<()>,
+    /// A unit is held while a file is read to choose its engine: one per namespace, since many pods may start at the
+    /// same time with the same large file.
+    choosing: Pool,
     /// The most recently loaded modules. Locked only briefly.
     kept: Mutex<VecDeque<Arc<Module>>>,
     /// Held while precompiling a file that no container needs yet.
     preparing: tokio::sync::Mutex<()>,
-    /// Held while optimizing the module of a container that runs on baseline code.
-    optimizing: tokio::sync::Mutex<()>,
+    /// A unit is held while optimizing the module of a container that runs on baseline code: one per namespace.
+    optimizing: Pool,
+    /// A unit is held for each file that is in memory, with a thread, while it is examined or waits for the compiler.
+    loads: Pool,
+    /// The files that have run into a limit of the compiler, oldest first, each with the time and the limit.
+    over_limit: Mutex<VecDeque<(ModuleKey, Instant, String)>>,
 }
 
 /// Identifies a loaded module: a file may be compiled for several engines.
@@ -104,6 +115,11 @@ const MAX_KEPT: usize = 16;
 /// The size in bytes of the largest file whose module stays loaded without a container.
 const MAX_KEPT_SIZE: u64 = 1 << 20;
 
+/// The number of files that are loaded at the same time, and the part of it that one namespace cannot simply take.
+const MAX_LOADS: (u64, u64) = (24, 20);
+/// How long a file that has run into a limit of the compiler is refused without another attempt, and the number of such files.
+const OVER_LIMIT: (Duration, usize) = (Duration::from_hours(1), 1000);
+
 /// The memory limit of containers without one, in bytes. It is half of the host's memory if that is less.
 const DEFAULT_MEMORY_LIMIT: u64 = 4 << 30;
 
@@ -112,8 +128,8 @@ impl Engine {
     /// The cache directory cannot be created, or the kernel refuses the memory for the instance pool.
     pub fn new(settings: EngineSettings, extensions: Extensions) -> Result<Self, io::Error> {
         module_cache::remove_unfinished(&settings.cache_dir);
-        let functions = Arc::new(FunctionCache::new(settings.cache_dir.join("functions.redb")));
-        let compiler = Arc::new(Compiler { queue: CompileQueue::default(), functions });
+        let functions = settings.cache_dir.join("functions.redb");
+        let compiler = Arc::new(Compiler::new(settings.compiler.clone(), extensions.clone(), functions));
         let standard = PooledEngine::new(
             EngineKind::Standard,
             settings.max_instances,
@@ -137,14 +153,16 @@ impl Engine {
             default_memory_limit: default_memory_limit(),
             memory_guard: Arc::new(MemoryGuard::new(HostMemory::now)),
             modules: Mutex::default(),
-            choosing: tokio::sync::Mutex::default(),
+            choosing: Pool::with_reserve("choices of an engine", 2, 1),
             kept: Mutex::default(),
             preparing: tokio::sync::Mutex::default(),
-            optimizing: tokio::sync::Mutex::default(),
+            optimizing: Pool::with_reserve("optimizations", 2, 1),
+            loads: Pool::with_reserve("loads of wasm files", MAX_LOADS.0, MAX_LOADS.1),
+            over_limit: Mutex::default(),
         })))
     }
 
-    /// Loads the wasm file at `path` for a container with this `reuse`. `digest` is the SHA-256 of the file
+    /// Loads the wasm file at `path` for a container of `namespace` with this `reuse`. `digest` is the SHA-256 of the file
     /// (`sha256:…`).
     ///
     /// The module comes from memory, from the disk cache, or from the compiler. Concurrent calls for the same file
@@ -153,18 +171,24 @@ impl Engine {
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
-    pub async fn load(&self, path: &Path, digest: &str, reuse: Reuse) -> Result<Arc<Module>, LoadError> {
+    pub async fn load(
+        &self,
+        path: &Path,
+        digest: &str,
+        reuse: Reuse,
+        namespace: &str,
+    ) -> Result<Arc<Module>, LoadError> {
         let key = self.key(digest, reuse);
-        if self.needs_baseline(path, &key).await {
+        if self.needs_baseline(path, &key, namespace).await {
             let baseline = ModuleKey { is_baseline: true, ..key.clone() };
-            match self.load_for(path, baseline).await {
+            match self.load_for(path, baseline, namespace).await {
                 Ok(module) => return Ok(module),
                 // The baseline compiler supports fewer features. If the file is faulty, the other compiler reports
                 // it, too.
                 Err(error) => tracing::debug!(digest, %error, "the baseline compiler cannot compile it"),
             }
         }
-        self.load_for(path, key).await
+        self.load_for(path, key, namespace).await
     }
 
     /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
@@ -173,22 +197,22 @@ impl Engine {
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
     pub async fn prepare(&self, path: &Path, digest: &str) -> Result<(), LoadError> {
-        // One file at a time, so that containers wait for at most one such compilation.
+        // One file at a time, so that this takes little from the compilations that containers wait for.
         let _turn = self.0.preparing.lock().await;
         let is_in_use = self.lock_modules().keys().any(|key| key.digest == digest);
         if !is_in_use {
-            let module = self.load(path, digest, Reuse::Never).await?;
+            let module = self.load(path, digest, Reuse::Never, BACKGROUND).await?;
             if module.engine.kind() == EngineKind::Baseline {
-                self.load_optimized(&module, Reuse::Never).await?;
+                self.load_optimized(&module, Reuse::Never, BACKGROUND).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits until no other container's module is being optimized. Unlike a place in the compiler's queue, the turn can
+    /// Waits until no other module of `namespace` is being optimized. Unlike a place in the compiler's queue, the turn can
     /// be given up.
-    pub(crate) async fn turn_to_optimize(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.0.optimizing.lock().await
+    pub(crate) async fn turn_to_optimize(&self, namespace: &str) -> Permit {
+        self.0.optimizing.share(namespace).take(1).await
     }
 
     /// Loads the optimized code for a baseline `module`.
@@ -196,14 +220,19 @@ impl Engine {
         &self,
         module: &Module,
         reuse: Reuse,
+        namespace: &str,
     ) -> Result<Arc<Module>, LoadError> {
-        self.load_for(&module.path, self.key(module.digest(), reuse)).await
+        self.load_for(&module.path, self.key(module.digest(), reuse), namespace).await
     }
 
     /// Loads `module` for the standard engine, on which long computations are faster.
-    pub(crate) async fn load_standard(&self, module: &Module) -> Result<Arc<Module>, LoadError> {
+    pub(crate) async fn load_standard(
+        &self,
+        module: &Module,
+        namespace: &str,
+    ) -> Result<Arc<Module>, LoadError> {
         let key = ModuleKey { digest: module.digest().to_owned(), is_per_request: false, is_baseline: false };
-        self.load_for(&module.path, key).await
+        self.load_for(&module.path, key, namespace).await
     }
 
     fn key(&self, digest: &str, reuse: Reuse) -> ModuleKey {
@@ -211,16 +240,21 @@ impl Engine {
         ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false }
     }
 
-    async fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {
+    async fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
         if let Some(known) = self.is_known_to_need_baseline(key) {
             return known;
         }
-        let _turn = self.0.choosing.lock().await;
+        if !tokio::fs::metadata(path).await.is_ok_and(|file| file.len() > MIN_BASELINE_SIZE) {
+            return false;
+        }
+        let turn = self.0.choosing.share(namespace).take(1).await;
         if let Some(known) = self.is_known_to_need_baseline(key) {
             return known;
         }
-        let (shared, path, key) = (self.0.clone(), path.to_owned(), key.clone());
-        on_own_thread(move || shared.needs_baseline(&path, &key)).await.unwrap_or(false)
+        let (shared, path, key, namespace) =
+            (self.0.clone(), path.to_owned(), key.clone(), namespace.to_owned());
+        let choice = on_own_thread(move || (shared.needs_baseline(&path, &key, &namespace), turn));
+        choice.await.is_ok_and(|(needs_baseline, _)| needs_baseline)
     }
 
     /// Whether the module needs the baseline compiler. `None` if the file has to be read to decide.
@@ -235,21 +269,27 @@ impl Engine {
         (baseline.try_lock().is_err() || is_loaded(baseline)).then_some(true)
     }
 
-    async fn load_for(&self, path: &Path, key: ModuleKey) -> Result<Arc<Module>, LoadError> {
+    async fn load_for(&self, path: &Path, key: ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
         let loading = self.lock_modules().entry(key.clone()).or_default().clone();
         if let Some(module) = loading.try_lock().ok().and_then(|module| module.upgrade()) {
             return Ok(module);
         }
         // A separate task continues if the caller gives up, so that a second call waits for it instead of compiling
         // again.
-        let (engine, path) = (self.clone(), path.to_owned());
+        let (engine, path, namespace) = (self.clone(), path.to_owned(), namespace.to_owned());
         let task = tokio::spawn(async move {
-            let mut loaded = loading.lock().await;
-            if let Some(module) = loaded.upgrade() {
-                return Ok(module);
-            }
+            // Nobody waits for a permit with the lock, which other namespaces need for the same file, or the other way round.
+            let (mut loaded, _permit) = loop {
+                if let Some(module) = loading.lock().await.upgrade() {
+                    return Ok(module);
+                }
+                let permit = engine.0.loads.share(&namespace).take(1).await;
+                if let Some(loaded) = loading.try_lock().ok().filter(|loaded| loaded.strong_count() == 0) {
+                    break (loaded, permit);
+                }
+            };
             let shared = engine.0.clone();
-            let module = on_own_thread(move || shared.load(&path, &key)).await;
+            let module = on_own_thread(move || shared.load_unless_over_limit(&path, key, &namespace)).await;
             let result = module.unwrap_or_else(|error| Err(LoadError::Invalid(error.to_string())));
             if let Ok(module) = &result {
                 *loaded = Arc::downgrade(module);
@@ -282,7 +322,7 @@ impl Engine {
     /// or waits for the compiler.
     pub fn is_loading(&self, digest: &str) -> bool {
         let modules = self.lock_modules();
-        modules.iter().any(|(key, loading)| key.digest == digest && loading.try_lock().is_err())
+        modules.iter().any(|(key, loading)| key.digest == digest && Arc::strong_count(loading) > 1)
     }
 
     /// The threads for long computations, and for all commands.
@@ -330,30 +370,56 @@ impl Engine {
 }
 
 impl EngineInner {
-    /// Whether the file is a service that takes long to compile and is not in the cache. Commands are excluded, because
+    /// Whether a large file is a service that is not in the cache. Commands are excluded, because
     /// they would run the slower code until they exit.
-    fn needs_baseline(&self, path: &Path, key: &ModuleKey) -> bool {
-        let is_long = fs::metadata(path).is_ok_and(|file| file.len() > MIN_BASELINE_SIZE);
-        let Some(binary) = is_long.then(|| self.extensions.binary(fs::read(path).ok()?).ok()).flatten()
-        else {
-            return false;
-        };
+    fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
+        let Ok(binary) = self.read(path, namespace) else { return false };
         let engine = self.pooled_engine(EngineKind::of(binary.wasm(), key.is_per_request));
         let kind = ModuleKind::among(binary.exports().unwrap_or_default()).next();
         kind.is_some_and(|(kind, _)| !kind.is_command())
             && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest))
     }
 
-    fn load(&self, path: &Path, key: &ModuleKey) -> Result<Arc<Module>, LoadError> {
+    fn read(&self, path: &Path, namespace: &str) -> Result<Binary, LoadError> {
+        let wasm = fs::read(path).map_err(|source| LoadError::Io { path: path.to_owned(), source })?;
+        self.extensions.binary(wasm, |module| self.compiler.convert(module, namespace))
+    }
+
+    /// Loads a file, unless it has lately run into a limit of the compiler: its container is started again and again.
+    fn load_unless_over_limit(
+        &self,
+        path: &Path,
+        key: ModuleKey,
+        namespace: &str,
+    ) -> Result<Arc<Module>, LoadError> {
+        let (lifetime, capacity) = OVER_LIMIT;
+        let is_known =
+            |(known, since, _): &&(ModuleKey, Instant, String)| *known == key && since.elapsed() < lifetime;
+        if let Some((.., limit)) = self.over_limit.lock().iter().find(is_known) {
+            return Err(LoadError::CompilerLimit(limit.clone()));
+        }
+        let loaded = self.load(path, &key, namespace);
+        if let Err(LoadError::CompilerLimit(limit)) = &loaded {
+            tracing::warn!(digest = key.digest, namespace, limit, "a compiler was ended at its limit");
+            let mut over_limit = self.over_limit.lock();
+            if over_limit.len() == capacity {
+                over_limit.pop_front();
+            }
+            over_limit.push_back((key, Instant::now(), limit.clone()));
+        }
+        loaded
+    }
+
+    fn load(&self, path: &Path, key: &ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
         let io = |source| LoadError::Io { path: path.to_owned(), source };
-        let binary = self.extensions.binary(fs::read(path).map_err(io)?)?;
+        let binary = self.read(path, namespace)?;
         let kind = if key.is_baseline {
             EngineKind::Baseline
         } else {
             EngineKind::of(binary.wasm(), key.is_per_request)
         };
         let load = |engine: Arc<PooledEngine>| {
-            let linked = engine.load(&binary, &key.digest)?;
+            let linked = engine.load(&binary, &key.digest, namespace)?;
             let (path, digest) = (path.to_owned(), key.digest.clone());
             Ok(Arc::new(Module { engine, linked, cannot_optimize: false.into(), path, digest }))
         };

@@ -5,14 +5,13 @@
 //! enough to stay below that limit. Requests wait for a free instance (see `instance_pool`) instead of failing in the
 //! kernel.
 
-use std::sync::Arc;
-
+use serde::{Deserialize, Serialize};
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy,
     WasmBacktraceDetails,
 };
 
-use crate::{address_space::Allocation, engine_kind::EngineKind, function_cache::FunctionCache};
+use crate::{address_space::Allocation, engine_kind::EngineKind};
 
 /// Memory mappings per instance: two for its stack, four for its memory and tables.
 const MAPPINGS_PER_INSTANCE: u64 = 6;
@@ -66,27 +65,37 @@ pub fn slots(memories: u32, tables: u32) -> u32 {
     memories.div_ceil(MEMORIES_PER_SLOT).max(tables.div_ceil(TABLES_PER_SLOT)).max(1)
 }
 
+/// What a compiler needs to know of an engine to make code for it.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Target {
+    pub kind: EngineKind,
+    /// Whether instances come from a pool, or are allocated on demand.
+    pub is_pooled: bool,
+}
+
+/// The settings of an engine that decide what its code is like.
+pub fn code(Target { kind, is_pooled }: Target) -> Config {
+    if !is_pooled {
+        return on_demand(kind);
+    }
+    let mut config = config(kind);
+    if kind == EngineKind::PerRequest {
+        check_every_access(&mut config);
+    }
+    config
+}
+
 /// Creates an engine. Also returns the number of instances that it may have, which is smaller if the system grants little
 /// address space (see `address_space`; also with overcommit off).
-pub fn engine(
-    kind: EngineKind,
-    wanted: Option<u32>,
-    functions: &Arc<FunctionCache>,
-) -> wasmtime::Result<(Engine, u32)> {
-    let create = |mut config: Config| {
-        if kind != EngineKind::Baseline {
-            config.enable_incremental_compilation(functions.clone())?;
-        }
-        Engine::new(&config)
-    };
+pub fn engine(kind: EngineKind, wanted: Option<u32>) -> wasmtime::Result<(Engine, Target, u32)> {
     let most = instances(kind, wanted);
     if let Allocation::Pooled { percent } = Allocation::of_process() {
         let scale = |count: u32| (count * percent).div_ceil(100);
         // The standard pool has fewer than two memories for each instance, so these are scaled on their own.
         let mut size = (scale(most), scale(memories(most)));
         loop {
-            match create(pooled(kind, size)) {
-                Ok(engine) => return Ok((engine, size.0)),
+            match Engine::new(&pooled(kind, size)) {
+                Ok(engine) => return Ok((engine, Target { kind, is_pooled: true }, size.0)),
                 Err(error) => {
                     tracing::warn!(
                         instances = size.0,
@@ -101,7 +110,7 @@ pub fn engine(
             size = (size.0 / 2, size.1 / 2);
         }
     }
-    Ok((create(on_demand(kind))?, most))
+    Ok((Engine::new(&on_demand(kind))?, Target { kind, is_pooled: false }, most))
 }
 
 /// The number of memories in a pool.
@@ -167,11 +176,8 @@ fn pooled(kind: EngineKind, (instances, memories): (u32, u32)) -> Config {
         .table_keep_resident(KEEP_TABLE)
         .async_stack_keep_resident(KEEP_STACK)
         .pagemap_scan(Enabled::Auto);
-    let mut config = config(kind);
+    let mut config = code(Target { kind, is_pooled: true });
     config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool));
-    if kind == EngineKind::PerRequest {
-        check_every_access(&mut config);
-    }
     config
 }
 

@@ -30,7 +30,7 @@ pub enum FileFormat {
 /// # Errors
 /// The first error in the file.
 pub fn inspect(wasm: &[u8], extensions: &Extensions) -> Result<Inspection, LoadError> {
-    let binary = extensions.binary(wasm.to_vec())?;
+    let binary = extensions.binary(wasm.to_vec(), |module| extensions.convert(module))?;
     compile_cost::check(binary.wasm())?;
     binary.validate()?;
     let linkers = wasmtime::Engine::new(&wasmtime::Config::new())

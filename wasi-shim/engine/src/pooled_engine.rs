@@ -13,24 +13,24 @@
 use std::{io, path::Path, sync::Arc};
 
 use crate::{
-    Extensions, Linkers, LoadError, binary::Binary, compile_cost, compile_queue::CompileQueue,
-    compiled::Compiled, engine_config, engine_kind::EngineKind, function_cache::FunctionCache,
-    instance_pool::InstancePool, linkers::Linked, module_cache::ModuleCache,
+    Extensions, Linkers, LoadError,
+    binary::Binary,
+    compiled::Compiled,
+    compiler::Compiler,
+    engine_config::{self, Target},
+    engine_kind::EngineKind,
+    instance_pool::InstancePool,
+    linkers::Linked,
+    module_cache::ModuleCache,
 };
 
 pub struct PooledEngine {
-    kind: EngineKind,
+    target: Target,
     wasmtime: wasmtime::Engine,
     linkers: Linkers,
     cache: ModuleCache,
     pool: InstancePool,
     compiler: Arc<Compiler>,
-}
-
-/// The compiler's queue and cache, which all engines of a process share.
-pub struct Compiler {
-    pub queue: CompileQueue,
-    pub functions: Arc<FunctionCache>,
 }
 
 impl PooledEngine {
@@ -43,13 +43,13 @@ impl PooledEngine {
         compiler: Arc<Compiler>,
         extensions: &Extensions,
     ) -> Result<Self, io::Error> {
-        let (wasmtime, instances) = engine_config::engine(kind, max_instances, &compiler.functions)
+        let (wasmtime, target, instances) = engine_config::engine(kind, max_instances)
             .map_err(|error| io::Error::other(format!("cannot set up the wasm engine: {error:#}")))?;
         let linkers = extensions
             .linkers(&wasmtime, kind.is_concurrent())
             .map_err(|error| io::Error::other(format!("cannot set up the wasm linkers: {error:#}")))?;
         Ok(Self {
-            kind,
+            target,
             linkers,
             cache: ModuleCache::open(cache_dir.to_owned(), &wasmtime)?,
             pool: InstancePool::new(instances),
@@ -59,7 +59,7 @@ impl PooledEngine {
     }
 
     pub fn kind(&self) -> EngineKind {
-        self.kind
+        self.target.kind
     }
 
     pub fn wasmtime(&self) -> &wasmtime::Engine {
@@ -71,15 +71,12 @@ impl PooledEngine {
     }
 
     /// Loads a module from the cache on disk, or compiles it. `digest` is that of the file that `binary` was read from.
-    pub fn load(&self, binary: &Binary, digest: &str) -> Result<Linked, LoadError> {
+    /// `namespace` waits for the compiler.
+    pub fn load(&self, binary: &Binary, digest: &str, namespace: &str) -> Result<Linked, LoadError> {
         let key = binary.key(digest);
         let compiled = match self.load_cached(&key) {
             Some(compiled) => compiled,
-            None => {
-                compile_cost::check(binary.wasm())?;
-                self.linkers.check(binary)?;
-                self.compile(binary, &key)?
-            }
+            None => self.compile(binary, &key, namespace)?,
         };
         let slots = compiled.slots();
         if slots > self.pool.share() {
@@ -108,15 +105,8 @@ impl PooledEngine {
         }
     }
 
-    fn compile(&self, binary: &Binary, digest: &str) -> Result<Compiled, LoadError> {
-        let (queue, size) = (&self.compiler.queue, binary.wasm().len());
-        let compile = || Compiled::compile(&self.wasmtime, binary);
-        let code = match self.kind {
-            EngineKind::Baseline => queue.take_baseline(size, compile),
-            _ => queue.take(size, compile),
-        };
-        self.compiler.functions.save();
-        let code = code?;
+    fn compile(&self, binary: &Binary, digest: &str, namespace: &str) -> Result<Compiled, LoadError> {
+        let code = self.compiler.compile(binary.wasm(), self.target, namespace)?;
         // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
         // from memory.
         let kept = self.cache.put(digest, &code.bytes).map_err(wasmtime::Error::from);

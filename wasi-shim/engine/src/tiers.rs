@@ -104,15 +104,16 @@ impl ModuleTiers {
             return;
         }
         let (engine, tiers) = (self.engine.clone(), Arc::downgrade(self));
+        let namespace = self.context.namespace().to_owned();
         tokio::spawn(async move {
             // All containers with this module wait here, and only the first one compiles.
             let mut cannot_optimize = module.cannot_optimize.lock().await;
             // Versions that are replaced while they wait, as in `naru dev`, are never optimized.
-            let turn = engine.turn_to_optimize().await;
+            let turn = engine.turn_to_optimize(&namespace).await;
             if *cannot_optimize || tiers.strong_count() == 0 {
                 return;
             }
-            let optimized = engine.load_optimized(&module, reuse).await;
+            let optimized = engine.load_optimized(&module, reuse, &namespace).await;
             *cannot_optimize = optimized.is_err();
             drop((turn, cannot_optimize));
             // The container may have exited in the meantime.
@@ -150,7 +151,7 @@ impl ModuleTiers {
         }
         let tiers = self.clone();
         tokio::spawn(async move {
-            match tiers.engine.load_standard(tiers.module()).await {
+            match tiers.engine.load_standard(tiers.module(), tiers.context.namespace()).await {
                 Ok(module) => {
                     let _ = tiers.standard.set(Tier::new(module, &tiers.context));
                     tiers.moved.notify_waiters();

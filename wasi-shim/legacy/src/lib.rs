@@ -10,5 +10,5 @@ mod convert;
 mod spin_http;
 
 pub use candidate::WasiCandidate;
-pub use convert::convert;
+pub use convert::{convert, needs_conversion};
 pub use spin_http::SpinHttp;

@@ -43,6 +43,7 @@ impl Node {
             cache_dir: dir.path().join("cache"),
             max_instances: Some(max_instances),
             harden: false,
+            compiler: None,
         };
         Self { engine: naru_wasi_shim::engine(settings).unwrap(), dir }
     }
@@ -55,11 +56,11 @@ impl Node {
         let number: u64 = rand::rng().random();
         let path = self.dir.path().join(format!("{number}.wasm"));
         fs::write(&path, wasm).unwrap();
-        self.engine.load(&path, &format!("test:{number}"), Reuse::Never).await
+        self.engine.load(&path, &format!("test:{number}"), Reuse::Never, "default").await
     }
 
     pub async fn guest(&self, name: &str) -> Arc<Module> {
-        self.engine.load(&guest(name), name, Reuse::Never).await.unwrap()
+        self.engine.load(&guest(name), name, Reuse::Never, "default").await.unwrap()
     }
 
     /// Runs a command in WAT to completion.

@@ -15,7 +15,7 @@ const FILLED: usize = 8 << 20;
 fn node(harden: bool, max_instances: u32) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let cache_dir = dir.path().join("cache");
-    let settings = EngineSettings { cache_dir, max_instances: Some(max_instances), harden };
+    let settings = EngineSettings { cache_dir, max_instances: Some(max_instances), harden, compiler: None };
     Node { engine: naru_wasi_shim::engine(settings).unwrap(), dir }
 }
 
@@ -79,7 +79,7 @@ async fn a_new_instance_cannot_read_memory_of_the_previous_one() {
 }
 
 async fn fresh(node: &Node) -> (Container, Arc<Module>) {
-    let module = node.engine.load(&guest("service02"), "sha256:s", Reuse::Never).await.unwrap();
+    let module = node.engine.load(&guest("service02"), "sha256:s", Reuse::Never, "default").await.unwrap();
     (node.start(module.clone(), |_| {}).await.0, module)
 }
 
@@ -124,7 +124,7 @@ async fn reused_instances_and_hardened_guests_use_one_engine() {
     let kept = Reuse::Instances { max_requests: 10 };
     for (harden, reuse) in [(false, kept), (true, kept), (true, Reuse::Never)] {
         let node = node(harden, 2);
-        let module = node.engine.load(&guest("service02"), "sha256:s", reuse).await.unwrap();
+        let module = node.engine.load(&guest("service02"), "sha256:s", reuse, "default").await.unwrap();
         let (container, _) = node.start(module, |spec| spec.reuse = reuse).await;
         for _ in 0..130 {
             assert_eq!(get(&container, "/compute/1000000").await.0, 200);
@@ -156,7 +156,7 @@ async fn a_large_service_starts_with_baseline_code_and_moves_to_optimized_code()
         let node = node(false, 4);
         let path = node.dir.path().join("large.wasm");
         fs::write(&path, large(name)).unwrap();
-        let load = || node.engine.load(&path, "sha256:l", reuse);
+        let load = || node.engine.load(&path, "sha256:l", reuse, "default");
         let hasty = load().await.unwrap();
         assert_eq!(engine_count(&node), 1, "{name}");
         let (container, _) = node.start(hasty.clone(), |spec| spec.reuse = reuse).await;

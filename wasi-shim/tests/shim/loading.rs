@@ -146,7 +146,7 @@ async fn concurrent_loads_of_one_digest_give_the_same_module() {
     let node = Node::new();
     let path = node.dir.path().join("a.wasm");
     fs::write(&path, wat::parse_str(EXITS_3).unwrap()).unwrap();
-    let loads = (0..16).map(|_| node.engine.load(&path, "sha256:a", Reuse::Never));
+    let loads = (0..16).map(|_| node.engine.load(&path, "sha256:a", Reuse::Never, "default"));
     let modules: Vec<_> = futures::future::join_all(loads).await.into_iter().map(Result::unwrap).collect();
     assert!(modules.iter().all(|module| Arc::ptr_eq(module, &modules[0])));
 }
@@ -156,7 +156,7 @@ async fn a_damaged_cache_is_compiled_again() {
     let node = Node::new();
     let (wasm, cache) = (node.dir.path().join("a.wasm"), node.dir.path().join("cache"));
     fs::write(&wasm, wat::parse_str(EXITS_3).unwrap()).unwrap();
-    drop(node.engine.load(&wasm, "sha256:a", Reuse::Never).await.unwrap());
+    drop(node.engine.load(&wasm, "sha256:a", Reuse::Never, "default").await.unwrap());
     let entry = |ending: &str| {
         let mut files = fs::read_dir(&cache).unwrap().map(|file| file.unwrap().path());
         files.find(|path| path.extension().is_some_and(|extension| extension == ending)).unwrap()
@@ -174,9 +174,10 @@ async fn a_damaged_cache_is_compiled_again() {
             cache_dir: cache.clone(),
             max_instances: Some(4),
             harden: false,
+            compiler: None,
         })
         .unwrap();
-        let module = engine.load(&wasm, "sha256:a", Reuse::Never).await.unwrap();
+        let module = engine.load(&wasm, "sha256:a", Reuse::Never, "default").await.unwrap();
         let restarted = Node { engine, dir: tempfile::tempdir().unwrap() };
         let (container, _) = restarted.start(module, |_| {}).await;
         assert_eq!(within(container.wait()).await.code, 3);

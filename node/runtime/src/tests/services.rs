@@ -115,6 +115,7 @@ pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
         cache_dir: dir.path().join("modules"),
         max_instances: Some(16),
         harden: false,
+        compiler: None,
     })
     .unwrap();
     let images = naru_oci_fallback::ImageStore::open(&dir.path().join("images")).unwrap();

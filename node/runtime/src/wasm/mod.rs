@@ -153,6 +153,7 @@ impl Wasm {
         let ImageKind::Wasm { file, layout } = image.kind.clone() else {
             return Err(failed("it is no WebAssembly".into()));
         };
+        let namespace = request.sandbox.config.metadata.as_ref().map_or("", |pod| &pod.namespace);
         let mut image_files = None;
         if layout != WasmLayout::Program {
             let (images, image) = (self.images.clone(), image.clone());
@@ -162,7 +163,7 @@ impl Wasm {
         let Some(of_spin) = image_files.clone().filter(|_| layout != WasmLayout::ProgramWithFiles) else {
             let module = self
                 .engine
-                .load(&file, &image.content_digest, reuse)
+                .load(&file, &image.content_digest, reuse, namespace)
                 .await
                 .map_err(|error| failed(error.to_string()))?;
             return Loaded::plain(request, module, files, image_files).await.map_err(PodError::Start);
@@ -175,7 +176,7 @@ impl Wasm {
         self.loading.lock().push(Arc::downgrade(&loading));
         let mut components = Vec::new();
         for SpinComponent { file, digest, mut program } in application.components {
-            let module = self.engine.load(&file, &digest, reuse).await;
+            let module = self.engine.load(&file, &digest, reuse, namespace).await;
             let module =
                 module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
             if application.triggers.is_none() {

@@ -33,6 +33,11 @@ const MAX_EXPORTS: usize = 10_000;
 /// Bytes of stack. wit-component follows type aliases recursively, and [`metadata`] allows some thousands.
 const STACK: usize = 64 << 20;
 
+/// Whether [`convert`] returns more than `None`. This only reads the module once.
+pub fn needs_conversion(wasm: &[u8]) -> bool {
+    CoreModule::parse(wasm).is_ok_and(|module| adapter_for(&module).is_some())
+}
+
 /// Converts a core module. Equal modules give equal components.
 ///
 /// Returns `None` for a command of WASI 0.1. Also for a module that is damaged or has nothing to run, since the engine

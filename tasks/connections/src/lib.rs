@@ -35,8 +35,9 @@ const RESERVED_FILES: u64 = 512;
 /// The maximum number of connections, however many files the process may open.
 const MOST: u64 = 65_536;
 const FEWEST: u64 = 64;
-/// The maximum number of connections to scan for an idle one.
-const MOST_TRIED: usize = 1024;
+/// The maximum number of connections to scan for an idle one. It covers all of a gateway's, including closed ones: most
+/// may be busy for one namespace, and must not hide the idle ones.
+const MOST_TRIED: usize = 16_384;
 
 /// The idle time after which the kernel sends keep-alive probes.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
@@ -113,6 +114,11 @@ impl Connections {
         open.push_back(Arc::downgrade(&connection));
         (Some(connection), is_full)
     }
+}
+
+/// The number of files that this process may have open.
+pub fn max_open_files() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(MOST)
 }
 
 /// Closes the oldest idle connection. Returns false if none was found.
@@ -275,5 +281,13 @@ mod tests {
         assert!(tokio::time::timeout(4 * SHORT, &mut idle).await.is_err());
         drop(active);
         idle.await;
+    }
+
+    #[test]
+    fn thousands_of_busy_connections_do_not_hide_an_idle_one() {
+        let connections = Connections::with_limit(4096);
+        let _busy: Vec<_> = (0..4095).map(|_| connections.open().0.expect("capacity").request()).collect();
+        let _idle = connections.open();
+        assert!(connections.open().0.is_some());
     }
 }

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
     backends::{Backends, UsedPolicies},
-    filters,
+    budget::{self, Budgets},
+    expressions, filters,
     hostnames::common,
     listeners::Listeners,
     objects::{
@@ -14,7 +15,7 @@ use super::{
     },
     references::parent,
     status::{Problem, unless},
-    table::{Attachment, Part, Route, Rule, part_name},
+    table::{Attachment, Match, Part, Route, Rule, part_name},
 };
 
 /// A route of any kind, with its requested configuration.
@@ -61,7 +62,13 @@ pub(super) fn attach(
     let by_port = tcp.chain(udp).map(|(names, route)| {
         stream_route(names, &route.metadata, &route.spec.parent_refs, &[], &route.spec.rules, &backends)
     });
-    for route in http.chain(grpc).chain(tls).chain(by_port) {
+    let mut routes: Vec<_> = http.chain(grpc).chain(tls).chain(by_port).collect();
+    // The oldest routes get the budget of their namespace.
+    routes.sort_by_key(|route| {
+        let metadata = route.metadata;
+        (&metadata.creation_timestamp, &metadata.name, route.kind)
+    });
+    for route in routes {
         let gateways = attach_one(route, cluster, listeners, routing);
         for (policy, gateways) in gateways {
             ancestors.entry(policy).or_default().extend(gateways);
@@ -119,11 +126,17 @@ fn attach_one(
 ) -> Vec<(ObjectKey, BTreeSet<ObjectKey>)> {
     let key = ObjectKey::new(&route.metadata.namespace, &route.metadata.name);
     let (mut attachments, mut statuses, mut gateways) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut parents = Vec::new();
     for reference in route.parents {
         let Some(parent) = parent(reference, &key.namespace) else { continue };
         let Some(own) = listeners.of_parent(&parent) else { continue };
-        let found = find(&route, reference, own, listeners, cluster);
-        let found = route.unsupported.clone().map_or(found, Err);
+        parents.push((reference, find(&route, reference, own, listeners, cluster)));
+    }
+    let selected = parents.iter().filter_map(|(_, found)| found.as_ref().ok()).flatten();
+    let hosts: usize = selected.map(|(_, hostnames)| hostnames.len()).sum();
+    let refusal = if parents.is_empty() { None } else { admit(&route, hosts, &mut routing.budgets) };
+    for (reference, found) in parents {
+        let found = refusal.clone().map_or(found, Err);
         let problem = found.as_ref().err();
         statuses.push(RouteParentStatus {
             parent_ref: reference.clone(),
@@ -156,6 +169,19 @@ fn attach_one(
         routing.statuses.routes.insert((route.resource, key), statuses);
     }
     route.policies.into_iter().map(|policy| (policy, gateways.clone())).collect()
+}
+
+/// Charges a route that has this many hostnames over all listeners. Returns the problem if no listener may accept it.
+fn admit(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Problem> {
+    if route.unsupported.is_some() {
+        return route.unsupported.clone();
+    }
+    let matches: Vec<&Match> = route.rules.iter().flat_map(|rule| &rule.matches).collect();
+    let weight: usize = matches.iter().copied().map(|of| budget::weight(of, 0)).sum();
+    let patterns: Vec<&str> = matches.iter().copied().flat_map(Match::patterns).collect();
+    // The rules for streams have no matches.
+    let excess = budgets.charge(&route.metadata.namespace, weight.max(1) * hosts, &patterns);
+    excess.or_else(|| matches.into_iter().find_map(expressions::problem))
 }
 
 /// The listeners that the reference selects, with the route's hostnames on each.

@@ -4,7 +4,6 @@ use naru_model::duration::parse_go;
 
 use super::{
     backends::{Backends, UsedPolicies},
-    expressions,
     objects::{
         BackendReference, CorsSpec, GrpcMatch, GrpcRule, HeaderModifier, HttpFilter, HttpMatch, HttpRetry,
         HttpRule, NamedMatch, PathModifier, RedirectSpec, StreamRule,
@@ -54,7 +53,7 @@ impl<'b> RuleBuilder<'b> {
 
     pub(super) fn http_rule(&mut self, rule: &HttpRule) -> Rule {
         let timeouts = rule.timeouts.clone().unwrap_or_default();
-        let matches: Vec<_> = rule.matches.iter().map(|of| self.checked(http_match(of))).collect();
+        let matches: Vec<_> = rule.matches.iter().map(http_match).collect();
         let rule = Rule {
             matches: if matches.is_empty() { vec![http_match(&HttpMatch::default())] } else { matches },
             filters: self.filters(&rule.filters),
@@ -68,7 +67,7 @@ impl<'b> RuleBuilder<'b> {
     }
 
     pub(super) fn grpc_rule(&mut self, rule: &GrpcRule) -> Rule {
-        let matches: Vec<_> = rule.matches.iter().map(|of| self.checked(grpc_match(of))).collect();
+        let matches: Vec<_> = rule.matches.iter().map(grpc_match).collect();
         let rule = Rule {
             matches: if matches.is_empty() { vec![grpc_match(&GrpcMatch::default())] } else { matches },
             filters: self.filters(&rule.filters),
@@ -90,11 +89,6 @@ impl<'b> RuleBuilder<'b> {
         } else {
             rule
         }
-    }
-
-    fn checked(&mut self, of: Match) -> Match {
-        self.unsupported = self.unsupported.take().or_else(|| expressions::problem(&of));
-        of
     }
 
     fn backends(&mut self, references: &[BackendReference]) -> Vec<Backend> {

@@ -12,6 +12,7 @@ use k8s_openapi::api::{
 use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
+    budget::{self, Budgets, ITEM_OVERHEAD},
     expressions,
     host_owners::{HostOwners, SHARED_WITH},
     listeners::{gateway_service, node_port},
@@ -117,8 +118,15 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
         });
     }
     let unassigned = service.err();
-    let canaries = own.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
-    for ingress in &own {
+    let (mut budgets, mut admitted) = (Budgets::default(), Vec::new());
+    for ingress in own {
+        match ingress.charge(&mut budgets) {
+            Some(excess) => _ = routing.statuses.ingresses.insert(ingress.key(), vec![excess]),
+            None => admitted.push(ingress),
+        }
+    }
+    let canaries = admitted.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
+    for ingress in &admitted {
         let problems =
             unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(&owners)).collect();
         routing.statuses.ingresses.insert(ingress.key(), problems);
@@ -202,6 +210,21 @@ impl Annotated<'_> {
             hosts.into_iter().map(move |hostname| Certificate { hostname, secret: secret.clone() })
         })
         .collect()
+    }
+
+    /// Charges the paths and the default backend to the namespace. Returns the problem if they do not fit.
+    fn charge(&self, budgets: &mut Budgets) -> Option<Problem> {
+        // Each rule gets its own copy of the annotations' values.
+        let values = ANNOTATIONS.iter().filter_map(|name| self.annotation(name));
+        let items = values.flat_map(|value| value.split(','));
+        let copied_bytes: usize = items.map(|item| ITEM_OVERHEAD + item.len()).sum();
+        let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
+        let paths = self.paths().map(|(_, path)| self.path_match(path));
+        let matches: Vec<Match> =
+            paths.chain(default.map(|_| PathMatch::Prefix(String::new()))).map(by_path).collect();
+        let weight: usize = matches.iter().map(|of| budget::weight(of, copied_bytes)).sum();
+        let patterns: Vec<&str> = matches.iter().flat_map(Match::patterns).collect();
+        budgets.charge(self.namespace(), weight, &patterns)
     }
 
     /// Why some requests cannot be served.

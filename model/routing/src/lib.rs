@@ -8,6 +8,7 @@
 
 mod attachment; // Attaches routes to listeners.
 mod backends; // The Services behind routes.
+mod budget; // What the routes of a namespace may cost.
 mod certificate;
 pub mod default_gateway;
 mod expressions; // Regular expressions.
@@ -25,8 +26,9 @@ mod table; // The routing table for nodes.
 #[cfg(test)]
 mod tests;
 
+pub use budget::Budgets;
 pub use certificate::{read_ca_certs, read_certificate};
-pub use expressions::compile_regex;
+pub use expressions::Expression;
 pub use host_owners::{EXCLUSIVE_HOSTS, taken_host};
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations};
@@ -84,6 +86,8 @@ pub trait Cluster {
 pub struct Routing {
     pub table: Table,
     pub statuses: Statuses,
+    /// What the routes of the Gateway API cost.
+    pub budgets: Budgets,
 }
 
 /// The statuses of all objects that Naru serves. Their conditions have no transition times yet; see

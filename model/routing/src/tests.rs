@@ -1,5 +1,6 @@
 //! Tests of the table and the statuses that result from given objects.
 
+mod budget;
 mod listeners;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -170,13 +170,7 @@ fn changed_path(change: &PathChange, path: &str, matched: &MatchedPath) -> Strin
         (PathChange::Prefix(new), MatchedPath::Prefix(length)) => {
             format!("{}{}", new.trim_end_matches('/'), &path[*length..])
         }
-        (PathChange::Regex(new), MatchedPath::Regex(regex)) => {
-            let mut changed = String::new();
-            if let Some(groups) = regex.captures(path) {
-                groups.expand(&with_braces(new), &mut changed);
-            }
-            changed
-        }
+        (PathChange::Regex(new), MatchedPath::Regex(regex)) => regex.expand(path, &with_braces(new)),
         (PathChange::Regex(new), _) => without_groups(new),
         (PathChange::Full(new) | PathChange::Prefix(new), _) => new.clone(),
     };
@@ -283,7 +277,7 @@ mod tests {
         check(prefix("/"), "/old", &MatchedPath::Prefix(4), "/");
         check(prefix("/new/"), "/old/", &MatchedPath::Prefix(4), "/new/");
         check(PathChange::Full("/one".to_owned()), "/old/page", &MatchedPath::Prefix(4), "/one");
-        let regex = MatchedPath::Regex(regex::Regex::new("^(?i:/api(/|$)(.*))").unwrap());
+        let regex = MatchedPath::Regex(naru_routing::Expression::new("^(?i:/api(/|$)(.*))").unwrap().into());
         check(PathChange::Regex("/$2".to_owned()), "/api/a/b", &regex, "/a/b");
         check(PathChange::Regex("/v1$1x".to_owned()), "/api/a", &regex, "/v1/x");
         check(PathChange::Regex("/v1/$2".to_owned()), "/api", &MatchedPath::Whole, "/v1/");

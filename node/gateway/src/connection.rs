@@ -22,7 +22,9 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Gateways, client_certificates::ClientChain, forward, proxy_protocol, tls};
+use super::{
+    Gateways, client_certificates::ClientChain, forward, proxy_protocol, shares::ConnectionPermits, tls,
+};
 
 /// The timeout for a TLS handshake, and for a request's headers.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,6 +61,7 @@ pub struct Client {
     pub outdated: Arc<Notify>,
     /// Counts against [`MAX_CONNECTIONS`] until the last clone is dropped.
     pub connection: Arc<Connection>,
+    pub permits: Arc<ConnectionPermits>,
 }
 
 /// The server name and certificates that a client sent in the TLS handshake.
@@ -85,6 +88,7 @@ impl ServesConnections for Entrance {
             handshake: None,
             outdated: Arc::default(),
             connection,
+            permits: Arc::default(),
         };
         tokio::spawn(serve(self.gateways.clone(), client, stream));
         Ok(())

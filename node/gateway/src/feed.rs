@@ -51,7 +51,7 @@ impl Gateways {
                     let decoded = serde_json::from_slice::<Part>(&part.json);
                     let decoded = decoded
                         .map_err(|error| Status::invalid_argument(format!("{}: {error}", part.name)))?;
-                    parts.insert(part.name, ReadyPart::new(decoded));
+                    parts.insert(part.name, ReadyPart::new(decoded, &self.shared.pools));
                 }
                 Some(Update::Delete(name)) => _ = parts.remove(&name),
                 Some(Update::Certificate(certificate)) => self.add(certificate, &mut identities),

@@ -26,12 +26,13 @@ use super::{
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, is_preflight},
     connection::Client,
-    paths::MatchedPath,
+    paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
     recording::Recording,
     resend::Resendable,
     route_check,
     router::Rule,
+    shares::RequestPermit,
     time_limits::TimeLimits,
     trace::RequestTrace,
 };
@@ -54,6 +55,21 @@ const DOTS: RouteError = RouteError(StatusCode::BAD_REQUEST, "the path has eleme
 const INVALID_BODY: RouteError =
     RouteError(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
 const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
+const TOO_COSTLY: RouteError = RouteError(
+    StatusCode::BAD_REQUEST,
+    "the path, query or a header is too long for the matches of the routes",
+);
+const OVER_SHARE: RouteError = RouteError(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the route's namespace has its share of this node's gateway connections or requests",
+);
+
+/// Counts a request for its route and its namespace.
+pub struct InFlight {
+    request: ActiveRequest,
+    /// `None` if the namespace has its share.
+    permit: Option<RequestPermit>,
+}
 
 /// A request that has matched a rule.
 struct Exchange<'a> {
@@ -62,13 +78,13 @@ struct Exchange<'a> {
     rule: &'a Rule,
     matched: &'a MatchedPath,
     seen: Seen<'a>,
-    active: &'a Arc<ActiveRequest>,
+    active: &'a Arc<InFlight>,
     trace: &'a RequestTrace<'a>,
     certificate: Option<GatewayCertificate>,
 }
 
 /// A response body that keeps the request counted as active for its route.
-type Counted = BodyWith<Body, Option<Arc<ActiveRequest>>>;
+type Counted = BodyWith<Body, Option<Arc<InFlight>>>;
 
 /// Handles a request: returns the response of its route's backend, or an error response.
 pub async fn handle(gateways: &Gateways, client: &Client, request: Request<Incoming>) -> Response<Counted> {
@@ -120,9 +136,14 @@ async fn route(
         if !port.admits(client, listener) {
             return Err(RouteError(StatusCode::MISDIRECTED_REQUEST, "this request needs a new connection"));
         }
-        let find = |path: &str| listener.find(&host, path, &request);
-        let (rule, matched) = find(request.uri().path()).ok_or_else(not_found)?;
+        let budget = MatchBudget::default();
+        let find = |path: &str| listener.find(&host, path, &request, &budget);
+        let found = find(request.uri().path());
         let other = plain(request.uri().path()).and_then(|path| find(&path));
+        if budget.is_exceeded() {
+            return Err(TOO_COSTLY);
+        }
+        let (rule, matched) = found.ok_or_else(not_found)?;
         if other.is_some_and(|(other, _)| !Arc::ptr_eq(other, rule)) {
             return Err(RouteError(StatusCode::BAD_REQUEST, "the path has another route once it is decoded"));
         }
@@ -136,7 +157,8 @@ async fn route(
     let counters = gateways.shared.routes.of(&rule.route);
     let (tracer, name) = (gateways.shared.network.telemetry().gateway_tracer(), counters.name().cloned());
     let trace = RequestTrace::begin(tracer, name.unwrap_or_default(), request.headers_mut());
-    let active = Arc::new(ActiveRequest::begin([counters]));
+    let active =
+        Arc::new(InFlight { request: ActiveRequest::begin([counters]), permit: admit(&rule, client) });
     let exchange = Exchange {
         gateways,
         client,
@@ -148,9 +170,9 @@ async fn route(
         certificate,
     };
     let is_grpc_call = rule.is_grpc && is_grpc(request.headers());
-    let response = exchange.follow(request).await;
+    let response = if active.permit.is_some() { exchange.follow(request).await } else { Err(OVER_SHARE) };
     let status = response.as_ref().map_or_else(|rejection| rejection.0, Response::status);
-    active.record_response(Some(status.as_u16()), None);
+    active.request.record_response(Some(status.as_u16()), None);
     trace.status.get_or_init(|| status.as_u16());
     let response = match response {
         Err(RouteError(status, text)) if is_grpc_call && status.is_server_error() => grpc_unavailable(text),
@@ -159,6 +181,12 @@ async fn route(
     let mut response = response.map(|body| BodyWith::new(body, Some(active)));
     response.extensions_mut().insert(rule); // For the access log.
     Ok(response)
+}
+
+/// `None` if the route's namespace has its share.
+fn admit(rule: &Rule, client: &Client) -> Option<RequestPermit> {
+    let admitted = rule.shares.admit(&client.permits);
+    admitted.inspect_err(|error| tracing::debug!(route = rule.route, %error, "a client is refused")).ok()
 }
 
 /// A gRPC response that consists of its status. Clients would report the HTTP status 500 as `UNKNOWN`.
@@ -245,7 +273,7 @@ impl Exchange<'_> {
         parts: Parts,
         body: Body,
     ) -> Result<(Response<Body>, usize), RouteError> {
-        let (recording, mut body) = Recording::start(body);
+        let (recording, mut body) = Recording::start(body, self.rule.shares.recorded_bytes.clone());
         let mut left = retry.attempts.min(MAX_ATTEMPTS);
         loop {
             let result = self.attempt(parts.clone(), body).await;
@@ -313,8 +341,8 @@ impl Exchange<'_> {
         if changes.has_rewrite() && has_dot_elements(parts.uri.path()) {
             return Err(DOTS);
         }
-        let mirrors = changes.mirrors.iter();
-        Ok(mirrors.fold(body, |body, mirror| mirror.copy(self.gateways, self.address(), parts, body)))
+        let (mirrors, share) = (changes.mirrors.iter(), &self.rule.shares.copies);
+        Ok(mirrors.fold(body, |body, mirror| mirror.copy(self.gateways, share, self.address(), parts, body)))
     }
 
     /// Joins the connections of client and backend as soon as both are upgraded.
@@ -361,6 +389,7 @@ pub async fn stream(
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) {
     let Some(rule) = rule else { return };
+    let Some(_permit) = admit(&rule, client) else { return };
     let Some(service) = rule.choose().and_then(|(target, _)| target.service.as_ref()) else { return };
     let _active =
         (client.connection.request(), ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));

@@ -5,7 +5,8 @@
 //! ([`LocalServices`]). The last table stays in force while agent and control plane are unavailable, and a change of
 //! the table closes no connection.
 //!
-//! **Invariant:** what clients send is bounded: headers, the time for them, streams, connections.
+//! **Invariant:** what clients send is bounded: headers, the time for them, streams, connections. The routes of one
+//! namespace cannot take all of that.
 //! Not here: which route has an effect where, and why (`naru-routing`).
 
 mod access_log;
@@ -32,6 +33,7 @@ mod resend; // Requests that can be sent again.
 mod route_check; // Tells clients whether a route is in effect.
 mod route_counters; // Request counts by route.
 mod router; // The table, ready for look-ups.
+mod shares; // The capacity of each namespace.
 mod time_limits; // Backend timeouts.
 mod tls;
 mod trace; // A request's span.
@@ -53,7 +55,7 @@ use naru_telemetry::TrafficSample;
 use parking_lot::Mutex;
 use route_counters::RouteCounters;
 use router::Router;
-use tokio::sync::Semaphore;
+use shares::GatewayPools;
 
 pub use backend::innermost;
 pub use route_check::{ROUTE_CHECK, ROUTE_CHECK_WEIGHTS};
@@ -103,8 +105,7 @@ struct GatewayInner {
     routes: RouteCounters,
     access_log: Arc<AccessLog>,
     connections: Connections,
-    /// A permit for each mirrored request.
-    copies: Arc<Semaphore>,
+    pools: GatewayPools,
     /// The last table that the agent sent. Locked while a change is applied, never over `.await`.
     known: Mutex<ReceivedTable>,
 }
@@ -119,7 +120,7 @@ impl Gateways {
             routes: RouteCounters::default(),
             access_log: Arc::new(AccessLog::new(dir)),
             connections: Connections::with_limit(connection::MAX_CONNECTIONS),
-            copies: Arc::new(Semaphore::new(mirror::MAX_COPIES)),
+            pools: GatewayPools::default(),
             known: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }

@@ -19,12 +19,13 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Empty};
 use naru_connections::BodyWith;
 use naru_routing::BackendService;
+use naru_shares::Share;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::{Body, BoxError, Gateways, resend::Resendable};
 
 /// The maximum number of copies in flight on a node. Further requests are not mirrored.
-pub const MAX_COPIES: usize = 256;
+pub const MAX_COPIES: u64 = 256;
 /// The maximum number of copies in flight for one filter, so that a mirror that hangs leaves capacity for others.
 const MAX_COPIES_OF_MIRROR: usize = 128;
 /// The maximum number of body bytes buffered for a mirror.
@@ -81,12 +82,19 @@ impl Mirror {
     }
 
     /// Sends a copy of the request, if it is sampled. Returns the body for the real request.
-    pub fn copy(&self, gateways: &Gateways, client: IpAddr, parts: &Parts, body: Body) -> Body {
+    pub fn copy(
+        &self,
+        gateways: &Gateways,
+        share: &Share,
+        client: IpAddr,
+        parts: &Parts,
+        body: Body,
+    ) -> Body {
         if !self.is_next() {
             return body;
         }
-        let permit = |of: &Arc<Semaphore>| Arc::clone(of).try_acquire_owned().ok();
-        let Some(permits) = permit(&self.copies).zip(permit(&gateways.shared.copies)).map(Arc::new) else {
+        let of_filter = Arc::clone(&self.copies).try_acquire_owned().ok();
+        let Some(permits) = of_filter.zip(share.try_take(1).ok()).map(Arc::new) else {
             tracing::debug!(service = %self.service.key, "too many mirrored requests are in flight");
             return body;
         };

@@ -1,19 +1,29 @@
 //! Look-ups by path: ten thousand paths take no longer than ten.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cell::Cell, cmp::Reverse, sync::Arc};
 
 use ahash::AHashMap;
 use http::{HeaderName, Method, Request};
-use naru_routing::{Match, PathMatch, ValueMatch, compile_regex};
-use regex::Regex;
+use naru_routing::{Expression, Match, PathMatch, ValueMatch};
 
 use super::router::Rule;
+
+/// The limit of a [`MatchBudget`]: about ten million steps of an automaton, if every state is active for every byte.
+const MAX_MATCH_WORK: usize = 1 << 29;
+/// Each match of a query parameter parses the query, which counts as an expression of this size.
+const QUERY_PARSER_SIZE: usize = 32;
+
+/// The worst-case work of the regular expressions for one request: the sum of compiled size times text length, in bytes.
+///
+/// Matching cannot be interrupted, and its thread also serves other namespaces.
+#[derive(Default)]
+pub struct MatchBudget(Cell<usize>);
 
 /// The rules of a hostname.
 #[derive(Debug, Default)]
 pub struct Paths {
     exact: AHashMap<String, Vec<Candidate>>,
-    regexes: Vec<(Regex, Candidate)>,
+    regexes: Vec<(Arc<Expression>, Candidate)>,
     /// Rules by path prefix, without the trailing slash.
     prefixes: AHashMap<String, Vec<Candidate>>,
     /// The number of path segments in the longest prefix.
@@ -39,7 +49,7 @@ type Order = (String, String, usize);
 #[derive(Debug, Clone)]
 enum Value {
     Exact(String),
-    Regex(Regex),
+    Regex(Arc<Expression>),
 }
 
 /// The part of the path that matched.
@@ -48,7 +58,23 @@ pub enum MatchedPath {
     Whole,
     /// The length of the prefix in bytes.
     Prefix(usize),
-    Regex(Regex),
+    Regex(Arc<Expression>),
+}
+
+impl MatchBudget {
+    /// Whether the budget ran out. The rule that was found, if any, must not be used then.
+    pub fn is_exceeded(&self) -> bool {
+        self.0.get() > MAX_MATCH_WORK
+    }
+
+    fn spend(&self, size: usize, text: &str) {
+        self.0.set(self.0.get().saturating_add(size.saturating_mul(text.len())));
+    }
+
+    fn is_match(&self, expression: &Expression, text: &str) -> bool {
+        self.spend(expression.size(), text);
+        !self.is_exceeded() && expression.is_match(text)
+    }
 }
 
 impl Paths {
@@ -63,7 +89,8 @@ impl Paths {
                 self.prefixes.entry(path.to_owned()).or_default().push(candidate);
             }
             PathMatch::Regex { pattern, .. } => {
-                self.regexes.extend(regex(pattern).map(|regex| (regex, candidate)));
+                self.regexes
+                    .extend(rule.expressions.get(pattern).map(|regex| (Arc::clone(regex), candidate)));
             }
         }
     }
@@ -77,38 +104,58 @@ impl Paths {
     }
 
     /// The best rule for a request with this path: an exact match, otherwise the longest regular expression or prefix.
-    pub fn find<B>(&self, path: &str, request: &Request<B>) -> Option<(&Arc<Rule>, MatchedPath)> {
-        if let Some(candidate) = self.exact.get(path).and_then(|candidates| best(candidates, request)) {
+    pub fn find<B>(
+        &self,
+        path: &str,
+        request: &Request<B>,
+        budget: &MatchBudget,
+    ) -> Option<(&Arc<Rule>, MatchedPath)> {
+        if let Some(candidate) = self.exact.get(path).and_then(|candidates| best(candidates, request, budget))
+        {
             return Some((&candidate.rule, MatchedPath::Whole));
         }
-        let by_prefix = self.by_prefix(path, request);
+        let by_prefix = self.by_prefix(path, request, budget);
         let is_better = |of: &Candidate| by_prefix.is_none_or(|(prefix, _)| of.rank() < prefix.rank());
         let mut better = self.regexes.iter().take_while(|(_, of)| is_better(of));
-        match better.find(|(regex, of)| regex.is_match(path) && of.fits(request)) {
-            Some((regex, candidate)) => Some((&candidate.rule, MatchedPath::Regex(regex.clone()))),
+        match better.find(|(regex, of)| budget.is_match(regex, path) && of.fits(request, budget)) {
+            Some((regex, candidate)) => {
+                if candidate.rule.changes.has_rewrite() {
+                    budget.spend(regex.size_with_groups(), path);
+                }
+                Some((&candidate.rule, MatchedPath::Regex(Arc::clone(regex))))
+            }
             None => by_prefix.map(|(candidate, end)| (&candidate.rule, MatchedPath::Prefix(end))),
         }
     }
 
     /// The best prefix rule, and the offset in the request's path at which the prefix ends.
-    fn by_prefix<B>(&self, path: &str, request: &Request<B>) -> Option<(&Candidate, usize)> {
+    fn by_prefix<B>(
+        &self,
+        path: &str,
+        request: &Request<B>,
+        budget: &MatchBudget,
+    ) -> Option<(&Candidate, usize)> {
         let path = path.trim_end_matches('/');
         let longest = path.match_indices('/').nth(self.depth).map_or(path.len(), |(at, _)| at);
         let shorter = path[..longest].rmatch_indices('/').map(|(at, _)| at);
         let mut ends = [longest].into_iter().chain(shorter);
-        ends.find_map(|end| Some((best(self.prefixes.get(&path[..end])?, request)?, end)))
+        ends.find_map(|end| Some((best(self.prefixes.get(&path[..end])?, request, budget)?, end)))
     }
 }
 
-fn best<'a, B>(candidates: &'a [Candidate], request: &Request<B>) -> Option<&'a Candidate> {
-    candidates.iter().find(|candidate| candidate.fits(request))
+fn best<'a, B>(
+    candidates: &'a [Candidate],
+    request: &Request<B>,
+    budget: &MatchBudget,
+) -> Option<&'a Candidate> {
+    candidates.iter().find(|candidate| candidate.fits(request, budget))
 }
 
 impl Candidate {
     fn new(of: &Match, rule: &Arc<Rule>, order: Order) -> Option<Self> {
         let value = |of: &ValueMatch| {
             if of.is_regex {
-                regex(&of.value).map(Value::Regex)
+                rule.expressions.get(&of.value).cloned().map(Value::Regex)
             } else {
                 Some(Value::Exact(of.value.clone()))
             }
@@ -137,15 +184,19 @@ impl Candidate {
         (Reverse((self.length, self.method.is_some(), self.headers.len(), self.query.len())), &self.order)
     }
 
-    fn fits<B>(&self, request: &Request<B>) -> bool {
+    fn fits<B>(&self, request: &Request<B>, budget: &MatchBudget) -> bool {
         let has_header = |(name, value): &(HeaderName, Value)| {
             let found = request.headers().get(name).and_then(|found| found.to_str().ok());
-            found.is_some_and(|found| value.is(found))
+            found.is_some_and(|found| value.is(found, budget))
         };
         let has_parameter = |(name, value): &(String, Value)| {
             let query = request.uri().query().unwrap_or_default();
+            budget.spend(QUERY_PARSER_SIZE, query);
+            if budget.is_exceeded() {
+                return false;
+            }
             let mut parameters = form_urlencoded::parse(query.as_bytes());
-            parameters.find(|(known, _)| known == name).is_some_and(|(_, found)| value.is(&found))
+            parameters.find(|(known, _)| known == name).is_some_and(|(_, found)| value.is(&found, budget))
         };
         self.method.as_ref().is_none_or(|method| method == request.method())
             && self.headers.iter().all(has_header)
@@ -154,16 +205,10 @@ impl Candidate {
 }
 
 impl Value {
-    fn is(&self, found: &str) -> bool {
+    fn is(&self, found: &str, budget: &MatchBudget) -> bool {
         match self {
             Self::Exact(value) => value == found,
-            Self::Regex(regex) => regex.is_match(found),
+            Self::Regex(regex) => budget.is_match(regex, found),
         }
     }
-}
-
-fn regex(pattern: &str) -> Option<Regex> {
-    compile_regex(pattern)
-        .inspect_err(|error| tracing::warn!(pattern, %error, "a route's expression matches nothing"))
-        .ok()
 }

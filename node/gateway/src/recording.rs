@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use naru_shares::{Permit, Share};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Body, BoxError};
@@ -25,8 +26,11 @@ pub struct Recording(Arc<Mutex<RecordingState>>);
 struct RecordingState {
     source: Body,
     is_ended: bool,
-    /// All data until now. `None` if it is too long, or the body has trailers or has failed.
+    /// All data until now. `None` if it is too long or exceeds the share, or the body has trailers or has failed.
     recorded: Option<Vec<u8>>,
+    share: Share,
+    /// Pays for `recorded`. `None` while that is empty.
+    permit: Option<Permit>,
     /// The sequence number of the newest playback. Only that playback may read.
     newest: u32,
     /// Wakes the newest playback if it is waiting for the client.
@@ -43,9 +47,16 @@ struct Playback {
 
 impl Recording {
     /// The recording, and the body for the first attempt.
-    pub fn start(source: Body) -> (Self, Body) {
-        let state =
-            RecordingState { source, is_ended: false, recorded: Some(Vec::new()), newest: 0, waker: None };
+    pub fn start(source: Body, share: Share) -> (Self, Body) {
+        let state = RecordingState {
+            source,
+            is_ended: false,
+            recorded: Some(Vec::new()),
+            share,
+            permit: None,
+            newest: 0,
+            waker: None,
+        };
         let recording = Self(Arc::new(Mutex::new(state)));
         let first = Playback { recording: recording.clone(), number: 0, earlier: Bytes::new() };
         (recording, first.boxed_unsync())
@@ -69,12 +80,22 @@ impl Recording {
 
 impl RecordingState {
     fn record(&mut self, frame: &Result<Frame<Bytes>, BoxError>) {
-        match (&mut self.recorded, frame.as_ref().ok().and_then(Frame::data_ref)) {
-            (Some(recorded), Some(data)) if recorded.len() + data.len() <= MAX_RECORDED => {
-                recorded.extend_from_slice(data);
-            }
-            _ => self.recorded = None,
+        if frame.as_ref().ok().and_then(Frame::data_ref).and_then(|data| self.append(data)).is_none() {
+            self.recorded = None;
+            self.permit = None;
         }
+    }
+
+    /// `None` if the data cannot be kept.
+    fn append(&mut self, data: &[u8]) -> Option<()> {
+        let recorded =
+            self.recorded.as_mut().filter(|recorded| recorded.len() + data.len() <= MAX_RECORDED)?;
+        match &mut self.permit {
+            Some(permit) => permit.try_grow(data.len() as u64).ok()?,
+            None => self.permit = Some(self.share.try_take(data.len() as u64).ok()?),
+        }
+        recorded.extend_from_slice(data);
+        Some(())
     }
 }
 
@@ -126,10 +147,15 @@ mod tests {
     use super::*;
     use crate::forward::full;
 
+    fn share(bytes: u64) -> Share {
+        naru_shares::Pool::with_reserve("bytes", bytes, 0).share("shop")
+    }
+
     #[tokio::test]
     async fn a_retry_gets_the_parts_that_were_read_and_the_rest() {
         let parts = ["one ", "two"].map(|part| Ok::<_, BoxError>(Frame::data(Bytes::from(part))));
-        let (recording, mut first) = Recording::start(StreamBody::new(stream::iter(parts)).boxed_unsync());
+        let (recording, mut first) =
+            Recording::start(StreamBody::new(stream::iter(parts)).boxed_unsync(), share(7));
         first.frame().await.unwrap().unwrap();
         let second = recording.rewind().unwrap();
         assert!(first.frame().await.unwrap().is_err(), "half a body must not look whole");
@@ -139,9 +165,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_body_is_only_repeated_while_it_is_unread() {
-        let (recording, _) = Recording::start(full(&vec![0; MAX_RECORDED + 1].into()));
+        let (recording, _) = Recording::start(full(&vec![0; MAX_RECORDED + 1].into()), share(1 << 20));
         let second = recording.rewind().unwrap();
         assert_eq!(second.collect().await.unwrap().to_bytes().len(), MAX_RECORDED + 1);
+        assert!(recording.rewind().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_body_beyond_the_share_is_sent_once() {
+        let (recording, first) = Recording::start(full(&Bytes::from("one")), share(2));
+        assert_eq!(first.collect().await.unwrap().to_bytes(), "one");
         assert!(recording.rewind().is_none());
     }
 }

@@ -13,8 +13,8 @@ use ahash::AHashMap;
 use http::Request;
 use ipnet::IpNet;
 use naru_routing::{
-    Backend, BackendService, HostOwner, ObjectKey, Options, Part, Protocol, Retry, Route, is_wildcard,
-    source_range,
+    Backend, BackendService, Expression, HostOwner, Match, ObjectKey, Options, Part, Protocol, Retry, Route,
+    is_wildcard, source_range,
 };
 
 use super::{
@@ -23,7 +23,8 @@ use super::{
     client_certificates::Validator,
     connection::Client,
     hosts::Hosts,
-    paths::{MatchedPath, Paths},
+    paths::{MatchBudget, MatchedPath, Paths},
+    shares::{GatewayPools, NamespaceShares},
     tls::Identity,
 };
 
@@ -73,6 +74,9 @@ pub struct Rule {
     /// The route's name, for logs.
     pub route: String,
     namespace: String,
+    pub shares: Arc<NamespaceShares>,
+    /// The valid regular expressions of the rule's matches, by pattern.
+    pub expressions: BTreeMap<String, Arc<Expression>>,
     pub changes: Changes,
     pub backends: Vec<Target>,
     pub timeout: Option<Duration>,
@@ -94,7 +98,7 @@ pub struct Target {
     pub changes: Changes,
 }
 
-/// A table entry, prepared once. The rules of a route keep their counts while other entries change.
+/// A table entry, prepared once. The rules of a route keep their counts and compiled expressions while other entries change.
 pub struct ReadyPart {
     part: Part,
     rules: Vec<Arc<Rule>>,
@@ -103,9 +107,12 @@ pub struct ReadyPart {
 }
 
 impl ReadyPart {
-    pub fn new(part: Part) -> Self {
+    pub fn new(part: Part, pools: &GatewayPools) -> Self {
         let rules = match &part {
-            Part::Route(route) => route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule))).collect(),
+            Part::Route(route) => {
+                let shares = pools.shares(&route.namespace);
+                route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule, &shares))).collect()
+            }
             Part::Listener(_) => Vec::new(),
         };
         let validation = match &part {
@@ -228,10 +235,16 @@ impl Listener {
         }
     }
 
-    pub fn find<B>(&self, host: &str, path: &str, request: &Request<B>) -> Option<(&Arc<Rule>, MatchedPath)> {
+    pub fn find<B>(
+        &self,
+        host: &str,
+        path: &str,
+        request: &Request<B>,
+        budget: &MatchBudget,
+    ) -> Option<(&Arc<Rule>, MatchedPath)> {
         let admitted =
             self.owners.covering(host).flatten().next().and_then(|owner| owner.namespaces.as_ref());
-        let mut matches = self.hosts.covering(host).filter_map(|paths| paths.find(path, request));
+        let mut matches = self.hosts.covering(host).filter_map(|paths| paths.find(path, request, budget));
         matches.find(|(rule, _)| admitted.is_none_or(|namespaces| namespaces.contains(&rule.namespace)))
     }
 
@@ -251,10 +264,17 @@ impl Listener {
 }
 
 impl Rule {
-    fn new(route: &Route, of: &naru_routing::Rule) -> Self {
+    fn new(route: &Route, of: &naru_routing::Rule, shares: &Arc<NamespaceShares>) -> Self {
+        let compile = |pattern: &str| {
+            let compiled = Expression::new(pattern)
+                .inspect_err(|error| tracing::warn!(pattern, %error, "a route's expression matches nothing"));
+            Some((pattern.to_owned(), Arc::new(compiled.ok()?)))
+        };
         Self {
             route: route.name.clone(),
             namespace: route.namespace.clone(),
+            shares: Arc::clone(shares),
+            expressions: of.matches.iter().flat_map(Match::patterns).filter_map(compile).collect(),
             changes: Changes::new(&of.filters),
             backends: of.backends.iter().map(Target::new).collect(),
             timeout: of.timeout_millis.map(Duration::from_millis),
@@ -296,27 +316,25 @@ impl Target {
 mod tests {
     use super::*;
 
-    fn rule(weights: &[u32]) -> Rule {
-        let backends =
-            weights.iter().map(|weight| Backend { weight: *weight, service: None, filters: vec![] });
-        let route = Route {
-            name: "r".into(),
-            namespace: "a".into(),
+    fn route(rule: naru_routing::Rule) -> Route {
+        let attachment =
+            naru_routing::Attachment { listener: "http".to_owned(), hostnames: vec![String::new()] };
+        Route {
+            name: "r".to_owned(),
+            namespace: String::new(),
             created: String::new(),
-            attachments: vec![],
+            attachments: vec![attachment],
             is_wildcard_narrow: false,
-            rules: vec![],
-        };
-        Rule::new(&route, &naru_routing::Rule { backends: backends.collect(), ..Default::default() })
+            rules: vec![rule],
+        }
     }
 
-    #[test]
-    fn the_oldest_tls_route_has_the_hostname() {
+    fn listener(protocol: Protocol) -> ReadyPart {
         let listener = naru_routing::Listener {
             host_owners: Vec::new(),
             port: 443,
             node_port: 30443,
-            protocol: Protocol::Tls { is_ended_here: false },
+            protocol,
             hostname: String::new(),
             certificates: Vec::new(),
             has_default_certificate: false,
@@ -324,7 +342,20 @@ mod tests {
             backend_certificate: None,
             options: Options::default(),
         };
-        let mut parts = BTreeMap::from([("tls".to_owned(), ReadyPart::new(Part::Listener(listener)))]);
+        ReadyPart::new(Part::Listener(listener), &GatewayPools::default())
+    }
+
+    fn rule(weights: &[u32]) -> Rule {
+        let backends =
+            weights.iter().map(|weight| Backend { weight: *weight, service: None, filters: vec![] });
+        let route = route(naru_routing::Rule { backends: backends.collect(), ..Default::default() });
+        Rule::new(&route, &route.rules[0], &GatewayPools::default().shares(""))
+    }
+
+    #[test]
+    fn the_oldest_tls_route_has_the_hostname() {
+        let mut parts =
+            BTreeMap::from([("tls".to_owned(), listener(Protocol::Tls { is_ended_here: false }))]);
         for (name, created) in [("a", "2026"), ("b", "2024"), ("c", "2024"), ("d", "2025")] {
             let hostnames = vec!["db.example.com".to_owned()];
             let route = Route {
@@ -335,7 +366,7 @@ mod tests {
                 is_wildcard_narrow: false,
                 rules: vec![naru_routing::Rule::default()],
             };
-            parts.insert(name.to_owned(), ReadyPart::new(Part::Route(route)));
+            parts.insert(name.to_owned(), ReadyPart::new(Part::Route(route), &GatewayPools::default()));
         }
         let router = Router::new(&parts, &HashMap::new());
         let listener = router.port(30443).unwrap().listener("db.example.com").unwrap();
@@ -353,5 +384,29 @@ mod tests {
             assert!((counts[&weight] - share).abs() <= 10, "{counts:?}");
         }
         assert!(!counts.contains_key(&0));
+    }
+
+    #[test]
+    fn expressions_are_kept_between_tables_and_their_work_per_request_is_limited() {
+        let path = naru_routing::PathMatch::Regex { pattern: "^/[ab]*a[ab]{500}$".to_owned(), length: 1 };
+        let matches = vec![Match { path, method: None, headers: Vec::new(), query: Vec::new() }];
+        let route = Part::Route(route(naru_routing::Rule { matches, ..Default::default() }));
+        let parts = BTreeMap::from([
+            ("http".to_owned(), listener(Protocol::Http)),
+            ("r".to_owned(), ReadyPart::new(route, &GatewayPools::default())),
+        ]);
+        let find = |length: usize| {
+            let (router, budget) = (Router::new(&parts, &HashMap::new()), MatchBudget::default());
+            let listener = router.port(30443).unwrap().listener("a").unwrap();
+            let found = listener.find("a", &format!("/{}", "a".repeat(length)), &Request::new(()), &budget);
+            (found.map(|(_, matched)| matched), budget.is_exceeded())
+        };
+        let ((Some(MatchedPath::Regex(first)), false), (Some(MatchedPath::Regex(second)), false)) =
+            (find(501), find(502))
+        else {
+            panic!("both paths match")
+        };
+        assert!(Arc::ptr_eq(&first, &second));
+        assert!(matches!(find(60_000), (None, true)));
     }
 }

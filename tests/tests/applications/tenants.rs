@@ -122,6 +122,45 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     until_b_gets("shop.test", "/shop/login").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_regular_expressions_of_a_namespace_have_a_budget() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let server = Echo::start("web").await;
+    for tenant in ["a", "b"] {
+        kubectl.run(&["create", "namespace", tenant]).ok();
+        kubectl.run_with(&["-n", tenant, "apply", "-f", "-"], &server.service("web")).ok();
+    }
+    for (tenant, name, count) in [("b", "few", 50), ("b", "many", 1000), ("a", "neighbour", 1)] {
+        let mut object = ingress(name, name, "/", false);
+        object["metadata"]["annotations"] = json!({ "nginx.ingress.kubernetes.io/use-regex": "true" });
+        let paths = &mut object["spec"]["rules"][0]["http"]["paths"];
+        let backend = paths[0]["backend"].take();
+        let path = |number: u32| json!({ "path": format!(r"/{number}\w{{18}}"), "pathType": "ImplementationSpecific", "backend": backend });
+        *paths = (0..count).map(path).collect();
+        kubectl.run_with(&["-n", tenant, "create", "-f", "-"], &object.to_string()).ok();
+    }
+
+    let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
+    let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
+    let port =
+        eventually("Ingresses have a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
+    let url = format!("http://127.0.0.1:{port}/0{}", "x".repeat(18));
+    let status = async |host: &str| {
+        let response = cluster.http().get(&url).header("host", host).send().await;
+        response.map_or(0, |response| response.status().as_u16())
+    };
+    for host in ["few", "neighbour"] {
+        eventually(host, async || (status(host).await == 200).then_some(()).ok_or("not served")).await;
+    }
+    assert_eq!(status("many").await, 404);
+    eventually("an event says why", async || {
+        let events = kubectl.run(&["events", "-n", "b", "--for", "ingress/many"]).stdout;
+        if events.contains("more than 1000 regular expressions") { Ok(()) } else { Err(events) }
+    })
+    .await;
+}
+
 #[test]
 fn the_api_server_sends_nothing_to_a_server_that_is_not_the_nodes_agent() {
     let cluster = Cluster::start();

@@ -25,7 +25,7 @@ use k8s_openapi::{
 };
 use kube::{api::ApiResource, runtime::watcher};
 use naru_protocol::dataplane::{self as wire, routes_request::Update};
-use naru_routing::{Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Table};
+use naru_routing::{Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Routing};
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -78,6 +78,8 @@ pub struct GatewayFeed {
     ca_certs: SingleObjects<ConfigMap, String>,
     /// The routing table as last sent to the runtime.
     parts: BTreeMap<String, Part>,
+    /// What the routes cost, at most: earlier versions of HTTPRoutes count until all routes are recomputed.
+    budgets: Budgets,
     runtime: RuntimeStream,
     port_events: PortEvents,
 }
@@ -135,6 +137,7 @@ impl GatewayFeed {
             certificates: SingleObjects::new("Secrets", MAX_SECRETS, certificate_of),
             ca_certs: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, ca_certs_of),
             parts: BTreeMap::new(),
+            budgets: Budgets::default(),
             runtime: RuntimeStream::default(),
             port_events: PortEvents::default(),
         }
@@ -297,7 +300,8 @@ impl GatewayFeed {
         let client = &self.single_object_client;
         let config_maps = naru_routing::ca_config_maps(&objects);
         self.ca_certs.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
-        let table = self.table(&objects);
+        let Routing { table, budgets, .. } = self.routing(&objects);
+        self.budgets = budgets;
         let secrets = table.secrets().into_iter().cloned().collect();
         let unused = self.certificates.follow(secrets, |key| client.watch_one(&key.namespace, &key.name));
         for secret in unused {
@@ -319,7 +323,7 @@ impl GatewayFeed {
             return;
         }
         let known = self.objects.http_routes.objects();
-        let mut table = self.table(&Objects {
+        let Routing { mut table, budgets, .. } = self.routing(&Objects {
             http_routes: changed.iter().filter_map(|key| known.get(key).cloned()).collect(),
             grpc_routes: Vec::new(),
             tls_routes: Vec::new(),
@@ -328,6 +332,11 @@ impl GatewayFeed {
             ingresses: Vec::new(),
             ..self.objects.to_routing()
         });
+        self.budgets.add(budgets);
+        // Beyond its budget, the routes of a namespace depend on each other.
+        if changed.iter().any(|key| self.budgets.is_exceeded(&key.namespace)) {
+            return self.update().await;
+        }
         for key in changed {
             let name = naru_routing::part_name("HTTPRoute", key);
             match table.parts.remove(&name) {
@@ -348,10 +357,10 @@ impl GatewayFeed {
         self.port_events.report(&ports, &self.network.services, objects, &self.context.events);
     }
 
-    fn table(&self, objects: &Objects) -> Table {
+    fn routing(&self, objects: &Objects) -> Routing {
         let cluster =
             WatchedCluster { objects: &self.objects, ca_certs: &self.ca_certs, network: &self.network };
-        naru_routing::route(objects, &cluster).table
+        naru_routing::route(objects, &cluster)
     }
 
     /// Sends the full state at the start of a new stream.

@@ -1,0 +1,106 @@
+//! Limits what the routes of one namespace may cost: every node holds the whole table.
+//!
+//! Routes are charged oldest first, and one that does not fit has no effect. Ingresses have a budget apart from that of the
+//! Gateway API's routes.
+//!
+//! **Invariant:** no expression is compiled before it is charged, so the work for a namespace is bounded, too.
+
+use std::collections::BTreeMap;
+
+use super::{
+    expressions,
+    status::Problem,
+    table::{Match, PathMatch},
+};
+
+/// The maximum number of matches of a namespace. See [`weight`].
+pub(super) const MAX_MATCHES: usize = 20_000;
+/// The maximum number of regular expressions of a namespace.
+pub(super) const MAX_EXPRESSIONS: usize = 1000;
+/// The maximum compiled size of a namespace's regular expressions, in bytes.
+const MAX_EXPRESSION_BYTES: usize = 16 << 20;
+/// A match counts once more for each this many bytes of its text.
+const BYTES_PER_MATCH: usize = 512;
+/// Bytes charged for each item of a list in addition to its text.
+pub(super) const ITEM_OVERHEAD: usize = 64;
+
+/// What the routes of each namespace have used of its budget.
+#[derive(Debug, Clone, Default)]
+pub struct Budgets(BTreeMap<String, Usage>);
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    matches: usize,
+    expressions: usize,
+    expression_bytes: usize,
+    has_refused_route: bool,
+}
+
+impl Budgets {
+    /// Adds the usage of routes that were computed on their own. If they replace earlier versions, the sum is too high.
+    pub fn add(&mut self, other: Self) {
+        for (namespace, more) in other.0 {
+            let usage = self.0.entry(namespace).or_default();
+            usage.matches += more.matches;
+            usage.expressions += more.expressions;
+            usage.expression_bytes += more.expression_bytes;
+            usage.has_refused_route |= more.has_refused_route;
+        }
+    }
+
+    /// Whether some route of the namespace may not fit. If not, none of its routes depends on another.
+    pub fn is_exceeded(&self, namespace: &str) -> bool {
+        self.0.get(namespace).is_some_and(|usage| usage.has_refused_route || usage.excess().is_some())
+    }
+
+    /// Charges a route whose matches have this total [`weight`]. Returns the problem if it does not fit.
+    pub(super) fn charge(&mut self, namespace: &str, weight: usize, patterns: &[&str]) -> Option<Problem> {
+        let usage = self.0.entry(namespace.to_owned()).or_default();
+        let excess = usage.charge(weight, patterns)?;
+        usage.has_refused_route = true;
+        let message = format!("the rules have no effect: with them, the namespace has more than {excess}");
+        Some(Problem::new("BudgetExceeded", message))
+    }
+}
+
+impl Usage {
+    /// Returns the limit that the route exceeds. What was compiled to find that out stays charged.
+    fn charge(&mut self, weight: usize, patterns: &[&str]) -> Option<String> {
+        let (matches, expressions) = (self.matches + weight, self.expressions + patterns.len());
+        let counted = Self { matches, expressions, ..Self::default() };
+        if let Some(excess) = counted.excess() {
+            return Some(excess);
+        }
+        for pattern in patterns {
+            if self.expression_bytes <= MAX_EXPRESSION_BYTES {
+                self.expressions += 1;
+                self.expression_bytes += expressions::cost(pattern);
+            }
+            if let Some(excess) = self.excess() {
+                return Some(excess);
+            }
+        }
+        self.matches = matches;
+        None
+    }
+
+    fn excess(&self) -> Option<String> {
+        if self.matches > MAX_MATCHES {
+            Some(format!("{MAX_MATCHES} matches, counted for each host and listener"))
+        } else if self.expressions > MAX_EXPRESSIONS {
+            Some(format!("{MAX_EXPRESSIONS} regular expressions"))
+        } else if self.expression_bytes > MAX_EXPRESSION_BYTES {
+            Some(format!("{} MiB of compiled regular expressions", MAX_EXPRESSION_BYTES >> 20))
+        } else {
+            None
+        }
+    }
+}
+
+/// How often a match counts towards [`MAX_MATCHES`], for one host. `copied_bytes` are stored along with it.
+pub(super) fn weight(of: &Match, copied_bytes: usize) -> usize {
+    let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex { pattern: path, .. }) =
+        &of.path;
+    let values = of.headers.iter().chain(&of.query).map(|of| ITEM_OVERHEAD + of.name.len() + of.value.len());
+    1 + (path.len() + values.sum::<usize>() + copied_bytes) / BYTES_PER_MATCH
+}

@@ -1,0 +1,124 @@
+//! Divides the capacity of a node's gateways among namespaces. The namespace of the route pays.
+//!
+//! A connection without a request belongs to no namespace, and is evicted in favour of a new one. So only busy connections
+//! are shared out, and those that one namespace cannot have keep the gateways open for the others.
+
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+};
+
+use naru_shares::{Exhausted, Permit, Pool, Share};
+use parking_lot::Mutex;
+
+use super::{connection::MAX_CONNECTIONS, mirror::MAX_COPIES};
+
+/// The maximum number of requests and streams in flight on a node. With HTTP/2, a connection carries many.
+const MAX_REQUESTS: u64 = 32_768;
+/// The maximum number of bytes of request bodies that a node keeps for retries.
+const MAX_RECORDED_BYTES: u64 = 256 << 20;
+
+/// The capacity of a node's gateways.
+pub struct GatewayPools {
+    connections: Pool,
+    requests: Pool,
+    copies: Pool,
+    recorded_bytes: Pool,
+}
+
+/// A namespace's accounts in the [`GatewayPools`].
+pub struct NamespaceShares {
+    namespace: Arc<str>,
+    connections: Share,
+    requests: Share,
+    pub copies: Share,
+    pub recorded_bytes: Share,
+}
+
+/// The namespaces that have requests in flight on a connection. Each pays for it once. Locked for a look-up.
+#[derive(Default)]
+pub struct ConnectionPermits(Mutex<Vec<(Arc<str>, Weak<Permit>)>>);
+
+/// What a request or stream holds while it is in flight.
+pub struct RequestPermit {
+    _request: Permit,
+    _connection: Arc<Permit>,
+}
+
+impl Default for GatewayPools {
+    fn default() -> Self {
+        Self {
+            connections: Pool::new("gateway connections", MAX_CONNECTIONS as u64),
+            requests: Pool::new("gateway requests", MAX_REQUESTS),
+            copies: Pool::new("mirrored requests", MAX_COPIES),
+            recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
+        }
+    }
+}
+
+impl GatewayPools {
+    pub fn shares(&self, namespace: &str) -> Arc<NamespaceShares> {
+        Arc::new(NamespaceShares {
+            namespace: namespace.into(),
+            connections: self.connections.share(namespace),
+            requests: self.requests.share(namespace),
+            copies: self.copies.share(namespace),
+            recorded_bytes: self.recorded_bytes.share(namespace),
+        })
+    }
+}
+
+impl NamespaceShares {
+    /// Admits a request or stream on a connection.
+    ///
+    /// # Errors
+    /// The namespace has its share of requests, or of busy connections.
+    pub fn admit(&self, connection: &ConnectionPermits) -> Result<RequestPermit, Exhausted> {
+        let request = self.requests.try_take(1)?;
+        let mut permits = connection.0.lock();
+        permits.retain(|(_, permit)| permit.strong_count() > 0);
+        let own = permits.iter().find(|(namespace, _)| *namespace == self.namespace);
+        let permit = match own.and_then(|(_, permit)| permit.upgrade()) {
+            Some(permit) => permit,
+            None => {
+                let permit = Arc::new(self.connections.try_take(1)?);
+                permits.push((Arc::clone(&self.namespace), Arc::downgrade(&permit)));
+                permit
+            }
+        };
+        Ok(RequestPermit { _request: request, _connection: permit })
+    }
+}
+
+impl fmt::Debug for NamespaceShares {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("NamespaceShares").field("namespace", &self.namespace).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_whose_requests_hang_leaves_connections_for_others() {
+        let pools = GatewayPools::default();
+        let admit = |namespace: &str| pools.shares(namespace).admit(&ConnectionPermits::default()).ok();
+        let mut hanging: Vec<_> = std::iter::from_fn(|| admit("a")).collect();
+        assert_eq!(hanging.len(), MAX_CONNECTIONS / 8 * 7);
+        assert!(admit("b").is_some());
+        hanging.pop();
+        assert!(admit("a").is_some());
+    }
+
+    #[test]
+    fn the_requests_on_one_connection_pay_for_it_once() {
+        let (pools, connection) = (GatewayPools::default(), ConnectionPermits::default());
+        let shares = pools.shares("a");
+        let hanging: Vec<_> = std::iter::from_fn(|| shares.admit(&connection).ok()).collect();
+        assert_eq!((hanging.len() as u64, shares.connections.held()), (MAX_REQUESTS / 8 * 7, 1));
+        assert!(pools.shares("b").admit(&connection).is_ok());
+        drop(hanging);
+        assert_eq!(shares.connections.held(), 0);
+    }
+}

@@ -19,10 +19,10 @@ use hickory_proto::{
         rdata::{A, AAAA, CNAME, PTR, SOA, SRV},
     },
 };
+use naru_shares::Pool;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::Semaphore,
 };
 
 use super::{
@@ -32,10 +32,10 @@ use super::{
 
 /// Seconds for which clients may cache a response, as in cluster DNS.
 const TTL: u32 = 5;
-/// The maximum number of concurrent queries. Further ones are dropped, and retried by their clients.
-const MAX_QUERIES: usize = 1024;
-/// The maximum number of concurrent TCP connections.
-const MAX_CONNECTIONS: usize = 256;
+/// The maximum number of concurrent queries. Those beyond a namespace's share are dropped, and retried by their clients.
+const MAX_QUERIES: u64 = 1024;
+/// The maximum number of concurrent TCP connections. Those beyond a namespace's share are closed.
+const MAX_CONNECTIONS: u64 = 256;
 /// How long a TCP connection may be idle.
 const IDLE: Duration = Duration::from_secs(10);
 /// How long an upstream server has to respond before the next one is queried.
@@ -55,12 +55,12 @@ pub async fn serve(network: Network, address: SocketAddr) -> io::Result<()> {
 }
 
 async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(MAX_QUERIES));
+    let queries = Pool::new("DNS queries", MAX_QUERIES);
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         // The kernel reports here that the client of an earlier response is gone.
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
+        let Ok(permit) = network.share_of(&queries, client.ip(), None).try_take(1) else { continue };
         let (network, socket) = (network.clone(), Arc::clone(socket));
         let query = buffer[..length].to_vec();
         tokio::spawn(async move {
@@ -73,13 +73,13 @@ async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()>
 }
 
 async fn serve_tcp(network: &Network, listener: &TcpListener) -> io::Result<()> {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let connections = Pool::new("DNS connections", MAX_CONNECTIONS);
     loop {
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, client)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(50)).await; // Out of file descriptors: wait for some to be closed.
             continue;
         };
+        let Ok(permit) = network.share_of(&connections, client.ip(), None).try_take(1) else { continue };
         let network = network.clone();
         tokio::spawn(async move {
             let _ = converse(&network, stream).await;
@@ -448,5 +448,32 @@ mod tests {
         assert_eq!(srv, found(&[&format!("0 100 80 {back}")]));
         let unknown = lookup(&network, "none.shop.svc.cluster.local.", RecordType::A).await;
         assert_eq!(unknown, (ResponseCode::NXDomain, vec![]));
+    }
+
+    #[tokio::test]
+    async fn a_namespace_cannot_take_all_connections() {
+        let network = Network::new();
+        let (greedy, neighbour) = (IpAddr::from([127, 0, 0, 2]), IpAddr::from([127, 0, 0, 3]));
+        for (pod, namespace) in [(greedy, "a"), (neighbour, "b")] {
+            network.traffic(pod).set_recorder(&network.telemetry().pod(namespace, "web", "web-0"));
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = listener.local_addr().unwrap();
+        tokio::spawn(async move { serve_tcp(&network, &listener).await });
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::from_ascii("cluster.local.").unwrap(), RecordType::SOA));
+        let query = query.to_vec().unwrap();
+        let connect = async |pod: IpAddr| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind((pod, 0).into()).unwrap();
+            let mut stream = socket.connect(server).await.unwrap();
+            exchange_framed(&mut stream, &query).await.ok().map(|_| stream)
+        };
+        let mut held = Vec::new();
+        for _ in 0..MAX_CONNECTIONS {
+            held.extend(connect(greedy).await);
+        }
+        assert_eq!(held.len() as u64, MAX_CONNECTIONS / 8 * 7);
+        assert!(connect(neighbour).await.is_some());
     }
 }

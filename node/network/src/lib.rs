@@ -22,6 +22,7 @@ mod policy_rules; // nftables rules for NetworkPolicies.
 mod reserved_ports; // The ports of the host's programs.
 mod resolver; // Cluster names.
 mod rules; // nftables rules for Services.
+mod shares; // Which namespace pays.
 mod sleepers; // Services that get endpoints when somebody connects.
 mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
@@ -50,6 +51,7 @@ use nftables::Nftables;
 use parking_lot::{Mutex, RwLock};
 use policies::Policies;
 use resolver::Resolution;
+use shares::ProxySockets;
 use sleepers::Sleepers;
 use table::{Change, Settings, Table};
 use tokio::net::TcpStream;
@@ -141,6 +143,7 @@ struct NetworkInner {
     /// The number of the newest stream of updates; older ones are ignored.
     feed: AtomicU64,
     sleepers: Sleepers,
+    sockets: ProxySockets,
     upstream_dns: UpstreamDns,
     /// Locked for a look-up or a change, never over `.await`.
     policies: RwLock<Policies>,

@@ -1,7 +1,8 @@
 //! Services without endpoints that get some when somebody connects.
 //!
 //! A connection waits here, unread, until its Service has an endpoint. Meanwhile the control plane learns that the Service is
-//! wanted. **Invariant:** the number of connections that wait is limited, for each Service and in all, and so is their time.
+//! wanted. **Invariant:** the number of connections that wait is limited, for each Service, for its namespace and in all,
+//! and so is their time.
 
 use std::{
     collections::HashMap,
@@ -12,12 +13,13 @@ use std::{
 
 use naru_protocol::dataplane::ServiceKey;
 use naru_records::{Period, Timestamp};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use naru_shares::{Permit, Pool};
+use tokio::sync::watch;
 
 use super::{Frontend, Network};
 
 /// The maximum number of waiting connections; more are refused. Data from their clients stays in the kernel's buffers.
-const MAX_WAITING_CONNECTIONS: usize = 16_384;
+const MAX_WAITING_CONNECTIONS: u64 = 16_384;
 /// The maximum number of connections that may wait for one Service to wake.
 const MAX_WAITING_FOR_SERVICE: usize = 1024;
 /// How long after a Service woke up endpoints that refuse connections are retried. Without a readiness probe, a pod is
@@ -39,12 +41,12 @@ pub struct Choice {
 pub(super) struct Sleepers {
     /// The number of waiting connections for each Service that has any.
     wanted: watch::Sender<HashMap<ServiceKey, usize>>,
-    slots: Arc<Semaphore>,
+    slots: Pool,
 }
 
 impl Default for Sleepers {
     fn default() -> Self {
-        let slots = Arc::new(Semaphore::new(MAX_WAITING_CONNECTIONS));
+        let slots = Pool::new("waiting connections", MAX_WAITING_CONNECTIONS);
         Self { wanted: watch::Sender::new(HashMap::new()), slots }
     }
 }
@@ -53,7 +55,7 @@ impl Default for Sleepers {
 struct WakeRequest {
     network: Network,
     service: Arc<ServiceKey>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Permit,
 }
 
 impl Drop for WakeRequest {
@@ -119,7 +121,7 @@ impl Network {
     /// `None` if too many connections wait already.
     fn request_wake(&self, service: Arc<ServiceKey>) -> Option<WakeRequest> {
         let sleepers = &self.shared.sleepers;
-        let slot = Arc::clone(&sleepers.slots).try_acquire_owned().ok()?;
+        let slot = sleepers.slots.share(&service.namespace).try_take(1).ok()?;
         let mut is_full = false;
         sleepers.wanted.send_if_modified(|wanted| match wanted.get_mut(&*service) {
             Some(count) => {
@@ -173,5 +175,15 @@ mod tests {
             network.wake_for_datagram(&frontend, client);
         }
         assert_eq!(network.wanted().borrow().values().collect::<Vec<_>>(), [&1]);
+    }
+
+    #[test]
+    fn one_namespace_cannot_use_up_all_waiting_slots() {
+        let network = Network::new();
+        let wait = |number: u64| network.request_wake(service(&(number % 100).to_string()));
+        let waiting: Vec<_> = (0..MAX_WAITING_CONNECTIONS).filter_map(wait).collect();
+        assert_eq!(waiting.len() as u64, MAX_WAITING_CONNECTIONS / 8 * 7);
+        let neighbour = ServiceKey { namespace: "bank".to_owned(), name: "safe".to_owned() };
+        assert!(network.request_wake(Arc::new(neighbour)).is_some());
     }
 }

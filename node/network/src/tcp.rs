@@ -65,6 +65,13 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
     if let (Some(pod), Some(service)) = (network.recorder(client.ip()), frontend.traffic().name()) {
         pod.record_call(PeerKind::Service, service, false);
     }
+    let _sockets = match network.socket_share(client.ip(), &frontend).try_take(2) {
+        Ok(permit) => permit,
+        Err(error) => {
+            tracing::debug!(%client, %error, "a connection is refused");
+            return refuse(&stream);
+        }
+    };
     let mut failed = Vec::new();
     while failed.len() < MAX_TRIES {
         let choice = tokio::select! {

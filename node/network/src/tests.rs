@@ -193,6 +193,25 @@ async fn connections_are_refused_while_file_descriptors_are_short() {
 }
 
 #[tokio::test]
+async fn a_namespace_with_its_share_of_sockets_does_not_keep_other_pods_from_its_service() {
+    naru_test_needs::privileged_ports();
+    let mut plane = Plane::start().await;
+    let service = SocketAddr::new(address(), 80);
+    assert!(plane.apply([back(service.ip()), to("a", backend("one").await)]).await.is_empty());
+    let (network, pod) = (&plane.network, address());
+    let sockets = &network.shared.sockets.0;
+    let held = sockets.share("shop").try_take(sockets.capacity() - sockets.capacity() / 8).unwrap();
+    assert!(greeted(service).await.is_err());
+
+    network.traffic(pod).set_recorder(&network.telemetry().pod("bank", "safe", "safe-0"));
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind((pod, 0).into()).unwrap();
+    assert_eq!(greeting(&mut socket.connect(service).await.unwrap()).await.unwrap(), "one");
+    drop(held);
+    assert_eq!(greeted(service).await.unwrap(), "one");
+}
+
+#[tokio::test]
 async fn tcp_and_udp_on_one_port_lead_to_their_own_targets() {
     let mut plane = Plane::start().await;
     let port =

@@ -8,20 +8,23 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use naru_shares::{Permit, Pool};
 use tokio::{net::UdpSocket, task::JoinHandle};
 
 use super::{Frontend, Listen, Network, Protocol, Traffic};
 
 /// A session without a datagram in either direction expires after one to two of these periods.
 const IDLE: Duration = Duration::from_secs(30);
-/// The maximum number of clients per port. Datagrams of further clients are dropped until a session expires.
+/// The maximum number of clients per port for one namespace. Datagrams of further ones are dropped until a session expires.
 const MAX_SESSIONS: usize = 4096;
+/// Further sessions per port, for the clients of other namespaces.
+const RESERVED_SESSIONS: u64 = 512;
 const MAX_DATAGRAM: usize = 65_535;
 
 /// Where a client's datagrams go.
@@ -61,7 +64,8 @@ impl Destination {
 }
 
 struct Session {
-    upstream: Arc<UdpSocket>,
+    /// Owned by the task `responses`, so that it is closed when the session expires.
+    upstream: Weak<UdpSocket>,
     destination: Destination,
     was_used: Arc<AtomicBool>,
     /// The pod's request counters. Each datagram counts as activity.
@@ -77,6 +81,8 @@ impl Drop for Session {
 
 pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: Listen) {
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
+    let slots =
+        Pool::with_reserve("UDP flows of a port", MAX_SESSIONS as u64 + RESERVED_SESSIONS, RESERVED_SESSIONS);
     let mut datagram = vec![0; MAX_DATAGRAM];
     loop {
         let (length, client) = match socket.recv_from(&mut datagram).await {
@@ -100,14 +106,18 @@ pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: List
                         && (destination.via.is_some() || destination.is_valid(&network, &frontend))
                 });
             }
-            if sessions.len() >= MAX_SESSIONS || network.is_short_of_descriptors() {
+            if network.is_short_of_descriptors() {
                 continue;
             }
+            let Ok(slot) = network.share_of(&slots, client.ip(), Some(&*frontend)).try_take(1) else {
+                continue;
+            };
+            let Ok(descriptor) = network.socket_share(client.ip(), &frontend).try_take(1) else { continue };
             let Some(destination) = Destination::choose(&network, &frontend, listen, client.ip()) else {
                 continue;
             };
             let endpoint = destination.endpoint;
-            match open(&network, &socket, client, destination).await {
+            match open(&network, &socket, client, destination, [slot, descriptor]).await {
                 Ok(session) => _ = sessions.insert(client, session),
                 Err(error) => {
                     tracing::debug!(%endpoint, %error, "cannot open a session");
@@ -115,10 +125,12 @@ pub(super) async fn serve(network: Network, socket: Arc<UdpSocket>, listen: List
                 }
             }
         }
-        if let Some(session) = sessions.get(&client) {
+        if let Some(session) = sessions.get(&client)
+            && let Some(upstream) = session.upstream.upgrade()
+        {
             session.was_used.store(true, Ordering::Relaxed);
             session.traffic.touch();
-            let _ = session.upstream.send(&datagram[..length]).await;
+            let _ = upstream.send(&datagram[..length]).await;
         }
     }
 }
@@ -128,6 +140,7 @@ async fn open(
     socket: &Arc<UdpSocket>,
     client: SocketAddr,
     destination: Destination,
+    permits: [Permit; 2],
 ) -> io::Result<Session> {
     let endpoint = destination.endpoint;
     // For NetworkPolicies, a gateway's traffic comes from the node, as with TCP.
@@ -145,8 +158,15 @@ async fn open(
         Arc::clone(&upstream),
         Arc::clone(&was_used),
         Arc::clone(&traffic),
+        permits,
     );
-    Ok(Session { upstream, destination, was_used, traffic, responses: tokio::spawn(responding) })
+    Ok(Session {
+        upstream: Arc::downgrade(&upstream),
+        destination,
+        was_used,
+        traffic,
+        responses: tokio::spawn(responding),
+    })
 }
 
 async fn relay_responses(
@@ -155,6 +175,7 @@ async fn relay_responses(
     upstream: Arc<UdpSocket>,
     was_used: Arc<AtomicBool>,
     traffic: Arc<Traffic>,
+    _permits: [Permit; 2],
 ) {
     let mut datagram = vec![0; MAX_DATAGRAM];
     loop {

@@ -48,6 +48,10 @@ impl PodRecorder {
         ContainerRecorder { pod: self.clone(), origin, tracer, unfinished: Mutex::default() }
     }
 
+    pub fn namespace(&self) -> &str {
+        &self.workload.namespace
+    }
+
     pub fn belongs_to(&self, namespace: &str, workload: &str) -> bool {
         self.workload.namespace == namespace && self.workload.name == workload
     }

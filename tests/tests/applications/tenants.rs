@@ -2,7 +2,7 @@
 
 use std::{
     net::TcpListener,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt},
 };
 
 use naru_tests::{

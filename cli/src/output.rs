@@ -101,6 +101,7 @@ pub fn build() -> Build {
     let date =
         env!("NARU_BUILD_SECONDS").parse().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     Build {
+        #[allow(clippy::manual_string_new, reason = "it is empty only in a source archive")]
         commit: env!("NARU_COMMIT").into(),
         tree_state: env!("NARU_TREE_STATE").into(),
         date: date.map(|date| date.to_string()).unwrap_or_default(),

@@ -164,6 +164,7 @@ impl Drop for NativeLoops {
 fn spec(module: &Arc<Module>, port: u16, reuse: Reuse) -> ContainerSpec {
     ContainerSpec {
         name: "bench".into(),
+        namespace: "bench".into(),
         components: vec![ComponentSpec {
             module: module.clone(),
             program: Program {

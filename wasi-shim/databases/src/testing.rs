@@ -43,8 +43,15 @@ impl Fixture {
         };
         let limits = Limits { memory_bytes: Some(MEMORY_LIMIT), ..Limits::default() };
         let accounts = Engine::new(engine, Extensions::default()).unwrap().accounts(limits);
-        let context =
-            ContainerContext::new("test".into(), settings, pod.clone(), pod.clone(), pod.clone(), accounts);
+        let context = ContainerContext::new(
+            "test".into(),
+            "shop".into(),
+            settings,
+            pod.clone(),
+            pod.clone(),
+            pod.clone(),
+            accounts,
+        );
         Self { context, pod, _cache: cache }
     }
 

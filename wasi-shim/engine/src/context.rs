@@ -5,11 +5,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use http::{Request, Response};
 use naru_records::Recording;
 use naru_wasm_settings::ContainerSettings;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    CpuAccount, Egress, HttpBody, LogStream, LogWriter, MemoryAccount, NetworkError, PodHost, PodNetwork,
-    RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
+    ConnectionAccount, CpuAccount, Egress, HttpBody, LogStream, LogWriter, MemoryAccount, NetworkError,
+    PodHost, PodNetwork, RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
 };
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -29,6 +30,8 @@ pub struct Limits {
 pub struct ContainerContext {
     /// `namespace/pod/container`, for the node's log.
     pub name: String,
+    /// The pod's Kubernetes namespace, whose shares of the node's pools the container draws from.
+    pub namespace: String,
     pub settings: ContainerSettings,
     /// The pod's addresses. Outgoing connections go through an [`Egress`].
     pub network: Arc<dyn PodNetwork>,
@@ -45,6 +48,8 @@ pub struct ContainerContext {
     /// Set if the components can call each other.
     pub application: OnceLock<Weak<dyn Application>>,
     pub(crate) pool_shares: PoolShares,
+    /// The texts of [`ContainerContext::log_once`]. Locked only briefly.
+    logged: Mutex<Vec<&'static str>>,
 }
 
 /// The HTTP components of a container, for calls among them.
@@ -62,35 +67,34 @@ impl ContainerContext {
     /// A context with `accounts` from [`Engine::accounts`](crate::Engine::accounts).
     pub fn new(
         name: String,
+        namespace: String,
         settings: ContainerSettings,
         network: Arc<dyn PodNetwork>,
         host: Arc<dyn PodHost>,
         log: Arc<dyn LogWriter>,
         (memory, cpu): (MemoryAccount, CpuAccount),
     ) -> Arc<Self> {
-        let open_files = Arc::<OpenFiles>::default();
+        let (open_files, memory) = (Arc::new(OpenFiles::new(&namespace)), Arc::new(memory));
+        network.charge_connections_to(ConnectionAccount::new(open_files.clone(), memory.clone()));
         let egress =
             Egress::new(network.clone(), host.clone(), open_files.clone(), settings.allowed_hosts.clone());
         Arc::new(Self {
             name,
+            namespace,
             queue: RequestQueue::new(settings.requests),
             settings,
             network,
             egress: Arc::new(egress),
             host,
             log,
-            memory: Arc::new(memory),
+            memory,
             cpu: Arc::new(cpu),
             open_files,
             killed: CancellationToken::new(),
             application: OnceLock::new(),
             pool_shares: PoolShares::default(),
+            logged: Mutex::default(),
         })
-    }
-
-    /// The namespace that pays for what the container takes of shared resources.
-    pub fn namespace(&self) -> &str {
-        self.name.split('/').next().unwrap_or_default()
     }
 
     /// See [`PodHost::warn`].
@@ -101,6 +105,16 @@ impl ContainerContext {
     /// Writes a line from the runtime to the container's log.
     pub fn log_line(&self, text: &str) {
         self.log_line_for(None, text);
+    }
+
+    /// As [`ContainerContext::log_line`], unless the text has been written before. For limits, which guests hit repeatedly.
+    pub fn log_once(&self, text: &'static str) {
+        let mut logged = self.logged.lock();
+        if !logged.contains(&text) {
+            logged.push(text);
+            drop(logged);
+            self.log_line(text);
+        }
     }
 
     /// As [`ContainerContext::log_line`], about a request.

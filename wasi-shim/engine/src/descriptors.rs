@@ -2,17 +2,17 @@
 //!
 //! A container may hold up to [`MAX_HELD`] files and sockets, and at most a quarter of those that are free beside the
 //! runtime's reserve. So there are some left for new containers, even if others take all they can.
+//!
+//! A namespace can have any number of containers, so the last descriptors are only for namespaces that hold few. This is
+//! the rule of `naru_shares`, applied to the number that the kernel reports: the runtime has descriptors that no pool counts.
 
 use std::{
-    any::Any,
     fs::{self, File},
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
-    },
+    sync::{Arc, LazyLock, Weak},
     time::{Duration, Instant},
 };
 
+use naru_shares::{Permit, Pool, Share};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
@@ -22,10 +22,19 @@ const MAX_HELD: u64 = 1024;
 const SHARE: u64 = 4;
 /// The divisor for the share of all descriptors that is reserved for the runtime: for connections, logs and new pods.
 const RESERVE: u64 = 8;
+/// The divisor for the share of all descriptors that one namespace leaves to the others.
+const NAMESPACE_RESERVE: u64 = 16;
 /// How long the file descriptor count is cached.
 const FRESH: Duration = Duration::from_millis(1);
 /// How long a count is reused on kernels before 6.2, on which counting takes longer.
 const FRESH_WHERE_SLOW: Duration = Duration::from_millis(100);
+
+/// The explanation of a refusal, for the container's log.
+pub const LIMIT_REACHED: &str =
+    "the container or its namespace has as many files and sockets open as it may; more are refused";
+
+/// Counts the descriptors of each namespace. Their bound is [`Descriptors::has_capacity_for`].
+static NAMESPACES: LazyLock<Pool> = LazyLock::new(|| Pool::with_reserve("file descriptors", u64::MAX, 0));
 
 /// The number of file descriptors that this process uses, and its limit.
 #[derive(Debug, Clone, Copy)]
@@ -63,6 +72,12 @@ impl Descriptors {
     fn per_container(&self) -> u64 {
         (self.left_for_guests() / SHARE).min(MAX_HELD)
     }
+
+    /// Whether a namespace that holds `held` descriptors may have another.
+    fn has_capacity_for(&self, held: u64) -> bool {
+        let left = self.left_for_guests();
+        !self.are_short() && (left > self.limit / NAMESPACE_RESERVE || held < left / 2)
+    }
 }
 
 fn count() -> (u64, Duration) {
@@ -74,66 +89,77 @@ fn count() -> (u64, Duration) {
 }
 
 /// The files and sockets that the guests of one container hold open.
-#[derive(Default)]
 pub struct OpenFiles {
-    sockets: AtomicU32,
-    /// Open files, including those that only a stream still uses. Closed ones are removed when the limit seems to be
-    /// reached.
-    files: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
-    /// Whether reaching the limit has been written to the container's log.
-    is_told: AtomicBool,
+    namespace: Share,
+    /// Locked only briefly.
+    held: Mutex<HeldDescriptors>,
 }
 
-/// A placeholder that counts against the limit while a file is being opened.
-pub struct FileReservation(#[allow(dead_code, reason = "it counts while it lives")] Arc<()>);
+struct HeldDescriptors {
+    /// One unit for each socket, reservation and entry of `files`.
+    permit: Permit,
+    /// Open files, including those that only a stream still uses. Closed ones are removed when another descriptor is
+    /// requested.
+    files: Vec<Weak<File>>,
+}
+
+/// Counts as one descriptor of a container until it is dropped.
+pub struct FileReservation(Arc<OpenFiles>);
 
 impl OpenFiles {
-    /// Reserves a file or directory. `None` if the container holds as many as it may.
-    pub fn reserve(&self) -> Option<FileReservation> {
-        let sockets = self.sockets.load(Relaxed) as usize;
-        let allowed = (Descriptors::now().per_container() as usize).saturating_sub(sockets);
-        let mut files = self.files.lock();
-        if files.len() >= allowed {
-            files.retain(|file| file.strong_count() > 0);
-        }
-        (files.len() < allowed).then(|| {
-            let slot = Arc::new(());
-            let weak: Weak<()> = Arc::downgrade(&slot);
-            files.push(weak);
-            FileReservation(slot)
-        })
+    pub(crate) fn new(namespace: &str) -> Self {
+        let namespace = NAMESPACES.share(namespace);
+        let permit = namespace.try_take(0).expect("the pool has no bound");
+        Self { namespace, held: Mutex::new(HeldDescriptors { permit, files: Vec::new() }) }
+    }
+
+    /// Reserves a file or directory. `None` if the container or its namespace holds as many as it may.
+    pub fn reserve(self: &Arc<Self>) -> Option<FileReservation> {
+        self.open_socket().then(|| FileReservation(self.clone()))
     }
 
     /// Counts `file` until it is closed.
     pub fn add(&self, file: &Arc<File>) {
-        let file: Weak<File> = Arc::downgrade(file);
-        self.files.lock().push(file);
+        let mut held = self.held.lock();
+        if held.permit.try_grow(1).is_ok() {
+            held.files.push(Arc::downgrade(file));
+        }
     }
 
-    /// Counts another socket. Returns false if the container is at its limit.
+    /// Counts another socket. Returns false if the container or its namespace is at its limit.
     pub fn open_socket(&self) -> bool {
-        let allowed = Descriptors::now().per_container() as usize;
-        let mut files = self.files.lock();
-        if files.len() + self.sockets.load(Relaxed) as usize >= allowed {
-            files.retain(|file| file.strong_count() > 0);
-        }
-        let below = |open: u32| (files.len() + (open as usize) < allowed).then_some(open + 1);
-        self.sockets.fetch_update(Relaxed, Relaxed, below).is_ok()
+        self.take(Descriptors::now())
     }
 
     pub fn close_sockets(&self, number: u32) {
-        self.sockets.fetch_sub(number, Relaxed);
+        // Most instances have none, and need not take the lock.
+        if number > 0 {
+            self.held.lock().permit.shrink(number.into());
+        }
     }
 
-    /// Whether the container may open another file, if it has `own` files that are not counted here.
-    pub fn has_capacity_beside(&self, own: usize) -> bool {
-        let sockets = self.sockets.load(Relaxed) as usize;
-        own + sockets < Descriptors::now().per_container() as usize
+    /// Counts a listener or an incoming connection of a wasi:http container. These count for the namespace alone, because
+    /// a service may have more than [`MAX_HELD`] clients. `None` if the namespace has its share.
+    pub fn count_incoming(&self) -> Option<Permit> {
+        let has_capacity = Descriptors::now().has_capacity_for(self.namespace.held());
+        self.namespace.try_take(1).ok().filter(|_| has_capacity)
     }
 
-    /// True for the first call only, so that the limit is logged once.
-    pub fn is_first_rejection(&self) -> bool {
-        !self.is_told.swap(true, Relaxed)
+    fn take(&self, descriptors: Descriptors) -> bool {
+        let mut held = self.held.lock();
+        let before = held.files.len();
+        held.files.retain(|file| file.strong_count() > 0);
+        let closed = before - held.files.len();
+        held.permit.shrink(closed as u64);
+        held.permit.units() < descriptors.per_container()
+            && descriptors.has_capacity_for(self.namespace.held())
+            && held.permit.try_grow(1).is_ok()
+    }
+}
+
+impl Drop for FileReservation {
+    fn drop(&mut self) {
+        self.0.close_sockets(1);
     }
 }
 
@@ -160,24 +186,38 @@ mod tests {
     }
 
     #[test]
+    fn the_containers_of_one_namespace_leave_descriptors_to_other_namespaces() {
+        let mut descriptors = Descriptors { used: 100, limit: 20_000 };
+        let mut fill = |container: &OpenFiles| {
+            let before = descriptors.used;
+            while container.take(descriptors) {
+                descriptors.used += 1;
+            }
+            descriptors.used - before
+        };
+        let greedy: Vec<_> = (0..100).map(|_| OpenFiles::new("greedy")).collect();
+        assert!(greedy.iter().map(&mut fill).sum::<u64>() > 16_000);
+        assert_eq!(fill(&OpenFiles::new("greedy")), 0);
+        assert!(fill(&OpenFiles::new("modest")) > 200);
+        drop(greedy);
+        assert_eq!(NAMESPACES.share("greedy").held(), 0);
+    }
+
+    #[test]
     fn an_open_file_counts_until_its_last_handle_is_dropped() {
-        let held = OpenFiles::default();
+        let container = Arc::new(OpenFiles::new("files"));
         let file = Arc::new(File::open("/dev/null").unwrap());
-        let open = || held.files.lock().iter().filter(|file| file.strong_count() > 0).count();
-        let slot = held.reserve().unwrap();
-        held.add(&file);
-        drop(slot);
+        let open = || {
+            drop(container.reserve().unwrap());
+            container.namespace.held()
+        };
+        container.add(&file);
         assert_eq!(open(), 1);
         let stream = file.clone();
         drop(file);
         assert_eq!(open(), 1);
         drop(stream);
         assert_eq!(open(), 0);
-        // Closed files do not count, however many there were.
-        for _ in 0..5 * MAX_HELD {
-            assert!(held.reserve().is_some());
-        }
-        assert!(held.files.lock().len() <= MAX_HELD as usize);
     }
 
     #[test]

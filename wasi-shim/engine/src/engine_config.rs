@@ -40,7 +40,7 @@ const WASM_STACK: usize = 512 << 10;
 const STACK: usize = 1 << 20;
 
 /// Memories and tables per slot of the pool. A component consists of several core instances (its module, adapters,
-/// shims), usually with one or two memories. Those with more take several slots.
+/// shims), usually with one memory. Those with more take several slots.
 const MEMORIES_PER_SLOT: u32 = 2;
 const TABLES_PER_SLOT: u32 = 4;
 /// The maximum number of core instances in one component. Only their memories and tables use the pool.
@@ -60,9 +60,10 @@ const KEEP_MEMORY: usize = 256 << 10;
 const KEEP_TABLE: usize = 16 << 10;
 const KEEP_STACK: usize = 32 << 10;
 
-/// The slots of the pool that an instance with these memories and tables takes.
+/// The slots of the pool that an instance with these memories and tables takes. Each memory takes one: a large pool has
+/// fewer than two for each slot, and a namespace could otherwise use them up within its share.
 pub fn slots(memories: u32, tables: u32) -> u32 {
-    memories.div_ceil(MEMORIES_PER_SLOT).max(tables.div_ceil(TABLES_PER_SLOT)).max(1)
+    memories.max(tables.div_ceil(TABLES_PER_SLOT)).max(1)
 }
 
 /// What a compiler needs to know of an engine to make code for it.

@@ -2,6 +2,7 @@
 
 use std::{
     any::{Any, TypeId},
+    net::IpAddr,
     ops::Deref,
     sync::{
         Arc, Weak,
@@ -13,7 +14,9 @@ use naru_wasm_settings::ComponentSettings;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::{ContainerContext, Egress, Mount, OpenMount, PipeWriter, Stdin, mounts};
+use crate::{
+    ContainerContext, Egress, Mount, NetworkError, OpenMount, PipeWriter, Stdin, descriptors, mounts,
+};
 
 /// The inputs of a component.
 #[derive(Debug, Clone, Default)]
@@ -102,6 +105,15 @@ impl Environment {
         Ok(opened)
     }
 
+    /// As [`Egress::resolve`]. A refusal at a limit is explained in the container's log.
+    pub async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
+        let found = self.egress.resolve(name).await;
+        if let Err(NetworkError::LimitReached(text)) = found {
+            self.log_once(text);
+        }
+        found
+    }
+
     /// Counts a socket for the container, and in `own` for the instance. Returns false if the container has too many.
     pub(crate) fn open_socket(&self, own: &AtomicU32) -> bool {
         let opened = self.open_files.open_socket();
@@ -115,8 +127,6 @@ impl Environment {
 
     /// Writes to the container's log, once, that it has too many files or sockets open. WASI has no error for that.
     pub(crate) fn log_file_limit(&self) {
-        if self.open_files.is_first_rejection() {
-            self.log_line("the container has as many files and sockets open as it may; more are refused");
-        }
+        self.log_once(descriptors::LIMIT_REACHED);
     }
 }

@@ -241,13 +241,14 @@ impl Guest {
         slot
     }
 
-    /// Whether a core module with `open` files may open another one.
-    pub fn has_capacity_for_file(&self, open: usize) -> bool {
-        let has_capacity = self.environment.open_files.has_capacity_beside(open);
-        if !has_capacity {
-            self.environment.log_file_limit();
-        }
-        has_capacity
+    /// Counts the `open` files of a core module, and one more. Returns false if that is too many.
+    ///
+    /// A core module has no sockets, so its files take their place in the count. Those that it closes count until its next
+    /// call of this, or until it exits.
+    pub fn reserve_core_file(&self, open: u32) -> bool {
+        let counted = self.sockets.fetch_min(open, Relaxed);
+        self.environment.open_files.close_sockets(counted.saturating_sub(open));
+        (counted.min(open)..=open).all(|_| self.environment.open_socket(&self.sockets))
     }
 
     pub fn close_socket(&mut self) {

@@ -72,12 +72,14 @@ impl IdleInstances {
     }
 }
 
-/// Drops instances that were idle for too long. Returns when there are none.
+/// Drops instances that were idle for too long, or whose pool a request waits for. It checks more often than such a request
+/// times out. Returns when there are no instances.
 async fn remove_expired(idle: Arc<IdleInstances>) {
     loop {
         tokio::time::sleep(MAX_IDLE / 2).await;
         for list in &idle.lists {
-            list.lock().retain(|(_, since)| since.elapsed() < MAX_IDLE);
+            list.lock()
+                .retain(|(lease, since)| since.elapsed() < MAX_IDLE && !lease.tier.share.is_contended());
         }
         if idle.is_empty() {
             idle.has_cleaner.store(false, SeqCst);

@@ -2,10 +2,12 @@
 //!
 //! All containers share the instance pool of an engine (see `engine_config`). Each may use a quarter of its slots.
 //! Further requests wait for an instance of their own container to finish, so one container can neither fill the pool
-//! nor delay the requests of others.
+//! nor delay the requests of others. The containers of one namespace together leave an eighth of the pool to other
+//! namespaces (see `naru_shares`).
 
 use std::{sync::Arc, time::Duration};
 
+use naru_shares::{Permit, Pool, Share};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -14,21 +16,28 @@ use tokio::{
 
 /// How long a request waits for an instance.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The most slots of one instance. A program takes one, and a composition about one for each of its components.
+const MAX_INSTANCE_SLOTS: u32 = 32;
 
 /// The instance pool of an engine.
 pub struct InstancePool {
-    free: Arc<Semaphore>,
+    shared: Pool,
     slots: u32,
 }
 
 impl InstancePool {
     pub fn new(slots: u32) -> Self {
-        Self { free: Arc::new(Semaphore::new(slots as usize)), slots }
+        Self { shared: Pool::new("instance slots", slots.into()), slots }
     }
 
     /// The number of slots that one container may use.
-    pub fn share(&self) -> u32 {
+    fn share(&self) -> u32 {
         (self.slots / 4).max(1)
+    }
+
+    /// The number of slots that one instance may take.
+    pub fn max_instance_slots(&self) -> u32 {
+        self.share().min(MAX_INSTANCE_SLOTS)
     }
 }
 
@@ -36,18 +45,18 @@ impl InstancePool {
 #[derive(Default)]
 pub struct PoolShares(Mutex<Vec<PoolShare>>);
 
-/// A container's share of one pool. Both semaphores have one permit per free slot.
+/// A container's share of one pool, in slots.
 #[derive(Clone)]
 pub struct PoolShare {
     of_container: Arc<Semaphore>,
-    of_pool: Arc<Semaphore>,
-    pool_slots: u32,
+    of_namespace: Share,
+    pool: Pool,
 }
 
 /// Permission to create one instance. Returned when dropped.
 pub struct InstancePermit {
     _of_container: OwnedSemaphorePermit,
-    _of_pool: OwnedSemaphorePermit,
+    _of_namespace: Permit,
 }
 
 /// Why a request got no instance.
@@ -55,6 +64,8 @@ pub struct InstancePermit {
 pub enum NoInstance {
     #[error("the container has as many instances as it may, and none became free")]
     ShareInUse,
+    #[error("the namespace has its share of this node's instances, and none became free")]
+    NamespaceShareInUse,
     #[error("no free instance on this node")]
     PoolInUse,
     #[error("other requests use the container's memory, and too little became free")]
@@ -66,15 +77,15 @@ pub enum NoInstance {
 }
 
 impl PoolShares {
-    pub fn of(&self, pool: &InstancePool) -> PoolShare {
+    pub fn of(&self, pool: &InstancePool, namespace: &str) -> PoolShare {
         let mut shares = self.0.lock();
-        if let Some(share) = shares.iter().find(|share| Arc::ptr_eq(&share.of_pool, &pool.free)) {
+        if let Some(share) = shares.iter().find(|share| share.of_namespace.is_of(&pool.shared)) {
             return share.clone();
         }
         let share = PoolShare {
             of_container: Arc::new(Semaphore::new(pool.share() as usize)),
-            of_pool: pool.free.clone(),
-            pool_slots: pool.slots,
+            of_namespace: pool.shared.share(namespace),
+            pool: pool.shared.clone(),
         };
         shares.push(share.clone());
         share
@@ -85,28 +96,37 @@ impl PoolShare {
     /// Whether an idle instance may keep its slots: no request waits for them, and half of the pool is free.
     pub fn has_spare(&self, slots: u32) -> bool {
         self.of_container.available_permits() >= slots as usize
-            && self.of_pool.available_permits() >= self.pool_slots as usize / 2
+            && self.pool.free() >= self.pool.capacity() / 2
+    }
+
+    /// Whether a request of any container waits for the pool.
+    pub fn is_contended(&self) -> bool {
+        self.of_namespace.is_contended()
     }
 
     /// Returns a permit if an instance is free.
     pub fn try_permit(&self, slots: u32) -> Option<InstancePermit> {
-        let take = |free: &Arc<Semaphore>| free.clone().try_acquire_many_owned(slots).ok();
-        Some(InstancePermit { _of_container: take(&self.of_container)?, _of_pool: take(&self.of_pool)? })
+        Some(InstancePermit {
+            _of_container: self.of_container.clone().try_acquire_many_owned(slots).ok()?,
+            _of_namespace: self.of_namespace.try_take(slots.into()).ok()?,
+        })
     }
 
-    /// Waits for a free instance. Requests are served in order.
+    /// Waits for a free instance. The waiting requests of a namespace are served in order.
     ///
     /// # Errors
     /// No instance became free in time.
     pub async fn permit(&self, slots: u32) -> Result<InstancePermit, NoInstance> {
         let deadline = Instant::now() + TIMEOUT;
-        let take = async |free: &Arc<Semaphore>| {
-            let permit = timeout_at(deadline, free.clone().acquire_many_owned(slots)).await;
-            permit.ok().and_then(Result::ok)
-        };
-        Ok(InstancePermit {
-            _of_container: take(&self.of_container).await.ok_or(NoInstance::ShareInUse)?,
-            _of_pool: take(&self.of_pool).await.ok_or(NoInstance::PoolInUse)?,
-        })
+        let of_container = timeout_at(deadline, self.of_container.clone().acquire_many_owned(slots)).await;
+        let of_container = of_container.ok().and_then(Result::ok).ok_or(NoInstance::ShareInUse)?;
+        // Boxed, so that the future of a request that does not wait stays small.
+        match Box::pin(timeout_at(deadline, self.of_namespace.take(slots.into()))).await {
+            Ok(of_namespace) => {
+                Ok(InstancePermit { _of_container: of_container, _of_namespace: of_namespace })
+            }
+            Err(_) if self.pool.free() < u64::from(slots) => Err(NoInstance::PoolInUse),
+            Err(_) => Err(NoInstance::NamespaceShareInUse),
+        }
     }
 }

@@ -13,6 +13,7 @@ mod capability;
 mod compile_cost;
 mod compiled;
 mod compiler;
+mod connection_account;
 mod context;
 mod cpu_clock;
 mod cpu_scheduler;
@@ -52,6 +53,7 @@ mod tiers;
 
 pub use capability::{Capability, Converter, Extensions, SettingsError};
 pub use compiler::run_compiler;
+pub use connection_account::{ConnectionAccount, CountedConnection};
 pub use context::{Application, ContainerContext, Limits};
 pub use cpu_scheduler::{CpuAccount, GuestRun, Metered};
 pub use descriptors::Descriptors;

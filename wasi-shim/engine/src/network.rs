@@ -15,6 +15,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use naru_records::RecordSink;
 use naru_wasm_settings::KeyValueAccess;
 
+use crate::ConnectionAccount;
+
 /// A streamed body. Its errors are shown in the guest's log.
 pub type HttpBody = UnsyncBoxBody<Bytes, NetworkError>;
 
@@ -36,8 +38,17 @@ pub enum NetworkError {
     Certificate(String),
     #[error("no TLS connection: {0}")]
     Tls(String),
+    /// The container or its namespace has no more sockets or memory for this. The text says which.
+    #[error("{0}")]
+    LimitReached(&'static str),
     #[error("{0}")]
     Other(String),
+}
+
+impl NetworkError {
+    pub const OUT_OF_MEMORY: Self = Self::LimitReached(
+        "the container's memory limit leaves nothing for more outgoing requests; they are refused",
+    );
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +99,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError>;
     /// Sends an HTTP request: by a function call to wasm containers on this node, otherwise over TCP.
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError>;
+    /// Called once, when the container starts. The connections of [`PodNetwork::send`] count towards `account`.
+    fn charge_connections_to(&self, _account: ConnectionAccount) {}
     /// Called for each sender of datagrams that a guest receives. The guest may reply to it, even if
     /// [`PodNetwork::connect`] would otherwise reject the address.
     fn record_sender(&self, _sender: SocketAddr) {}

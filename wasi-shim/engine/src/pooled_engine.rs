@@ -79,10 +79,10 @@ impl PooledEngine {
             None => self.compile(binary, &key, namespace)?,
         };
         let slots = compiled.slots();
-        if slots > self.pool.share() {
+        if slots > self.pool.max_instance_slots() {
             return Err(LoadError::TooLarge(format!(
-                "an instance takes {slots} slots of the instance pool, for its memories and tables; a container may use {}",
-                self.pool.share()
+                "an instance takes {slots} slots of the instance pool, for its memories and tables; it may use {}",
+                self.pool.max_instance_slots()
             )));
         }
         self.linkers.link(&compiled)

@@ -37,7 +37,7 @@ pub struct Tier {
 
 impl Tier {
     fn new(module: Arc<Module>, context: &ContainerContext) -> Arc<Self> {
-        Arc::new(Self { share: context.pool_shares.of(module.engine.pool()), module })
+        Arc::new(Self { share: context.pool_shares.of(module.engine.pool(), &context.namespace), module })
     }
 }
 
@@ -104,7 +104,7 @@ impl ModuleTiers {
             return;
         }
         let (engine, tiers) = (self.engine.clone(), Arc::downgrade(self));
-        let namespace = self.context.namespace().to_owned();
+        let namespace = self.context.namespace.clone();
         tokio::spawn(async move {
             // All containers with this module wait here, and only the first one compiles.
             let mut cannot_optimize = module.cannot_optimize.lock().await;
@@ -151,7 +151,7 @@ impl ModuleTiers {
         }
         let tiers = self.clone();
         tokio::spawn(async move {
-            match tiers.engine.load_standard(tiers.module(), tiers.context.namespace()).await {
+            match tiers.engine.load_standard(tiers.module(), &tiers.context.namespace).await {
                 Ok(module) => {
                     let _ = tiers.standard.set(Tier::new(module, &tiers.context));
                     tiers.moved.notify_waiters();

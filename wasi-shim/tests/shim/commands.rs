@@ -27,7 +27,7 @@ fn says(text: &str, then: &str) -> String {
 }
 
 /// Sleeps for an hour in a single call.
-const SLEEPS: &str = r#"(module
+pub const SLEEPS: &str = r#"(module
     (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll (param i32 i32 i32 i32) (result i32)))
     (memory (export "memory") 1)
     (func (export "_start")

@@ -88,6 +88,7 @@ impl Node {
 pub fn spec(module: Arc<Module>, log: Arc<Log>) -> ContainerSpec {
     ContainerSpec {
         name: "shop/front/web".into(),
+        namespace: "shop".into(),
         components: vec![ComponentSpec {
             module,
             program: Program { args: vec!["program".into()], ..Program::default() },
@@ -192,6 +193,7 @@ impl PodNetwork for Pod {
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
         match request.uri().host() {
             Some("echo") => Ok(Response::new(body(format!("echo of {}", request.uri().path())))),
+            Some("mute") => std::future::pending().await,
             _ => Err(NetworkError::Refused(request.uri().to_string())),
         }
     }

@@ -7,8 +7,8 @@ use naru_wasi_shim::{Container, ContainerSpec, ExitReason, ExitStatus, LogStream
 use naru_wasm_settings::RequestLimits;
 
 use crate::{
-    commands::LOOPS,
-    common::{MIB, Node, body, eventually, get, mount, within},
+    commands::{LOOPS, SLEEPS},
+    common::{Log, MIB, Node, body, eventually, get, mount, spec, within},
 };
 
 /// Runs a malicious command, and sends requests to another container meanwhile.
@@ -218,4 +218,31 @@ async fn requests_that_never_end_leave_instances_to_other_containers() {
         }
     }
     assert!(hostile.stats().instances <= 4, "two on each of two engines");
+}
+
+#[tokio::test]
+async fn the_containers_of_one_namespace_leave_instances_to_other_namespaces() {
+    let node = Node::with_instances(16);
+    let module = node.wat(SLEEPS).await;
+    let greedy =
+        || ContainerSpec { namespace: "greedy".into(), ..spec(module.clone(), Log::default().into()) };
+    let mut sleeping = Vec::new();
+    while let Ok(container) = naru_wasi_shim::start(&node.engine, greedy()).await {
+        sleeping.push(container);
+    }
+    assert_eq!(sleeping.len(), 14);
+    let (neighbour, _) = node.start(module.clone(), |_| {}).await;
+    assert_eq!(neighbour.stats().instances, 1);
+}
+
+#[tokio::test]
+async fn outgoing_requests_that_wait_count_as_memory_of_their_container() {
+    let node = Node::new();
+    let (container, log) = node.start(node.guest("service02").await, |_| {}).await;
+    for _ in 0..2 {
+        let (status, response) = get(&container, "/requests").await;
+        assert!(status == 200 && response.contains("ConnectionLimitReached"), "{response}");
+        eventually("the memory is returned", || container.stats().memory_bytes == 0).await;
+    }
+    assert_eq!(log.text().matches("more outgoing requests").count(), 1, "{}", log.text());
 }

@@ -126,7 +126,7 @@ async fn a_file_cut_off_anywhere_is_refused_and_never_panics() {
 async fn a_file_that_is_not_there_is_named() {
     let error = Node::new()
         .engine
-        .load("/nowhere/hello.wasm".as_ref(), "sha256:00", Reuse::Never)
+        .load("/nowhere/hello.wasm".as_ref(), "sha256:00", Reuse::Never, "default")
         .await
         .err()
         .unwrap();
@@ -193,11 +193,18 @@ fn with_memories(count: usize) -> Vec<u8> {
 #[tokio::test]
 async fn a_component_with_more_memories_than_a_container_may_have_is_refused() {
     let node = Node::with_instances(16);
-    let error = node.load(&with_memories(9)).await.err().expect("it is refused").to_string();
+    let error = node.load(&with_memories(5)).await.err().expect("it is refused").to_string();
     assert!(error.contains("5 slots of the instance pool") && error.contains("may use 4"), "{error}");
-    let module = node.load(&with_memories(8)).await.unwrap();
+    let module = node.load(&with_memories(4)).await.unwrap();
     let (container, _) = node.start(module, |_| {}).await;
     assert_eq!(within(container.wait()).await.code, 0);
+}
+
+#[tokio::test]
+async fn an_instance_has_few_memories_also_in_a_large_pool() {
+    let node = Node::with_instances(200);
+    let error = node.load(&with_memories(33)).await.err().expect("it is refused").to_string();
+    assert!(error.contains("may use 32"), "{error}");
 }
 
 #[tokio::test]

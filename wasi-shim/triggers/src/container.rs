@@ -43,6 +43,8 @@ pub struct ComponentSpec {
 pub struct ContainerSpec {
     /// `namespace/pod/container`, for logs.
     pub name: String,
+    /// The pod's Kubernetes namespace. Its containers have one share of the node's pools together.
+    pub namespace: String,
     pub components: Vec<ComponentSpec>,
     /// `None` for a plain component, whose exports decide how it is called.
     pub triggers: Option<Triggers>,
@@ -97,7 +99,8 @@ impl Container {
     pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
         let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
         let entry_points = entry_points(&components, triggers.as_ref())?;
-        let context = ContainerContext::new(name, settings, network, host, log, engine.accounts(limits));
+        let accounts = engine.accounts(limits);
+        let context = ContainerContext::new(name, spec.namespace, settings, network, host, log, accounts);
         // Stops the tasks of capabilities if the start fails.
         let unless_started = context.killed.clone().drop_guard();
         warn_of_missing_imports(&context, &components);

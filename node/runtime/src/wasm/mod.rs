@@ -5,6 +5,7 @@ mod environment; // The environment, limited to what programs can hold.
 mod files; // A container's own files on disk.
 mod local_containers; // Containers that requests reach by a function call.
 mod log; // Log files in CRI's format.
+mod lookups; // Each namespace's share of name look-ups.
 mod name_servers; // DNS queries of guests.
 mod outgoing; // HTTP requests of guests.
 mod pod_host; // The shim's view of the agent.
@@ -30,6 +31,7 @@ use files::{ContainerFiles, Root};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use local_containers::LocalContainers;
 use log::LogFile;
+use lookups::Lookups;
 use name_servers::NameServers;
 use naru_files::DiskUsage;
 use naru_model::{image_name::ImageName, telemetry::ComponentImports};
@@ -123,6 +125,7 @@ impl Wasm {
             ipv6: sandbox.ipv6,
             has_plugins: sandbox.has_plugins(),
             dns: Arc::clone(&sandbox.dns),
+            lookups: Lookups::new(&sandbox.metadata().namespace),
             name_servers: NameServers::new(sandbox).map(Arc::new),
             outgoing: Arc::new(Outgoing::new(Arc::clone(&self.local_containers), proxies, trust)),
             namespace: Arc::clone(&sandbox.namespace),
@@ -317,6 +320,7 @@ impl Backend for Wasm {
                 Some(pod) => format!("{}/{}/{container}", pod.namespace, pod.name),
                 None => container.to_owned(),
             },
+            namespace: sandbox.metadata().namespace,
             components,
             triggers,
             settings,

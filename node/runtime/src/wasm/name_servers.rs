@@ -54,6 +54,7 @@ impl NameServers {
             return Ok(addresses);
         }
         let _turn = self.lookups.acquire().await;
+        let _permit = pod.lookups.permit(|| false).await?;
         let absolute = |name: String| Name::from_ascii(name + ".").ok();
         for candidate in pod.dns.candidates(name).into_iter().filter_map(absolute) {
             let [four, six] =

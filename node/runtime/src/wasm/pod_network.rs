@@ -14,10 +14,15 @@ use naru_host_network::Namespace;
 use naru_model::telemetry::PeerKind;
 use naru_network::{Choice, DnsView, Frontend, Listen, Network, Protocol, ResolveError, Route, Traffic};
 use naru_telemetry::PodRecorder;
-use naru_wasi_shim::{HttpBody, NetworkError, NetworkNamespace, PodNetwork, RequestEvent};
+use naru_wasi_shim::{ConnectionAccount, HttpBody, NetworkError, NetworkNamespace, PodNetwork, RequestEvent};
 use parking_lot::Mutex;
 
-use super::{local_containers::count, name_servers::NameServers, outgoing::Outgoing};
+use super::{
+    local_containers::count,
+    lookups::{self, Lookups},
+    name_servers::NameServers,
+    outgoing::Outgoing,
+};
 
 /// How long replies to a datagram are allowed, as in Linux' connection tracking.
 const RESPONSE_WINDOW: Duration = Duration::from_mins(2);
@@ -37,6 +42,7 @@ pub struct PodNet {
     pub dns: Arc<DnsView>,
     /// `None` if the pod uses the node's DNS.
     pub name_servers: Option<Arc<NameServers>>,
+    pub lookups: Lookups,
     pub outgoing: Arc<Outgoing>,
     /// The network namespace shared with the pod's Linux containers, set once it may have any.
     pub namespace: Arc<OnceLock<Namespace>>,
@@ -142,7 +148,12 @@ impl PodNetwork for PodNet {
             // Boxed, so that the look-ups of all other pods stay small.
             return Box::pin(servers.resolve(self, name)).await;
         }
-        self.network.resolve(&self.dns, name).await.map_err(|error| match error {
+        let is_cluster_name =
+            || self.dns.own_addresses(name).is_some() || self.network.is_cluster_name(&self.dns, name);
+        let permit = self.lookups.permit(is_cluster_name).await?;
+        let (network, dns, name) = (self.network.clone(), Arc::clone(&self.dns), name.to_owned());
+        let found = lookups::finish(permit, async move { network.resolve(&dns, &name).await }).await?;
+        found.map_err(|error| match error {
             ResolveError::NoSuchName(name) => NetworkError::NoSuchName(name),
             ResolveError::Failed { .. } => NetworkError::Other(error.to_string()),
         })
@@ -176,6 +187,10 @@ impl PodNetwork for PodNet {
 
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
         self.outgoing.send(self, request).await
+    }
+
+    fn charge_connections_to(&self, account: ConnectionAccount) {
+        self.outgoing.charge_connections_to(account);
     }
 
     fn record_sender(&self, sender: SocketAddr) {

@@ -42,7 +42,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
                 let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
                 let open =
                     guest.preview1().ctx().table.iter_mut().filter(|entry| entry.is::<Descriptor>()).count();
-                if !guest.has_capacity_for_file(open) {
+                if !guest.reserve_core_file(open as u32) {
                     return Ok(Errno::Mfile as i32);
                 }
                 if length.cast_unsigned() > MAX_PATH {

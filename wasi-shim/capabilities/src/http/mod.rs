@@ -11,6 +11,7 @@ use std::{
 
 use http::{Request, Response, Uri, uri::Authority};
 use http_body_util::BodyExt;
+use naru_connections::BodyWith;
 use naru_records::{OpenSpan, Recording, method_name, truncated};
 use naru_wasm_engine::{
     Capability, ContainerContext, Environment, Guest, HttpBody, Linkers, NetworkError, RequestScope,
@@ -138,8 +139,10 @@ pub async fn send_request(
 ) -> Result<Response<HttpBody>, NetworkError> {
     let uri = request.uri().clone();
     let call = scope.0.map(|record| begin_span(record, &mut request));
-    let response =
-        route(environment, request).await.inspect_err(|error| log_failure(environment, &uri, error));
+    let response = route_counted(environment, request).await.inspect_err(|error| match error {
+        NetworkError::LimitReached(text) => environment.log_once(text),
+        _ => log_failure(environment, &uri, error),
+    });
     match (call, response.as_ref().map(Response::status)) {
         (Some(mut call), Ok(status)) => {
             call.span.set("http.response.status_code", status.as_u16());
@@ -171,6 +174,18 @@ fn log_failure(environment: &Environment, uri: &Uri, reason: &dyn Display) {
     let (scheme, host) = (uri.scheme_str().unwrap_or("http"), uri.host().unwrap_or(SELF));
     let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
     environment.log_line(&format!("a request to {scheme}://{host}{port} failed: {reason}"));
+}
+
+/// As [`route`]. The request and its response count as memory of the container until the response's body is dropped.
+async fn route_counted(
+    environment: &Arc<Environment>,
+    request: Request<HttpBody>,
+) -> Result<Response<HttpBody>, NetworkError> {
+    let hold = |bytes: u64| environment.memory.hold(bytes).ok_or(NetworkError::OUT_OF_MEMORY);
+    let of_request = hold(host_memory::weight_of_request(&request))?;
+    let response = route(environment, request).await?;
+    let of_response = hold(host_memory::weight_of_response(&response))?;
+    Ok(response.map(|body| BodyWith::new(body, (of_request, of_response)).boxed_unsync()))
 }
 
 /// Sends a request, if the guest's lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a
@@ -252,6 +267,7 @@ fn to_guest(error: &NetworkError) -> Error {
         NetworkError::TimedOut(_) => Error::ConnectionTimeout,
         NetworkError::Certificate(_) => Error::TlsCertificateError,
         NetworkError::Tls(_) => Error::TlsProtocolError,
+        NetworkError::LimitReached(_) => Error::ConnectionLimitReached,
         NetworkError::Other(text) => Error::InternalError(Some(text.clone())),
     }
 }

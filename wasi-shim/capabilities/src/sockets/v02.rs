@@ -118,6 +118,8 @@ fn code_of(error: &NetworkError) -> ErrorCode {
         NetworkError::Denied(_) | NetworkError::NotAllowed(_) => ErrorCode::AccessDenied,
         NetworkError::Refused(_) => ErrorCode::ConnectionRefused,
         NetworkError::TimedOut(_) => ErrorCode::Timeout,
+        // Only look-ups fail like this.
+        NetworkError::LimitReached(_) => ErrorCode::TemporaryResolverFailure,
         NetworkError::Certificate(_) | NetworkError::Tls(_) | NetworkError::Other(_) => ErrorCode::Unknown,
     }
 }
@@ -450,7 +452,7 @@ fn name_lookup(lookup: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                 return Ok((Err(ErrorCode::InvalidArgument),));
             }
             let environment = store.data().environment().clone();
-            let lookup = Lookup::Pending(spawn(async move { environment.egress.resolve(&name).await }));
+            let lookup = Lookup::Pending(spawn(async move { environment.resolve(&name).await }));
             Ok((Ok(store.data_mut().sockets().table.push(lookup)?),))
         },
     )?;

@@ -444,13 +444,15 @@ impl ip_name_lookup::HostWithStore<Guest> for Names {
             return Ok(Err(ip_name_lookup::ErrorCode::InvalidArgument));
         }
         let environment = accessor.with(|mut resolver| resolver.get().0.clone());
-        Ok(match environment.egress.resolve(&name).await {
+        Ok(match environment.resolve(&name).await {
             Ok(found) => Ok(found.into_iter().map(IpAddress::from).collect()),
             Err(NetworkError::NoSuchName(_)) => Err(ip_name_lookup::ErrorCode::NameUnresolvable),
             Err(NetworkError::Denied(_) | NetworkError::NotAllowed(_)) => {
                 Err(ip_name_lookup::ErrorCode::AccessDenied)
             }
-            Err(NetworkError::TimedOut(_)) => Err(ip_name_lookup::ErrorCode::TemporaryResolverFailure),
+            Err(NetworkError::TimedOut(_) | NetworkError::LimitReached(_)) => {
+                Err(ip_name_lookup::ErrorCode::TemporaryResolverFailure)
+            }
             Err(error) => Err(ip_name_lookup::ErrorCode::Other(Some(error.to_string()))),
         })
     }

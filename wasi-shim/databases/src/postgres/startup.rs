@@ -1,8 +1,12 @@
 //! The start of a PostgreSQL connection: TLS and authentication.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Instant,
+};
 
 use bytes::BytesMut;
+use naru_shares::Pool;
 use naru_wasm_engine::{ContainerContext, Egress};
 use postgres_protocol::{
     authentication::{
@@ -15,10 +19,7 @@ use postgres_protocol::{
     },
 };
 use ring::digest;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    sync::Semaphore,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_postgres::{
     Config,
     config::{ChannelBinding, SslMode},
@@ -38,7 +39,7 @@ use crate::{
 const MAX_CHALLENGE: usize = 4096;
 
 /// Limits the threads that hash passwords. The server chooses how long that takes.
-static HASHING: Semaphore = Semaphore::const_new(4);
+static HASHING: LazyLock<Pool> = LazyLock::new(|| Pool::with_reserve("threads for passwords", 6, 2));
 
 /// Connects with TLS as `sslmode` demands. Also returns the server's certificate.
 pub async fn dial(
@@ -129,7 +130,8 @@ async fn scram(
         _ => return Err(DatabaseError::protocol()),
     };
     context.cpu.wait_for_quota().await;
-    let (permit, cpu) = (HASHING.acquire().await, context.cpu.clone());
+    let threads = HASHING.share(&context.namespace);
+    let (permit, cpu) = (threads.take(1).await, context.cpu.clone());
     let hashing = tokio::task::spawn_blocking(move || {
         let (_permit, start) = (permit, Instant::now());
         let updated = scram.update(challenge.data());

@@ -37,8 +37,11 @@ impl Databases {
                 return Err(failed("runtime-config.toml does not declare the database".into()));
             }
             let (host, migration) = (host.clone(), migration.clone());
-            let applied =
-                job::run(context, move || migrations::apply(host.open(&migration.database)?, &migration));
+            let thread = host.threads.take(1).await;
+            let applied = job::run(context, move || {
+                let _thread = thread;
+                migrations::apply(host.open(&migration.database)?, &migration)
+            });
             with_timeout(applied).await.map_err(|error| failed(error.to_string()))?;
         }
         Ok(Self { host, pool: Arc::new(Pool::new(context)), temporary_warning: Once::new() })

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use naru_shares::Pool;
 use naru_wasm_engine::ContainerContext;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -31,6 +32,10 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
         .build()
         .expect("a runtime without drivers needs no resources")
 });
+
+/// The jobs that run at the same time. A job keeps its thread while it waits for a lock or for CPU quota. The rest of
+/// tokio's 512 threads are for [`drop_in_background`].
+pub static JOBS: LazyLock<Pool> = LazyLock::new(|| Pool::new("SQLite threads", 480));
 
 thread_local! {
     static CURRENT: RefCell<Option<Job>> = const { RefCell::new(None) };

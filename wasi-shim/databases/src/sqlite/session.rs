@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use naru_shares::Share;
 use naru_wasm_engine::ContainerContext;
 use rusqlite::{Connection, TransactionState, hooks::AuthContext};
 use tokio::sync::Semaphore;
@@ -29,6 +30,8 @@ pub struct SqliteHost {
     queue: Arc<Semaphore>,
     /// For connections that hold a lock. They must not wait behind jobs that wait for that lock.
     lock_holder_queue: Arc<Semaphore>,
+    /// The namespace's share of the threads. Each job takes one, after its turn in a queue.
+    pub threads: Share,
 }
 
 pub struct SqliteSession {
@@ -51,7 +54,13 @@ struct OpenDatabase {
 impl SqliteHost {
     pub fn new(context: &Arc<ContainerContext>) -> Self {
         let queue = || Arc::new(Semaphore::new(MAX_JOBS));
-        Self { context: context.clone(), dir: OnceLock::new(), queue: queue(), lock_holder_queue: queue() }
+        Self {
+            context: context.clone(),
+            dir: OnceLock::new(),
+            queue: queue(),
+            lock_holder_queue: queue(),
+            threads: job::JOBS.share(&context.namespace),
+        }
     }
 
     /// Opens a database without an authorizer. Blocks. The connection must not outlive `self`.
@@ -82,7 +91,7 @@ impl SqliteHost {
 
 impl SqliteSession {
     pub async fn open(host: &Arc<SqliteHost>, label: &str) -> Result<Self, DatabaseError> {
-        let permit = host.queue.clone().acquire_owned().await;
+        let permit = (host.queue.clone().acquire_owned().await, host.threads.take(1).await);
         let file = host.context.open_files.reserve().ok_or(DatabaseError::TooManyConnections)?;
         let (context, host, label) = (&host.context, host.clone(), label.to_owned());
         job::run(context, move || {
@@ -133,6 +142,7 @@ impl SqliteSession {
             if state == TransactionState::None { &self.host.queue } else { &self.host.lock_holder_queue };
         let permit = queue.clone().acquire_owned().await;
         self.host.context.cpu.wait_for_quota().await;
+        let permit = (permit, self.host.threads.take(1).await);
         let open = self.open.take().expect("checked above");
         job::run(&self.host.context, move || {
             let _permit = permit;

@@ -11,11 +11,12 @@ use std::{
         fd::AsRawFd as _,
         unix::fs::{FileExt as _, MetadataExt as _},
     },
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, UNIX_EPOCH},
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use naru_shares::{Pool, Share};
 use naru_wasm_settings::DataDir;
 use rustix::{
     fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat},
@@ -36,10 +37,14 @@ const STALE_UPLOAD_AGE: Duration = Duration::from_hours(24);
 const MAX_THREADS: usize = 8;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
+/// The blocking threads that all containers together can occupy, of tokio's 512.
+static THREADS: LazyLock<Pool> = LazyLock::new(|| Pool::new("threads for blobs", 128));
+
 #[derive(Clone)]
 pub struct DirectoryBackend {
     root: Arc<File>,
     threads: Arc<Semaphore>,
+    of_namespace: Share,
 }
 
 /// A name in [`UPLOADS`]. Its file is removed on drop, unless it has become an object.
@@ -51,14 +56,18 @@ struct PendingFile {
 }
 
 impl DirectoryBackend {
-    pub fn new(dir: &DataDir) -> Result<Self, BlobError> {
+    pub fn new(dir: &DataDir, namespace: &str) -> Result<Self, BlobError> {
         if dir.is_temporary {
             fs::create_dir_all(&dir.path)?;
         }
         let root = rustix::fs::open(&dir.path, DIRECTORY, Mode::empty())?.into();
         // The volume may be read-only, or have no uploads yet.
         let _ = remove_stale_uploads(&root);
-        Ok(Self { root: Arc::new(root), threads: Arc::new(Semaphore::new(MAX_THREADS)) })
+        Ok(Self {
+            root: Arc::new(root),
+            threads: Arc::new(Semaphore::new(MAX_THREADS)),
+            of_namespace: THREADS.share(namespace),
+        })
     }
 
     /// Calls `work` with the root directory on a blocking thread.
@@ -73,9 +82,9 @@ impl DirectoryBackend {
 
     /// A task waits for the thread, because a guest can stop polling a stream, whose permit would then go unused.
     fn spawn(&self, work: Box<dyn FnOnce(&File) + Send>) -> AbortOnDropHandle<()> {
-        let Self { root, threads } = self.clone();
+        let Self { root, threads, of_namespace } = self.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let permit = threads.acquire_owned().await;
+            let permit = (threads.acquire_owned().await, of_namespace.take(1).await);
             spawn_blocking(move || {
                 work(&root);
                 drop(permit);

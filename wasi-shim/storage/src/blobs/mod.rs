@@ -34,7 +34,9 @@ impl Capability for Blobstore {
     fn configure(context: &Arc<ContainerContext>) -> Result<Blobs, SettingsError> {
         let invalid = |error| SettingsError(format!("blob store: {error}"));
         let backend: Box<dyn Backend> = match &context.settings.blob_store {
-            BlobStore::Directory(dir) => Box::new(DirectoryBackend::new(dir).map_err(invalid)?),
+            BlobStore::Directory(dir) => {
+                Box::new(DirectoryBackend::new(dir, &context.namespace).map_err(invalid)?)
+            }
             BlobStore::S3(settings) => Box::new(S3Backend::new(settings, context).map_err(invalid)?),
         };
         Ok(Blobs::new(backend, context))

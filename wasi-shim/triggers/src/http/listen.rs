@@ -25,7 +25,7 @@ use hyper::{
 };
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use naru_connections::{Linger, LingeringStream, real_address};
-use naru_wasm_engine::{Descriptors, HttpBody, NetworkError, PodNetwork, create_socket};
+use naru_wasm_engine::{HttpBody, NetworkError, PodNetwork, create_socket};
 use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
@@ -53,6 +53,9 @@ pub const DRAIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The maximum number of drain delays that a listener waits while connections keep arriving. Some probes never stop.
 const MAX_DRAIN_ROUNDS: u32 = 5;
+
+const NO_DESCRIPTORS: &str =
+    "the namespace has its share of the node's file descriptors; new connections are refused";
 
 /// Makes the listeners for a port.
 pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
@@ -99,11 +102,20 @@ fn try_bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// A user-facing message, for example that a port is taken.
 pub fn start(server: &Arc<HttpServer>, ports: &[u16], bind: Bind) -> Result<(), String> {
     let container = &server.container;
-    let listeners: Vec<_> =
-        ports.iter().map(|port| bind(&*container.context.network, *port)).collect::<Result<_, _>>()?;
-    for listener in listeners.into_iter().flatten() {
+    let mut listeners = Vec::new();
+    for port in ports {
+        for listener in bind(&*container.context.network, *port)? {
+            let counted = container.context.open_files.count_incoming();
+            listeners.push((
+                listener,
+                counted.ok_or_else(|| format!("cannot listen on port {port}: {NO_DESCRIPTORS}"))?,
+            ));
+        }
+    }
+    for (listener, counted) in listeners {
         let server = server.clone();
         container.tasks.spawn(async move {
+            let _counted = counted;
             server
                 .container
                 .engine
@@ -139,8 +151,6 @@ async fn accept(server: &Arc<HttpServer>, listener: &TcpListener) {
 
 async fn take(server: &Arc<HttpServer>, accepted: io::Result<(TcpStream, SocketAddr)>) {
     match accepted {
-        // The remaining descriptors are reserved for the runtime. The node's status reports the shortage.
-        Ok((stream, _)) if Descriptors::now().are_short() => drop(stream),
         Ok((stream, _)) => {
             let _ = stream.set_nodelay(true);
             // This cannot fail: the container does not exit before its listeners.
@@ -169,19 +179,24 @@ fn close(server: &Arc<HttpServer>, listener: &TcpListener) {
     }
 }
 
-/// Serves a connection until it is closed. If the container stops, it is closed after the current requests.
+/// Serves a connection until it is closed. If the container stops, it is closed after the current requests. It is
+/// closed at once if the namespace has its share of file descriptors.
 ///
 /// # Errors
 /// Returns the connection if the container has exited.
 pub fn serve(server: &Arc<HttpServer>, stream: TcpStream, caller: Caller) -> Result<(), TcpStream> {
     let caller = Caller { address: stream.peer_addr().ok(), ..caller };
     let Ok(client) = server.client(caller) else { return Err(stream) };
+    let context = &server.container.context;
+    let Some(counted) = context.open_files.count_incoming() else {
+        context.log_once(NO_DESCRIPTORS);
+        return Ok(());
+    };
     let (streams, own) = (Streams(Handle::current()), server.clone());
-    let served = server
-        .container
-        .engine
-        .event_loops()
-        .serve(stream, |stream| serve_connection(own, client, streams, stream));
+    let served = server.container.engine.event_loops().serve(stream, move |stream| async move {
+        let _counted = counted;
+        serve_connection(own, client, streams, stream).await;
+    });
     if let Err(error) = served {
         tracing::warn!(container = server.container.context.name, %error, "cannot serve a connection");
     }

@@ -17,6 +17,7 @@ use hyper_util::{
 };
 use naru_host_network::Namespace;
 use naru_model::loopback;
+use naru_wasi_shim::{ConnectionAccount, CountedConnection};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpSocket, TcpStream},
@@ -37,6 +38,8 @@ pub struct Connector {
     pub source: Source,
     /// Set if the endpoint is a proxy.
     pub proxy: Option<Proxy>,
+    /// `None` until the container starts.
+    pub account: Option<ConnectionAccount>,
 }
 
 /// The source of a connection.
@@ -66,6 +69,7 @@ pub struct ServerStream {
     stream: TcpStream,
     /// Whether the server is a proxy that needs the whole URL in each request.
     is_proxy: bool,
+    _counted: Option<CountedConnection>,
 }
 
 impl Source {
@@ -95,6 +99,7 @@ impl Source {
 
 impl Connector {
     async fn connect(self, target: Uri) -> Result<ServerStream, ConnectError> {
+        let counted = self.account.as_ref().map(ConnectionAccount::open).transpose()?;
         let create = |to: SocketAddr| if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let (socket, to) = match &self.source {
             Source::Namespace(namespace, to) => (namespace.within(|| create(*to))??, *to),
@@ -105,12 +110,11 @@ impl Connector {
         }
         socket.set_nodelay(true)?;
         let stream = socket.connect(to).await?;
-        Ok(match self.proxy {
-            Some(proxy) if is_tls(&target) => {
-                ServerStream { stream: proxy.tunnel(stream, &target).await?, is_proxy: false }
-            }
-            proxy => ServerStream { stream, is_proxy: proxy.is_some() },
-        })
+        let (stream, is_proxy) = match self.proxy {
+            Some(proxy) if is_tls(&target) => (proxy.tunnel(stream, &target).await?, false),
+            proxy => (stream, proxy.is_some()),
+        };
+        Ok(ServerStream { stream, is_proxy, _counted: counted })
     }
 }
 

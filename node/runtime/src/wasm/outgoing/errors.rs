@@ -5,6 +5,11 @@ use std::{error::Error, io, net::SocketAddr};
 use naru_wasi_shim::NetworkError;
 
 pub fn classify(endpoint: SocketAddr, error: &hyper_util::client::legacy::Error) -> NetworkError {
+    if let Some(limit) = causes(error).find_map(|cause| cause.downcast_ref::<NetworkError>())
+        && matches!(limit, NetworkError::LimitReached(_))
+    {
+        return limit.clone();
+    }
     let text = format!("{endpoint}: {}", reason(error));
     match tls_error(error) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {

@@ -11,7 +11,7 @@ mod trust; // The container's CAs.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use http::{
@@ -23,7 +23,7 @@ use http_body_util::BodyExt as _;
 use naru_connections::{BodyWith, real_address};
 use naru_network::{ActiveRequest, Choice, Traffic};
 use naru_records::{Arrival, Period};
-use naru_wasi_shim::{Caller, HttpBody, NetworkError, PodNetwork as _};
+use naru_wasi_shim::{Caller, ConnectionAccount, HttpBody, NetworkError, PodNetwork as _};
 
 use super::{
     local_containers::{LocalContainers, count_for},
@@ -46,6 +46,8 @@ pub struct Outgoing {
     proxies: Proxies,
     trust: Trust,
     pool: Pool,
+    /// Set when the container starts.
+    account: OnceLock<ConnectionAccount>,
 }
 
 /// The server that a request is sent to.
@@ -61,7 +63,11 @@ struct Destination {
 
 impl Outgoing {
     pub(super) fn new(local_containers: Arc<LocalContainers>, proxies: Proxies, trust: Trust) -> Self {
-        Self { local_containers, proxies, trust, pool: Pool::default() }
+        Self { local_containers, proxies, trust, pool: Pool::default(), account: OnceLock::new() }
+    }
+
+    pub fn charge_connections_to(&self, account: ConnectionAccount) {
+        let _ = self.account.set(account); // A container starts once.
     }
 
     /// Sends a guest's request, and counts it among the pod's calls.
@@ -187,11 +193,17 @@ impl Outgoing {
                     None if is_tls => self.trust.settings().await.map_err(NetworkError::Certificate)?,
                     None => trust::only(&[]),
                 };
-                self.pool.insert(key, Connector { endpoint, source, proxy: proxy.cloned() }, tls)
+                let account = self.account.get().cloned();
+                self.pool.insert(key, Connector { endpoint, source, proxy: proxy.cloned(), account }, tls)
             }
         };
         *request.uri_mut() = with_authority(request.uri(), authority.clone())?;
-        let response = client.request(request).await.map_err(|error| errors::classify(endpoint, &error))?;
+        let response = client.request(request).await.map_err(|error| errors::classify(endpoint, &error));
+        if matches!(response, Err(NetworkError::LimitReached(_))) {
+            // Idle connections to other endpoints must not keep the next request out, too.
+            self.pool.clear();
+        }
+        let response = response?;
         let response = response.map(|body| {
             body.map_err(|error| NetworkError::Other(format!("the response was cut off: {error}")))
         });

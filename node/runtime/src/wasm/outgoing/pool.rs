@@ -13,7 +13,7 @@ use ahash::AHashMap;
 use http::uri::Authority;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use naru_wasi_shim::{Descriptors, HttpBody};
+use naru_wasi_shim::{ConnectionAccount, Descriptors, HttpBody};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 
@@ -30,6 +30,8 @@ const MAX_REUSE: Duration = Duration::from_secs(5);
 const MAX_IDLE: usize = 32;
 /// The maximum number of clients that keep their connections.
 const MAX_CLIENTS: usize = 64;
+/// The bytes of one HTTP/2 response that a server may send before the guest reads them.
+const HTTP2_WINDOW: u32 = 1 << 20;
 
 pub type HttpClient = Client<HttpsConnector<Connector>, HttpBody>;
 
@@ -75,6 +77,8 @@ impl Pool {
             .enable_all_versions()
             .wrap_connector(connector);
         let client = naru_http_client::proxy_builder(key.idle_timeout(), MAX_IDLE)
+            .http1_max_buf_size(ConnectionAccount::BUFFER_BYTES)
+            .http2_initial_stream_window_size(HTTP2_WINDOW)
             .http2_only(key.is_http2_only)
             .build(connector);
         let (has_descriptors, now) = (!Descriptors::now().are_short(), Instant::now());
@@ -87,6 +91,11 @@ impl Pool {
             return client;
         }
         clients.entry(key).or_insert(PooledClient { client, created: now, last_used: now }).client.clone()
+    }
+
+    /// Closes the idle connections. Requests in flight keep theirs.
+    pub fn clear(&self) {
+        self.clients.lock().clear();
     }
 }
 
@@ -124,7 +133,7 @@ mod tests {
             };
             pool.insert(
                 key.clone(),
-                Connector { endpoint, source: Source::Node, proxy: None },
+                Connector { endpoint, source: Source::Node, proxy: None, account: None },
                 trust::only(&[]),
             );
             pool.get(&key).is_some()

@@ -94,6 +94,7 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
                 respond(out, "as expected");
             }
             ("sockets", _) => respond(out, &many_sockets()),
+            ("requests", _) => respond(out, &many_requests()),
             ("files", _) => respond(out, &many_files()),
             _ => respond(out, "hello"),
         }
@@ -448,4 +449,25 @@ fn many_sockets() -> String {
             Err(error) => return format!("{} {error:?}", open.len()),
         }
     }
+}
+
+/// Sends 40 MB of headers to a server that never responds. Returns the error of the first request that fails.
+fn many_requests() -> String {
+    // The memory cannot grow later.
+    drop(std::hint::black_box(vec![1_u8; 1 << 20]));
+    let value = vec![b'x'; 100 << 10];
+    let send = |_| {
+        let fields = Fields::new();
+        fields.append("x", &value).unwrap();
+        let request = OutgoingRequest::new(fields);
+        request.set_scheme(Some(&Scheme::Http)).unwrap();
+        request.set_authority(Some("mute")).unwrap();
+        request.set_path_with_query(Some("/")).unwrap();
+        outgoing_handler::handle(request, None).unwrap()
+    };
+    let pending: Vec<_> = (0..400).map(send).collect();
+    let pollables: Vec<_> = pending.iter().map(|response| response.subscribe()).collect();
+    let ready = wasip2::io::poll::poll(&pollables.iter().collect::<Vec<_>>());
+    let error = pending[ready[0] as usize].get().unwrap().unwrap().err();
+    format!("{error:?}")
 }

@@ -16,10 +16,27 @@ pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 /// The annotation with the cost of deleting a pod. A ReplicaSet deletes its cheapest pods first.
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
+/// The RuntimeClass that gives a pod's WebAssembly containers a worker process of their own.
+pub const ISOLATED_HANDLER: &str = "naru-isolated";
+
+/// The label of a namespace whose WebAssembly containers get a worker process, and its value. Admission copies it to the
+/// annotations of the namespace's pods, where runtimes see it.
+pub const PROCESS_ISOLATION: (&str, &str) = ("naru.dev/isolation", "process");
+
 /// RuntimeClass names that work without a RuntimeClass object, so that manifests written for other Wasm
-/// runtimes apply unchanged. They select nothing: the image decides how a container runs.
-pub const RUNTIME_HANDLERS: [&str; 9] =
-    ["naru", "wasm", "wasmtime", "wasmedge", "spin", "wasmtime-spin", "wasmtime-spin-v2", "wws", "slight"];
+/// runtimes apply unchanged. Except for [`ISOLATED_HANDLER`], they select nothing: the image decides how a container runs.
+pub const RUNTIME_HANDLERS: [&str; 10] = [
+    ISOLATED_HANDLER,
+    "naru",
+    "wasm",
+    "wasmtime",
+    "wasmedge",
+    "spin",
+    "wasmtime-spin",
+    "wasmtime-spin-v2",
+    "wws",
+    "slight",
+];
 
 /// The RuntimeClass handlers that select an OCI runtime for Linux containers.
 pub const OCI_RUNTIMES: [&str; 4] = ["runc", "crun", "runsc", "youki"];

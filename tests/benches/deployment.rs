@@ -13,7 +13,7 @@ use kube::{
 };
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, children, private_mib, report, resident_mib},
+    bench::{Samples, Table, descendants, private_mib, report, resident_mib},
 };
 
 const RUNS: usize = 5;
@@ -51,7 +51,7 @@ async fn main() {
         stages[2].push(last(|seen| seen.running));
         stages[3].push(last(|seen| seen.ready));
         control.push(resident_mib(cluster.pid()));
-        runtime.push(children(cluster.pid()).iter().map(|pid| resident_mib(*pid)).sum());
+        runtime.push(descendants(cluster.pid()).iter().map(|pid| resident_mib(*pid)).sum());
         per_pod.push((private_of_all(&cluster) - idle) * 1024.0 / pods as f64);
     }
     let crowd = crowd().await;
@@ -82,7 +82,7 @@ async fn main() {
 }
 
 fn private_of_all(cluster: &Cluster) -> f64 {
-    private_mib(cluster.pid()) + children(cluster.pid()).iter().map(|pid| private_mib(*pid)).sum::<f64>()
+    private_mib(cluster.pid()) + descendants(cluster.pid()).iter().map(|pid| private_mib(*pid)).sum::<f64>()
 }
 
 /// The measured values of a full node.
@@ -108,7 +108,7 @@ async fn crowd() -> Crowd {
     tokio::time::sleep(REST).await;
     crowd.per_pod.push((private_of_all(&cluster) - idle) * 1024.0 / CROWD as f64);
     crowd.control.push(resident_mib(cluster.pid()));
-    crowd.runtime.push(children(cluster.pid()).iter().map(|pid| resident_mib(*pid)).sum());
+    crowd.runtime.push(descendants(cluster.pid()).iter().map(|pid| resident_mib(*pid)).sum());
     crowd
 }
 

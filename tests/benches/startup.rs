@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, children, private_mib, proportional_mib, report, resident_mib},
+    bench::{Samples, Table, descendants, private_mib, proportional_mib, report, resident_mib},
 };
 
 const RUNS: usize = 11;
@@ -24,7 +24,7 @@ fn main() {
         // Idle: after the burst of the start has settled.
         std::thread::sleep(std::time::Duration::from_secs(2));
         control.push(resident_mib(cluster.pid()));
-        let runtimes = children(cluster.pid());
+        let runtimes = descendants(cluster.pid());
         runtime.push(runtimes.iter().copied().map(resident_mib).sum());
         let processes = runtimes.into_iter().chain([cluster.pid()]);
         all.push(processes.map(proportional_mib).sum());

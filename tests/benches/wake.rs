@@ -19,7 +19,7 @@ use kube::{
 };
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, children, private_mib, report},
+    bench::{Samples, Table, descendants, private_mib, report},
     eventually, web,
 };
 use parking_lot::Mutex;
@@ -145,7 +145,7 @@ async fn main() {
             String::new(),
         ]);
     }
-    let runtime = children(cluster.pid());
+    let runtime = descendants(cluster.pid());
     let memory = || [cluster.pid()].iter().chain(&runtime).copied().map(private_mib).sum::<f64>();
     let before = memory();
     for chunk in (0..SLEEPING).collect::<Vec<_>>().chunks(100) {

@@ -165,6 +165,11 @@ fn rollup_mib(pid: u32, name: &str) -> f64 {
     kib / 1024.0
 }
 
+/// The children of a process, their children, and so on: for a cluster, its runtimes and their workers.
+pub fn descendants(pid: u32) -> Vec<u32> {
+    children(pid).into_iter().flat_map(|child| [vec![child], descendants(child)].concat()).collect()
+}
+
 /// The children of a process.
 pub fn children(pid: u32) -> Vec<u32> {
     let path = format!("/proc/{pid}/task");

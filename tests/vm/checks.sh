@@ -37,6 +37,9 @@ services_respond() {
     matches 'Hello.*linux' curl -sSm 10 $(kubectl get service hello web --output 'jsonpath={..clusterIP}')
 }
 
+worker_process() { ps --format uid=,cgroup:200= --pid "$(pgrep --full '^naru worker.*is_shared.:false')"; }
+worker_responds() { matches Hello curl -sSm 10 "$(field pod/isolated '{.status.podIP}'):8080"; }
+
 units_are_clean() {
   ! journalctl --boot --no-pager --unit 'naru-*' | grep -E 'Failed with result|Scheduled restart' &&
     matches '^active.active$' systemctl is-active naru-server naru-node
@@ -66,7 +69,10 @@ install_package() {
   check 'pods are created' 60 start first
   check 'both kinds of pod are ready' 400 are_ready || return
   check 'no unit has failed' 0 units_are_clean
-  check 'Services respond' 60 services_respond || true
+  check 'Services respond' 60 services_respond
+  start worker >/dev/null
+  check 'a pod in a worker responds' 200 worker_responds
+  check 'the worker has its own user and cgroup' 0 matches '^400001 .*/naru/workers/' worker_process || true
 }
 
 # To dpkg, installing the same version again is an upgrade: it replaces the files, and runs the same scripts.

@@ -12,6 +12,13 @@ spec: {selector: {app: hello}, ports: [{port: 80, targetPort: 8080}]}
 ---
 apiVersion: v1
 kind: Pod
+metadata: {name: isolated, labels: {step: worker}}
+spec:
+  runtimeClassName: naru-isolated
+  containers: [{name: web, image: "hello:v1", resources: {limits: {memory: 32Mi}}}]
+---
+apiVersion: v1
+kind: Pod
 metadata: {name: web, labels: {step: first, app: web}}
 spec:
   containers:

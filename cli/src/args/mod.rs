@@ -141,6 +141,9 @@ pub enum Command {
     /// Compile a WebAssembly file. Started by the runtime, once per file.
     #[command(hide = true)]
     Compiler,
+    /// Run the WebAssembly containers of one trust group. Started by the runtime.
+    #[command(hide = true)]
+    Worker { settings: String },
 }
 
 #[cfg(test)]

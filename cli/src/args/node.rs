@@ -108,6 +108,10 @@ pub struct GuestArgs {
     /// not affect a runtime that is already running.
     #[arg(long)]
     pub harden_guests: bool,
+    /// Run WebAssembly containers in the runtime's own process, unless they demand a worker process. Requests from gateways
+    /// are faster, but a guest that escapes from its sandbox has all that the runtime has.
+    #[arg(long)]
+    pub no_shared_worker: bool,
     /// Let WebAssembly containers connect to link-local addresses, such as a cloud's metadata service. That hands out the
     /// host's credentials to every pod.
     #[arg(long)]

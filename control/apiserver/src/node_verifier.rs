@@ -1,7 +1,8 @@
 //! Verifies that a server is the agent of one particular node.
 //!
 //! The certificate must come from the cluster's CA, and name the node as its subject. Addresses prove less: nodes report their
-//! own, and several may share one. An agent presents its client certificate until it has a serving certificate.
+//! own, and several may share one. An agent presents its client certificate until it has a serving certificate. One that
+//! runs with the administrator's kubeconfig never gets one, and is accepted, since it may do anything.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ impl ServerCertVerifier for NodeVerifier {
                 self.ca.clients.verify_client_cert(certificate, intermediates, now).map(drop).or(Err(error))
             })?;
         let is_of_node = subject(certificate).is_some_and(|(user, groups)| {
-            user == self.user && groups.iter().any(|group| group == "system:nodes")
+            let is_in = |name: &str| groups.iter().any(|group| group == name);
+            user == self.user && is_in("system:nodes") || is_in("system:masters")
         });
         if is_of_node {
             Ok(ServerCertVerified::assertion())

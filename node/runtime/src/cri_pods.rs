@@ -17,6 +17,7 @@ use super::{
     messages, metrics,
     pods::{self, Pods},
     streaming_server::StreamingServer,
+    wasm::worker::Workers,
 };
 
 /// The default and maximum timeouts of a checkpoint.
@@ -27,6 +28,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) struct CriPods {
     pub pods: Arc<Pods>,
+    pub workers: Arc<Workers>,
     pub streaming: Arc<StreamingServer>,
     /// A directory on the disk that has the containers' files.
     pub dir: PathBuf,
@@ -56,7 +58,8 @@ impl RuntimeService for CriPods {
             None => condition("NetworkReady", true, "", ""),
             Some(obstacle) => condition("NetworkReady", false, "NetworkPluginNotReady", &obstacle),
         };
-        let descriptors = Descriptors::now();
+        let of_worker = self.workers.descriptors().await.filter(Descriptors::are_short);
+        let descriptors = of_worker.unwrap_or_else(Descriptors::now);
         let available = if descriptors.are_short() {
             let message = format!(
                 "the container runtime has almost all of its {} file descriptors in use: pods get no more files and \

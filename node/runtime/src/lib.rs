@@ -68,9 +68,10 @@ use streaming_server::StreamingServer;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
-use wasm::Wasm;
+use wasm::{Wasm, worker::Workers};
 
 pub use process::until_exit;
+pub use wasm::worker::run_worker;
 
 /// The grace period of containers that still run when the process shuts down.
 const LAST_GRACE: Duration = Duration::from_secs(2);
@@ -104,6 +105,11 @@ pub struct RuntimeSettings {
     pub harden_guests: bool,
     /// As in [`EngineSettings`].
     pub compiler: Option<Vec<std::ffi::OsString>>,
+    /// The program and the arguments of a process that calls [`run_worker`] with one more argument, which is appended. With
+    /// `None`, all guests run in this process, and pods that demand a worker do not start.
+    pub worker: Option<Vec<std::ffi::OsString>>,
+    /// Whether the pods that demand no worker of their own share one. If not, they run in this process.
+    pub shared_worker: bool,
     /// Whether guests may connect to link-local addresses.
     pub allow_link_local: bool,
     /// Ports of the host that no pod or Service gets, beside those on which programs are seen.
@@ -136,6 +142,8 @@ impl RuntimeSettings {
             max_instances: None,
             harden_guests: false,
             compiler: None,
+            worker: None,
+            shared_worker: true,
             allow_link_local: false,
             reserved_ports: Vec::new(),
             host_address: None,
@@ -210,6 +218,7 @@ pub async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_service(RuntimeServiceServer::new(CriPods {
             pods: Arc::clone(&pods),
+            workers: Arc::clone(&wasm.workers),
             streaming: StreamingServer::new(Arc::clone(&pods), closing.clone()),
             dir: images_dir.clone(),
             closing: closing.clone(),
@@ -244,6 +253,7 @@ pub async fn serve(
     closing.cancel();
     let (ended, ()) =
         tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(LAST_GRACE, keeps_linux));
+    wasm.workers.shut_down().await;
     pods.network.telemetry().shut_down().await;
     let has_linux = pods.sandboxes().iter().any(|sandbox| sandbox.linux.initialized());
     if let Some(agent_dir) = settings.agent_dir.filter(|_| !has_linux) {
@@ -268,9 +278,10 @@ async fn open(
     settings: &RuntimeSettings,
     images_dir: &Path,
 ) -> Result<(Arc<Pods>, Gateways, Arc<Wasm>), RuntimeError> {
+    let workers = Workers::new(settings);
     let engine_settings = EngineSettings {
         cache_dir: settings.data_dir.join("modules"),
-        max_instances: settings.max_instances,
+        max_instances: workers.instances_in_runtime(),
         harden: settings.harden_guests,
         compiler: settings.compiler.clone(),
     };
@@ -290,7 +301,7 @@ async fn open(
     }
     telemetry::configure_tracing(network.telemetry());
     let images = images.map_err(RuntimeError::Images)?;
-    let wasm = Arc::new(Wasm::new(engine, images.clone(), network.clone(), containers));
+    let wasm = Arc::new(Wasm::new(engine, workers, images.clone(), network.clone(), containers));
     let gateways = {
         let dir = settings.data_dir.join("gateway");
         Gateways::new(network.clone(), wasm.local_containers.clone(), dir)

@@ -130,6 +130,14 @@ impl Cgroup {
         Ok(())
     }
 
+    /// Moves a process into the cgroup.
+    pub fn add_process(&self, pid: u32) -> Result<(), Error> {
+        self.hierarchies.hierarchies.iter().try_for_each(|(_, root)| {
+            let file = root.join(&self.path).join("cgroup.procs");
+            fs::write(&file, pid.to_string()).tried(|| format!("write {pid} to {}", file.display()))
+        })
+    }
+
     /// Limits all processes of the cgroup together.
     pub fn limit(&self, resources: &Resources) -> Result<(), Error> {
         for (controller, file, value) in self.limits(resources) {

@@ -3,7 +3,11 @@
 //! That is the host's memory, or less if the process is in a cgroup with a limit: a container, or a systemd unit with
 //! `MemoryMax`. The files are described in the kernel's `proc.rst`, `cgroup-v2.rst` and `cgroup-v1/memory.rst`.
 
-use std::{fs, path::Path};
+use std::{
+    cell::RefCell,
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// Where one version of cgroups has its memory controller, and how it names the figures.
 struct Controller {
@@ -60,6 +64,15 @@ impl HostMemory {
     /// Reads the current figures, from a few small files. `None` if `/proc` does not have them.
     pub fn now() -> Option<Self> {
         Self::read(|path| fs::read_to_string(path).ok())
+    }
+
+    /// The files that [`HostMemory::now`] reads at present, for a process that is about to leave the host's file system.
+    pub fn files() -> Vec<PathBuf> {
+        let files = RefCell::new(Vec::new());
+        Self::read(|path| {
+            fs::read_to_string(path).inspect(|_| files.borrow_mut().push(path.to_owned())).ok()
+        });
+        files.into_inner()
     }
 
     fn read(file: impl Fn(&Path) -> Option<String>) -> Option<Self> {

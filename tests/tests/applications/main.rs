@@ -15,3 +15,4 @@ mod legacy;
 mod requests;
 mod spin;
 mod tenants;
+mod workers;

@@ -8,6 +8,7 @@ use std::{
 use naru_tests::{
     Cluster, Echo, Kubectl, Options,
     applications::{Fixture, Pod},
+    bench::children,
     eventually,
     https::tls_secret,
     linux, sample, write_guest,
@@ -182,7 +183,9 @@ fn only_its_owner_can_enter_the_data_directory() {
     let mut cluster = Cluster::start();
     cluster.stop();
     let dirs = ["", "server", "nodes/naru/runtime"].map(|dir| cluster.data_dir().join(dir));
-    dirs.iter().for_each(|dir| std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap());
+    for dir in &dirs {
+        std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();
+    }
     cluster.up();
     assert_eq!(dirs.map(|dir| dir.metadata().unwrap().mode() & 0o777), [0o700; 3]);
 }
@@ -270,12 +273,6 @@ fn status_of(pid: &str, name: &str) -> Option<String> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
 }
 
-fn children_of(pid: &str) -> Vec<String> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
-    lists.flat_map(|list| list.split_whitespace().map(str::to_owned).collect::<Vec<_>>()).collect()
-}
-
 #[tokio::test]
 async fn a_confined_process_compiles_and_ends_at_its_limits_instead_of_the_runtime() {
     let cluster = Cluster::start();
@@ -288,9 +285,17 @@ async fn a_confined_process_compiles_and_ends_at_its_limits_instead_of_the_runti
     let (parent, (found, user)) = (runtime.clone(), std::sync::mpsc::channel());
     let watcher = std::thread::spawn(move || {
         while status_of(&parent, "Pid:").is_some() {
-            let is_filtered = |pid: &&String| status_of(pid, "Seccomp:").as_deref() == Some("2");
-            let compiler_user =
-                children_of(&parent).iter().filter(is_filtered).find_map(|pid| status_of(pid, "Uid:"));
+            let is_compiler = |pid: &String| {
+                std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                    .is_ok_and(|line| line.contains("compiler"))
+            };
+            let is_filtered =
+                |pid: &String| is_compiler(pid) && status_of(pid, "Seccomp:").as_deref() == Some("2");
+            let compiler_user = children(parent.parse().unwrap())
+                .iter()
+                .map(u32::to_string)
+                .filter(is_filtered)
+                .find_map(|pid| status_of(&pid, "Uid:"));
             if let Some(user) = compiler_user {
                 return found.send(user).unwrap();
             }

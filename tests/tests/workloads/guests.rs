@@ -8,7 +8,12 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use naru_tests::{Cluster, Options, api::Api, bench::children, eventually, guest, write_guest};
+use naru_tests::{
+    Cluster, Options,
+    api::Api,
+    bench::{children, cpu_seconds},
+    eventually, guest, write_guest,
+};
 use tokio::net::TcpListener;
 
 fn pod(name: &str, image: &str) -> String {
@@ -276,14 +281,6 @@ fn engines(args: &[&str]) -> usize {
 fn hardened_guests_are_compiled_for_one_engine() {
     assert_eq!(engines(&["--harden-guests"]), 1);
     assert_eq!(engines(&[]), 2);
-}
-
-/// CPU time that a process has used, in seconds.
-fn cpu_seconds(pid: u32) -> f64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // User and system time are the 12th and 13th field after the name, which may hold anything. They are in 1/100 s.
-    let fields = text.rsplit_once(')').unwrap().1.split_whitespace().skip(11).take(2);
-    fields.map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
 }
 
 /// Assembles a module or component from the WebAssembly text format.

@@ -1,9 +1,13 @@
 //! Mounted files and directories that change while a pod runs, and the limit of open files per pod.
 
-use std::fs;
+use std::{
+    fs,
+    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    process::Command,
+};
 
 use naru_tests::{Cluster, Kubectl, bench::children, eventually, guest};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use rustix::process::{Resource, getrlimit};
 
 fn cluster() -> (Cluster, Kubectl) {
     let cluster = Cluster::start();
@@ -142,11 +146,6 @@ spec:
     assert!(kubectl.run(&["logs", "hoarder"]).ok().contains("as many files and sockets open as it may"));
 
     let [runtime] = children(cluster.pid())[..] else { panic!("one runtime") };
-    let used = fs::read_dir(format!("/proc/{runtime}/fd")).unwrap().count() as u64;
-    let runtime = Pid::from_raw(runtime.cast_signed());
-    // The runtime's limit of open files is this test's hard limit.
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let before = prlimit(runtime, Resource::Nofile, Rlimit { current: Some(used + 2), maximum }).unwrap();
     let pressure = r#"jsonpath={.items[0].status.conditions[?(@.type=="PIDPressure")].status}"#;
     let says = async |expected: &str| {
         eventually(&format!("PIDPressure is {expected}"), async || {
@@ -157,7 +156,22 @@ spec:
         })
         .await;
     };
-    says("True").await;
-    prlimit(runtime, Resource::Nofile, before).unwrap();
-    says("False").await;
+    let is_worker = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains("worker"))
+    };
+    for process in [runtime, children(runtime).into_iter().find(is_worker).unwrap()] {
+        let used = fs::read_dir(format!("/proc/{process}/fd")).unwrap().count() as u64;
+        // Only a process of the same user may change the limit without a capability. It is this test's hard limit.
+        let (owner, most) =
+            (fs::metadata(format!("/proc/{process}")).unwrap(), getrlimit(Resource::Nofile).maximum.unwrap());
+        let set_limit = |limit: u64| {
+            let mut prlimit = Command::new("prlimit");
+            prlimit.args([format!("--pid={process}"), format!("--nofile={limit}:")]);
+            assert!(prlimit.uid(owner.uid()).gid(owner.gid()).status().unwrap().success());
+        };
+        set_limit(used + 2);
+        says("True").await;
+        set_limit(most);
+        says("False").await;
+    }
 }

@@ -12,7 +12,7 @@ use naru_tests::{
     linux::{LinuxCluster, image, own_mounts},
     rounds,
 };
-use nix::mount::{MsFlags, mount, umount};
+use nix::mount::{MntFlags, MsFlags, mount, umount, umount2};
 use rand::Rng as _;
 use serde_json::json;
 
@@ -176,21 +176,26 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
     let path = cluster.temp_dir().join("disk");
+    mount_disk(&path, "1m");
+    let remount = |flags| {
+        mount(None::<&str>, &path, None::<&str>, MsFlags::MS_REMOUNT | flags, None::<&str>).expect("a disk")
+    };
     std::fs::create_dir_all(path.join("old/files")).expect("the temp dir is writable");
     std::fs::write(path.join("old/files/secret"), "of the first claim").expect("a file");
     kubectl.apply(&dir("disk", &path, "Recycle"));
     kubectl.apply(&claim("first", "storageClassName: ''"));
     kubectl.eventually_is("pvc/first", ".status.phase", "Bound").await;
-    // An entry that cannot be deleted blocks recycling until it is gone.
-    mount_disk(&path.join("busy"), "1m");
+    // Files that cannot be deleted block recycling until they can.
+    remount(MsFlags::MS_RDONLY);
     kubectl.run(&["delete", "pvc", "first", "--timeout=60s"]).ok();
     kubectl.eventually_event("disk", "VolumeFailedRecycle: Recycle failed").await;
     assert_eq!(kubectl.field("pv/disk", ".status.phase"), "Failed");
-    umount(&path.join("busy")).expect("unmounted");
+    remount(MsFlags::empty());
     kubectl.apply(&claim("second", "storageClassName: ''"));
     kubectl.eventually_is("pvc/second", ".status.phase", "Bound").await;
     assert_eq!(std::fs::read_dir(&path).expect("the directory stays").count(), 0);
     kubectl.eventually_event("disk", "VolumeRecycled: Volume recycled").await;
+    umount2(&path, MntFlags::MNT_DETACH).expect("unmounted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

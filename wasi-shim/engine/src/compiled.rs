@@ -70,23 +70,6 @@ impl Compiled {
     }
 }
 
-impl Code {
-    #[allow(unsafe_code, reason = "the bytes come from the compiler, a moment ago")]
-    pub fn into_memory(self, engine: &Engine) -> wasmtime::Result<Compiled> {
-        Ok(match Engine::detect_precompiled(&self.bytes) {
-            // SAFETY: our compiler has just created the bytes, and nobody could change them.
-            Some(Precompiled::Module) => {
-                Compiled::Core(unsafe { wasmtime::Module::deserialize(engine, &self.bytes) }?)
-            }
-            // SAFETY: as above.
-            Some(Precompiled::Component) => {
-                Compiled::Component(unsafe { Component::deserialize(engine, &self.bytes) }?)
-            }
-            None => wasmtime::bail!("no compiled module"),
-        })
-    }
-}
-
 /// The error on a single line. Parser errors have the position on a second one.
 fn one_line(error: &wasmtime::Error) -> String {
     let mut parts: Vec<String> = error.chain().map(|cause| cause.to_string()).collect();

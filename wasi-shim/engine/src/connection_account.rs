@@ -28,6 +28,11 @@ impl ConnectionAccount {
         Self { open_files, memory }
     }
 
+    /// An account for a container in a worker process, whose memory is counted there. Only its sockets are limited.
+    pub fn of_worker(namespace: &str) -> Self {
+        Self::new(Arc::new(OpenFiles::new(namespace)), Arc::new(MemoryAccount::new(1 << 30)))
+    }
+
     /// Counts a connection that is about to be opened.
     ///
     /// # Errors

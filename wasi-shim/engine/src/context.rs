@@ -13,7 +13,7 @@ use crate::{
     PodHost, PodNetwork, RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
 };
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Limits {
     /// The limit of linear memory and tables in bytes, for all instances of the container together. `None` is the
     /// node's default.

@@ -37,7 +37,7 @@ pub const LIMIT_REACHED: &str =
 static NAMESPACES: LazyLock<Pool> = LazyLock::new(|| Pool::with_reserve("file descriptors", u64::MAX, 0));
 
 /// The number of file descriptors that this process uses, and its limit.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub struct Descriptors {
     pub used: u64,
     pub limit: u64,

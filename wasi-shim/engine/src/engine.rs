@@ -12,7 +12,7 @@ use std::{
 
 use ahash::AHashMap;
 use naru_host_memory::HostMemory;
-use naru_shares::{Permit, Pool};
+use naru_shares::Pool;
 use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -24,7 +24,7 @@ use crate::{
     cpu_scheduler::CpuScheduler,
     engine_kind::EngineKind,
     event_loops::EventLoops,
-    module::Module,
+    module::{MachineCode, Module, NextTier, Origin},
     module_cache,
     pooled_engine::PooledEngine,
 };
@@ -32,7 +32,7 @@ use crate::{
 /// Settings of a runtime's engine.
 #[derive(Debug, Clone)]
 pub struct EngineSettings {
-    /// The directory for compiled modules.
+    /// The directory for compiled modules. Empty in a worker process, which only calls [`Engine::load_machine_code`].
     pub cache_dir: PathBuf,
     /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
     /// permits, up to a default. Larger numbers are reduced to that, with a warning.
@@ -46,7 +46,7 @@ pub struct EngineSettings {
 }
 
 /// Whether an instance serves more than one request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub enum Reuse {
     /// Instances of WASI 0.3 services are reused, and others are not.
     #[default]
@@ -102,6 +102,7 @@ struct ModuleKey {
     is_per_request: bool,
     /// Whether this is baseline code, used until the optimized code is ready.
     is_baseline: bool,
+    origin: Origin,
 }
 
 type Loading = tokio::sync::Mutex<Weak<Module>>;
@@ -178,7 +179,22 @@ impl Engine {
         reuse: Reuse,
         namespace: &str,
     ) -> Result<Arc<Module>, LoadError> {
-        let key = self.key(digest, reuse);
+        self.load_from(Origin::AnyCompiler, path, digest, reuse, namespace).await
+    }
+
+    /// As [`load`](Self::load), with a choice of the code's origin.
+    ///
+    /// # Errors
+    /// The file cannot be read, or this runtime cannot run it.
+    pub async fn load_from(
+        &self,
+        origin: Origin,
+        path: &Path,
+        digest: &str,
+        reuse: Reuse,
+        namespace: &str,
+    ) -> Result<Arc<Module>, LoadError> {
+        let key = self.key(digest, reuse, origin);
         if self.needs_baseline(path, &key, namespace).await {
             let baseline = ModuleKey { is_baseline: true, ..key.clone() };
             match self.load_for(path, baseline, namespace).await {
@@ -189,6 +205,25 @@ impl Engine {
             }
         }
         self.load_for(path, key, namespace).await
+    }
+
+    /// Loads the [`Module::machine_code`] that a runtime has sent to this worker process. The code is trusted. Blocks.
+    ///
+    /// # Errors
+    /// The code is for another build, or does not fit into this engine's pool.
+    pub fn load_machine_code(&self, code: MachineCode, digest: String) -> Result<Module, LoadError> {
+        let engine =
+            self.0.pooled_engine(code.engine).map_err(|error| LoadError::Compiler(error.to_string()))?;
+        let linked = engine.load_code(&code.file)?;
+        Ok(Module {
+            engine,
+            linked,
+            cannot_optimize: false.into(),
+            path: PathBuf::new(),
+            digest,
+            origin: Origin::OwnCompiler,
+            machine_code: code,
+        })
     }
 
     /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
@@ -203,41 +238,45 @@ impl Engine {
         if !is_in_use {
             let module = self.load(path, digest, Reuse::Never, BACKGROUND).await?;
             if module.engine.kind() == EngineKind::Baseline {
-                self.load_optimized(&module, Reuse::Never, BACKGROUND).await?;
+                self.load_for(path, self.key(digest, Reuse::Never, module.origin), BACKGROUND).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits until no other module of `namespace` is being optimized. Unlike a place in the compiler's queue, the turn can
-    /// be given up.
-    pub(crate) async fn turn_to_optimize(&self, namespace: &str) -> Permit {
-        self.0.optimizing.share(namespace).take(1).await
-    }
-
-    /// Loads the optimized code for a baseline `module`.
-    pub(crate) async fn load_optimized(
+    /// Loads the code that replaces that of `module`. `None` if the container does not want it any more by the time of its
+    /// namespace's turn, or if optimizing has failed before.
+    ///
+    /// # Errors
+    /// The file cannot be read or compiled.
+    pub async fn load_next_tier(
         &self,
         module: &Module,
-        reuse: Reuse,
+        tier: NextTier,
         namespace: &str,
-    ) -> Result<Arc<Module>, LoadError> {
-        self.load_for(&module.path, self.key(module.digest(), reuse), namespace).await
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Option<Arc<Module>>, LoadError> {
+        let key = |reuse| self.key(module.digest(), reuse, module.origin);
+        let NextTier::Optimized(reuse) = tier else {
+            let key = ModuleKey { is_per_request: false, ..key(Reuse::Never) };
+            return self.load_for(&module.path, key, namespace).await.map(Some);
+        };
+        // All containers with this module wait here, and only the first one compiles.
+        let mut cannot_optimize = module.cannot_optimize.lock().await;
+        // Unlike a place in the compiler's queue, this turn can be given up. So versions that are replaced while they wait,
+        // as in `naru dev`, are never optimized.
+        let _turn = self.0.optimizing.share(namespace).take(1).await;
+        if *cannot_optimize || !is_wanted() {
+            return Ok(None);
+        }
+        let optimized = self.load_for(&module.path, key(reuse), namespace).await;
+        *cannot_optimize = optimized.is_err();
+        optimized.map(Some)
     }
 
-    /// Loads `module` for the standard engine, on which long computations are faster.
-    pub(crate) async fn load_standard(
-        &self,
-        module: &Module,
-        namespace: &str,
-    ) -> Result<Arc<Module>, LoadError> {
-        let key = ModuleKey { digest: module.digest().to_owned(), is_per_request: false, is_baseline: false };
-        self.load_for(&module.path, key, namespace).await
-    }
-
-    fn key(&self, digest: &str, reuse: Reuse) -> ModuleKey {
+    fn key(&self, digest: &str, reuse: Reuse, origin: Origin) -> ModuleKey {
         let is_per_request = !matches!(reuse, Reuse::Instances { .. }) && !self.0.settings.harden;
-        ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false }
+        ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false, origin }
     }
 
     async fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
@@ -377,7 +416,7 @@ impl EngineInner {
         let engine = self.pooled_engine(EngineKind::of(binary.wasm(), key.is_per_request));
         let kind = ModuleKind::among(binary.exports().unwrap_or_default()).next();
         kind.is_some_and(|(kind, _)| !kind.is_command())
-            && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest))
+            && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest, key.origin))
     }
 
     fn read(&self, path: &Path, namespace: &str) -> Result<Binary, LoadError> {
@@ -419,9 +458,16 @@ impl EngineInner {
             EngineKind::of(binary.wasm(), key.is_per_request)
         };
         let load = |engine: Arc<PooledEngine>| {
-            let linked = engine.load(&binary, &key.digest, namespace)?;
-            let (path, digest) = (path.to_owned(), key.digest.clone());
-            Ok(Arc::new(Module { engine, linked, cannot_optimize: false.into(), path, digest }))
+            let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace)?;
+            Ok(Arc::new(Module {
+                machine_code: MachineCode { file, engine: engine.kind() },
+                engine,
+                linked,
+                cannot_optimize: false.into(),
+                path: path.to_owned(),
+                digest: key.digest.clone(),
+                origin: key.origin,
+            }))
         };
         match load(self.pooled_engine(kind).map_err(io)?) {
             // This engine has fewer features and a smaller pool (see `engine_config`). If the file is damaged, the

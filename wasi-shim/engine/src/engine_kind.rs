@@ -1,7 +1,7 @@
 //! The kinds of wasmtime engine (see `pooled_engine`), and the choice among them.
 
 /// The kind of engine, by the modules that it runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum EngineKind {
     /// Core modules, and components for WASI 0.2.
     Standard,

@@ -32,7 +32,7 @@ pub struct Program {
 }
 
 /// A container's `runAsUser` and `runAsGroup`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FileOwner {
     pub user: u32,
     pub group: Option<u32>,

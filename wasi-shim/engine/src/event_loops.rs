@@ -41,9 +41,15 @@ impl Drop for Counted {
     }
 }
 
-/// The number of event loops.
+static COUNT: OnceLock<usize> = OnceLock::new();
+
+/// Sets the number of event loops of this process. Has no effect once it has an engine.
+pub fn set_count(count: usize) {
+    let _ = COUNT.set(count);
+}
+
+/// The number of event loops: one for each CPU, unless it was set.
 pub fn count() -> usize {
-    static COUNT: OnceLock<usize> = OnceLock::new();
     *COUNT.get_or_init(|| thread::available_parallelism().map_or(1, std::num::NonZero::get))
 }
 

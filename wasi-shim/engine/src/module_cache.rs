@@ -33,8 +33,10 @@ pub struct ModuleCache {
 
 impl ModuleCache {
     pub fn open(dir: PathBuf, engine: &wasmtime::Engine) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))?;
+        if dir != Path::new("") {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+            fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))?;
+        }
         let mut hasher = DefaultHasher::new();
         engine.precompile_compatibility_hash().hash(&mut hasher);
         Ok(Self { dir, engine: format!("{:016x}", hasher.finish()) })

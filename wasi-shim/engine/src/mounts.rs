@@ -6,7 +6,7 @@ use std::{
     io,
     os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use rustix::fs::OFlags;
@@ -28,6 +28,24 @@ pub enum HostDir {
     At(PathBuf),
     /// Remains the same directory, even if it is moved or replaced. Takes a file descriptor.
     Open(OpenDir),
+    /// Becomes an open one when an instance first needs it.
+    Deferred(Arc<DeferredDir>),
+}
+
+/// The directory of [`HostDir::Deferred`].
+pub struct DeferredDir {
+    open: Box<dyn Fn() -> io::Result<File> + Send + Sync>,
+    opened: OnceLock<HostDir>,
+}
+
+impl DeferredDir {
+    fn get(&self) -> io::Result<&HostDir> {
+        if let Some(dir) = self.opened.get() {
+            return Ok(dir);
+        }
+        let dir = HostDir::open((self.open)()?);
+        Ok(self.opened.get_or_init(|| dir))
+    }
 }
 
 /// The directory of [`HostDir::Open`].
@@ -40,11 +58,17 @@ impl HostDir {
         Self::Open(OpenDir(Dir::new(handle, FsPerms::ReadOnly, OpenMode::READ, false)))
     }
 
-    /// A path to the directory. Valid while `self` exists.
+    /// A directory whose handle `open` provides, once.
+    pub fn deferred(open: impl Fn() -> io::Result<File> + Send + Sync + 'static) -> Self {
+        Self::Deferred(Arc::new(DeferredDir { open: Box::new(open), opened: OnceLock::new() }))
+    }
+
+    /// A path to the directory. Valid while `self` exists, and empty if a deferred one cannot be opened.
     pub fn path(&self) -> PathBuf {
         match self {
             Self::At(path) => path.clone(),
             Self::Open(OpenDir(dir)) => format!("/proc/self/fd/{}", dir.dir.as_raw_fd()).into(),
+            Self::Deferred(dir) => dir.get().map(Self::path).unwrap_or_default(),
         }
     }
 
@@ -56,6 +80,7 @@ impl HostDir {
                 Ok(Dir::new(dir, FsPerms::ReadOnly, OpenMode::READ, false))
             }
             Self::Open(OpenDir(dir)) => Ok(dir.clone()),
+            Self::Deferred(dir) => dir.get()?.dir(),
         }
     }
 }

@@ -51,14 +51,14 @@ impl NetworkError {
     );
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Protocol {
     Tcp,
     Udp,
 }
 
 /// A lifecycle event of a request to a wasi:http container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum RequestEvent {
     Began,
     /// The response begins.
@@ -120,6 +120,10 @@ pub trait PodHost: Send + Sync + 'static {
     async fn key_value_access(&self) -> Result<KeyValueAccess, String>;
     /// The receiver of the container's records. With `None`, nothing is recorded.
     fn records(&self) -> Option<&Arc<dyn RecordSink>> {
+        None
+    }
+    /// With `None`, the container's own engine compiles.
+    fn code_source(&self) -> Option<&dyn crate::CodeSource> {
         None
     }
 }

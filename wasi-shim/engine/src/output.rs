@@ -22,7 +22,7 @@ use wasmtime_wasi::{
 
 use crate::request_scope::InstanceRequests;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum LogStream {
     Stdout,
     Stderr,

@@ -10,7 +10,7 @@
 //! - Optimizing a service that contains an interpreter takes a minute. Until that is done, it runs on an engine with
 //!   a faster compiler (see [`EngineKind::Baseline`]).
 
-use std::{io, path::Path, sync::Arc};
+use std::{fs::File, io, os::fd::AsRawFd as _, path::Path, sync::Arc};
 
 use crate::{
     Extensions, Linkers, LoadError,
@@ -21,6 +21,7 @@ use crate::{
     engine_kind::EngineKind,
     instance_pool::InstancePool,
     linkers::Linked,
+    module::{Origin, sealed},
     module_cache::ModuleCache,
 };
 
@@ -70,14 +71,38 @@ impl PooledEngine {
         &self.pool
     }
 
-    /// Loads a module from the cache on disk, or compiles it. `digest` is that of the file that `binary` was read from.
-    /// `namespace` waits for the compiler.
-    pub fn load(&self, binary: &Binary, digest: &str, namespace: &str) -> Result<Linked, LoadError> {
-        let key = binary.key(digest);
-        let compiled = match self.load_cached(&key) {
-            Some(compiled) => compiled,
-            None => self.compile(binary, &key, namespace)?,
+    /// Loads a module from the cache on disk, or compiles it, and also returns the file with its code. `digest` is that of
+    /// the file that `binary` was read from. `namespace` waits for the compiler.
+    pub fn load(
+        &self,
+        binary: &Binary,
+        digest: &str,
+        origin: Origin,
+        namespace: &str,
+    ) -> Result<(Linked, File), LoadError> {
+        let key = cache_key(binary, digest, origin);
+        let (compiled, file) = match self.load_cached(&key) {
+            Some(found) => found,
+            None => self.compile(binary, &key, origin, namespace)?,
         };
+        Ok((self.link(&compiled)?, file))
+    }
+
+    /// Loads a file that [`PooledEngine::load`] has returned in another process.
+    pub fn load_code(&self, code: &File) -> Result<Linked, LoadError> {
+        self.link(&self.map_open(code)?)
+    }
+
+    fn map_open(&self, code: &File) -> Result<Compiled, LoadError> {
+        Compiled::map(&self.wasmtime, format!("/proc/self/fd/{}", code.as_raw_fd()).as_ref())
+            .map_err(|error| LoadError::Compiler(format!("its code cannot be loaded: {error:#}")))
+    }
+
+    fn map(&self, file: &Path) -> wasmtime::Result<(Compiled, File)> {
+        Ok((Compiled::map(&self.wasmtime, file)?, File::open(file)?))
+    }
+
+    fn link(&self, compiled: &Compiled) -> Result<Linked, LoadError> {
         let slots = compiled.slots();
         if slots > self.pool.max_instance_slots() {
             return Err(LoadError::TooLarge(format!(
@@ -85,35 +110,50 @@ impl PooledEngine {
                 self.pool.max_instance_slots()
             )));
         }
-        self.linkers.link(&compiled)
+        self.linkers.link(compiled)
     }
 
     /// Whether [`PooledEngine::load`] finds the module in the cache.
-    pub fn has(&self, binary: &Binary, digest: &str) -> bool {
-        self.cache.has(&binary.key(digest))
+    pub fn has(&self, binary: &Binary, digest: &str, origin: Origin) -> bool {
+        self.cache.has(&cache_key(binary, digest, origin))
     }
 
-    fn load_cached(&self, digest: &str) -> Option<Compiled> {
-        let file = self.cache.find(digest)?;
-        match Compiled::map(&self.wasmtime, &file) {
-            Ok(compiled) => Some(compiled),
+    fn load_cached(&self, key: &str) -> Option<(Compiled, File)> {
+        let file = self.cache.find(key)?;
+        match self.map(&file) {
+            Ok(found) => Some(found),
             Err(error) => {
                 tracing::warn!(file = %file.display(), %error, "cannot load a compiled module: compiling it again");
-                self.cache.remove(digest);
+                self.cache.remove(key);
                 None
             }
         }
     }
 
-    fn compile(&self, binary: &Binary, digest: &str, namespace: &str) -> Result<Compiled, LoadError> {
-        let code = self.compiler.compile(binary.wasm(), self.target, namespace)?;
+    fn compile(
+        &self,
+        binary: &Binary,
+        key: &str,
+        origin: Origin,
+        namespace: &str,
+    ) -> Result<(Compiled, File), LoadError> {
+        let code =
+            self.compiler.compile(binary.wasm(), self.target, origin == Origin::AnyCompiler, namespace)?;
         // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
         // from memory.
-        let kept = self.cache.put(digest, &code.bytes).map_err(wasmtime::Error::from);
-        let mapped = kept.and_then(|file| Compiled::map(&self.wasmtime, &file));
-        mapped.or_else(|error| {
+        let kept = self.cache.put(key, &code.bytes).map_err(wasmtime::Error::from);
+        kept.and_then(|file| self.map(&file)).or_else(|error| {
             tracing::warn!(%error, "cannot store a compiled module: it will be compiled again after a restart");
-            code.into_memory(&self.wasmtime).map_err(|error| LoadError::Invalid(format!("{error:#}")))
+            let file = sealed(&code.bytes[..])
+                .map_err(|error| LoadError::Compiler(format!("its code cannot be kept: {error}")))?;
+            Ok((self.map_open(&file)?, file))
         })
+    }
+}
+
+fn cache_key(binary: &Binary, digest: &str, origin: Origin) -> String {
+    match origin {
+        Origin::AnyCompiler => binary.key(digest).to_string(),
+        Origin::OwnCompiler => format!("own {}", binary.key(digest)),
     }
 }

@@ -16,7 +16,10 @@ use std::sync::{
 
 use tokio::sync::{Notify, futures::Notified};
 
-use crate::{ContainerContext, Engine, Module, Reuse, engine_kind::EngineKind, instance_pool::PoolShare};
+use crate::{
+    ContainerContext, Engine, LoadError, Module, NextTier, Reuse, engine_kind::EngineKind,
+    instance_pool::PoolShare,
+};
 
 /// The number of requests per CPU sample.
 const SAMPLE: u64 = 64;
@@ -99,36 +102,9 @@ impl ModuleTiers {
     /// Starts to compile optimized code if the container runs on the baseline engine, and moves the container when it
     /// is ready.
     pub fn optimize(self: &Arc<Self>, reuse: Reuse) {
-        let module = self.module().clone();
-        if module.engine.kind() != EngineKind::Baseline {
-            return;
+        if self.module().engine.kind() == EngineKind::Baseline {
+            self.move_to(NextTier::Optimized(reuse));
         }
-        let (engine, tiers) = (self.engine.clone(), Arc::downgrade(self));
-        let namespace = self.context.namespace.clone();
-        tokio::spawn(async move {
-            // All containers with this module wait here, and only the first one compiles.
-            let mut cannot_optimize = module.cannot_optimize.lock().await;
-            // Versions that are replaced while they wait, as in `naru dev`, are never optimized.
-            let turn = engine.turn_to_optimize(&namespace).await;
-            if *cannot_optimize || tiers.strong_count() == 0 {
-                return;
-            }
-            let optimized = engine.load_optimized(&module, reuse, &namespace).await;
-            *cannot_optimize = optimized.is_err();
-            drop((turn, cannot_optimize));
-            // The container may have exited in the meantime.
-            let Some(tiers) = tiers.upgrade() else { return };
-            match optimized {
-                Ok(module) => {
-                    let _ = tiers.optimized.set(Tier::new(module, &tiers.context));
-                    tiers.moved.notify_waiters();
-                    tracing::debug!(container = tiers.context.name, "moved to optimized code");
-                }
-                Err(error) => {
-                    tracing::warn!(container = tiers.context.name, %error, "cannot optimize the code: the container stays on slower code");
-                }
-            }
-        });
     }
 
     /// Measures CPU time. Must be called at the start of each request, with the number of requests before it.
@@ -146,25 +122,44 @@ impl ModuleTiers {
 
     /// Moves a container from the per-request engine to the standard engine. Does not wait for that.
     pub fn move_to_standard(self: &Arc<Self>) {
-        if !self.may_move_to_standard() || self.is_moving.swap(true, AcqRel) {
-            return;
+        if self.may_move_to_standard() && !self.is_moving.swap(true, AcqRel) {
+            self.move_to(NextTier::Standard);
         }
-        let tiers = self.clone();
+    }
+
+    fn move_to(self: &Arc<Self>, tier: NextTier) {
+        let (engine, module, tiers) = (self.engine.clone(), self.module().clone(), Arc::downgrade(self));
+        let (host, namespace) = (self.context.host.clone(), self.context.namespace.clone());
         tokio::spawn(async move {
-            match tiers.engine.load_standard(tiers.module(), &tiers.context.namespace).await {
-                Ok(module) => {
-                    let _ = tiers.standard.set(Tier::new(module, &tiers.context));
-                    tiers.moved.notify_waiters();
-                    tracing::debug!(
-                        container = tiers.context.name,
-                        "moved to the standard engine, as its requests compute for long or are many"
-                    );
+            let loaded = match host.code_source() {
+                Some(source) => {
+                    // One call at a time for all containers with this module.
+                    let _turn = module.cannot_optimize.lock().await;
+                    source.load_next_tier(module.digest(), tier).await
                 }
-                // The container stays on its engine.
+                None => engine.load_next_tier(&module, tier, &namespace, || tiers.strong_count() > 0).await,
+            };
+            // The container may have exited in the meantime.
+            let Some(tiers) = tiers.upgrade() else { return };
+            match loaded {
+                Ok(None) => {}
+                Ok(Some(module)) => {
+                    let place = if tier == NextTier::Standard { &tiers.standard } else { &tiers.optimized };
+                    let _ = place.set(Tier::new(module, &tiers.context));
+                    tiers.moved.notify_waiters();
+                    tracing::debug!(container = tiers.context.name, ?tier, "moved to other code");
+                }
                 Err(error) => {
-                    tracing::warn!(container = tiers.context.name, %error, "cannot compile for the standard engine: the container stays on the per-request engine");
+                    tracing::warn!(container = tiers.context.name, ?tier, %error, "cannot compile faster code: the container stays on its engine");
                 }
             }
         });
     }
+}
+
+/// Provides code to an engine that has no compiler, in a worker process.
+#[async_trait::async_trait]
+pub trait CodeSource: Send + Sync {
+    /// As [`Engine::load_next_tier`], for the container's module with this digest.
+    async fn load_next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<Arc<Module>>, LoadError>;
 }

@@ -11,7 +11,7 @@ mod span;
 mod time;
 mod trace_context; // W3C Trace Context, and sampling.
 
-pub use record::{Backend, Failure, GatewayHop, RecordSink, RequestRecord, Trigger, method_name};
+pub use record::{Backend, CAUSES, Failure, GatewayHop, RecordSink, RequestRecord, Trigger, method_name};
 pub use recording::{Arrival, OpenSpan, Recording};
 pub use span::{Attribute, Span, SpanEvent, SpanKind, Value, truncated};
 pub use time::{Period, Timestamp};

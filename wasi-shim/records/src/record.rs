@@ -3,12 +3,42 @@
 use std::{sync::Arc, time::Duration};
 
 use http::Method;
+use serde::{Deserialize as _, Deserializer};
 
 use crate::{Period, Sampler, Span, SpanEvent, SpanId, SpanKind, Timestamp, TraceContext, truncated};
 
 /// The most bytes of a failure's message, and of its backtrace.
 const MAX_MESSAGE: usize = 1 << 10;
 const MAX_BACKTRACE: usize = 8 << 10;
+
+/// The causes of failures. They are values of a metric's label. The first stands for those that are unknown.
+pub const CAUSES: [&str; 13] = [
+    "host_error",
+    "unreachable",
+    "stack_overflow",
+    "out_of_bounds",
+    "arithmetic",
+    "other_trap",
+    "memory_limit",
+    "cpu_limit",
+    "exit",
+    "killed",
+    "timeout",
+    "overloaded",
+    "guest_error",
+];
+
+/// A word from a fixed list. The alias keeps serde from borrowing it from the input.
+type Word = &'static str;
+
+fn known_cause<'de, D: Deserializer<'de>>(input: D) -> Result<Word, D::Error> {
+    let cause = String::deserialize(input)?;
+    Ok(CAUSES.into_iter().find(|known| *known == cause).unwrap_or(CAUSES[0]))
+}
+
+fn known_method<'de, D: Deserializer<'de>>(input: D) -> Result<Word, D::Error> {
+    Ok(method_name(&String::deserialize(input)?.parse().unwrap_or_default()))
+}
 
 /// Receives what is recorded of one container. Called from many threads, and must not block.
 pub trait RecordSink: Send + Sync + 'static {
@@ -21,7 +51,7 @@ pub trait RecordSink: Send + Sync + 'static {
     fn record_call(&self, backend: Backend, peer: &str, is_error: bool);
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Backend {
     KeyValue,
     Blob,
@@ -30,7 +60,7 @@ pub enum Backend {
 }
 
 /// The spans that all requests have are kept as numbers, so that most records allocate nothing but their path.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct RequestRecord {
     /// The request's own span.
     pub context: TraceContext,
@@ -58,24 +88,25 @@ pub struct RequestRecord {
     pub dropped_spans: u64,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Trigger {
     /// With the [`method_name`].
-    Http(&'static str),
+    Http(#[serde(deserialize_with = "known_method")] Word),
     #[default]
     Message,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Failure {
-    /// One of a few words in snake case.
-    pub cause: &'static str,
+    /// One of [`CAUSES`].
+    #[serde(deserialize_with = "known_cause")]
+    pub cause: Word,
     pub message: String,
     pub backtrace: String,
 }
 
 /// A request's way through a gateway of this node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct GatewayHop {
     /// The gateway's span.
     pub context: TraceContext,
@@ -94,6 +125,7 @@ pub fn method_name(method: &Method) -> &'static str {
 
 impl Failure {
     pub fn new(cause: &'static str, message: &str, backtrace: &str) -> Self {
+        debug_assert!(CAUSES.contains(&cause), "{cause} is missing from CAUSES");
         let (message, backtrace) = (truncated(message, MAX_MESSAGE), truncated(backtrace, MAX_BACKTRACE));
         Self { cause, message: message.into(), backtrace: backtrace.into() }
     }

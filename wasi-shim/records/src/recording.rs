@@ -20,7 +20,7 @@ const MAX_SPANS: usize = 128;
 const MAX_SPAN_BYTES: usize = 64 << 10;
 
 /// What happened to a request on this node before it reached its container.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct Arrival {
     pub gateway: Option<GatewayHop>,
     pub wake_up: Option<Period>,

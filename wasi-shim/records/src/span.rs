@@ -6,7 +6,7 @@ use crate::{Period, SpanId, Timestamp};
 
 pub type Attribute = (Cow<'static, str>, Value);
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Span {
     pub id: SpanId,
     pub parent: Option<SpanId>,
@@ -21,7 +21,7 @@ pub struct Span {
     pub scope: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum SpanKind {
     #[default]
     Internal,
@@ -31,14 +31,14 @@ pub enum SpanKind {
     Consumer,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct SpanEvent {
     pub name: String,
     pub time: Timestamp,
     pub attributes: Vec<Attribute>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub enum Value {
     Text(Cow<'static, str>),
     Integer(i64),

@@ -10,13 +10,13 @@ const HEADER_LENGTH: usize = 55;
 /// W3C Trace Context expects only the last 7 bytes of a trace ID to be random.
 const RANDOM_BITS: u32 = 56;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TraceId(pub u128);
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SpanId(pub u64);
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TraceContext {
     pub trace_id: TraceId,
     pub span_id: SpanId,
@@ -25,7 +25,7 @@ pub struct TraceContext {
 }
 
 /// Decides which traces are exported.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Sampler {
     /// The share of traces, from 0 to 1.
     pub ratio: f64,

@@ -60,7 +60,7 @@ pub struct ContainerSpec {
     pub stdin: bool,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Stats {
     pub cpu_usage: Duration,
     /// The number of 100 ms periods in which the container was active under a CPU limit.

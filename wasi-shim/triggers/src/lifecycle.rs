@@ -9,7 +9,7 @@ use naru_wasm_engine::{
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ExitReason {
     /// The exit code is 0.
     Completed,
@@ -19,7 +19,7 @@ pub enum ExitReason {
     OomKilled,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct ExitStatus {
     /// The exit code, 0 to 255. 134 is a trap, 143 a command that was stopped, 137 a container that was killed or out
     /// of memory.

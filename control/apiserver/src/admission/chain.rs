@@ -58,7 +58,7 @@ pub(super) trait Plugin: Send + Sync {
     }
 }
 
-static PLUGINS: [&dyn Plugin; 12] = [
+static PLUGINS: [&dyn Plugin; 13] = [
     &limit_ranger::LimitRanger,
     &mountable_secrets::MountableSecrets,
     &node_taint::TaintNodesByCondition,
@@ -66,6 +66,7 @@ static PLUGINS: [&dyn Plugin; 12] = [
     &ProtectInUse,
     &Resize,
     &runtime_class::RuntimeClasses,
+    &super::isolation::ProcessIsolation,
     &pod_security::PodSecurity,
     &ingress::DefaultIngressClass,
     &ingress::HostOwnership,

@@ -18,6 +18,7 @@ mod chain;
 mod declared_features;
 mod external_ips;
 mod ingress;
+mod isolation;
 mod lifecycle;
 mod limit_ranger;
 pub mod matching;

@@ -1,6 +1,6 @@
-//! The wasi:http containers of this process, by the addresses that they serve on.
+//! The wasi:http containers of this node, by the addresses that they serve on.
 //!
-//! Requests and connections to them are function calls. Containers are removed from here when they begin to stop, so
+//! Requests and connections to them are function calls, or are passed on to their workers. Containers are removed from here when they begin to stop, so
 //! that new requests go to other endpoints.
 
 use std::{net::SocketAddr, sync::Arc};
@@ -11,13 +11,15 @@ use http_body_util::BodyExt as _;
 use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
 use naru_network::{Network, ServesConnections, Traffic};
 use naru_records::{Arrival, Period};
-use naru_wasi_shim::{Caller, Container, NetworkError, RequestEvent, RequestObserver};
+use naru_wasi_shim::{Caller, NetworkError, RequestEvent, RequestObserver};
 use parking_lot::RwLock;
 use tokio::net::TcpStream;
 
+use super::placement::WasmContainer;
+
 pub struct LocalContainers {
     network: Network,
-    containers: RwLock<AHashMap<SocketAddr, Container>>,
+    containers: RwLock<AHashMap<SocketAddr, WasmContainer>>,
 }
 
 impl LocalContainers {
@@ -25,7 +27,7 @@ impl LocalContainers {
         Self { network, containers: RwLock::default() }
     }
 
-    pub fn add(&self, address: SocketAddr, container: &Container) {
+    pub fn add(&self, address: SocketAddr, container: &WasmContainer) {
         self.containers.write().insert(address, container.clone());
         self.network.serve_locally(address, Arc::new(Served(container.clone())));
     }
@@ -35,7 +37,7 @@ impl LocalContainers {
         self.containers.write().remove(&address);
     }
 
-    pub fn get(&self, address: SocketAddr) -> Option<Container> {
+    pub fn get(&self, address: SocketAddr) -> Option<WasmContainer> {
         self.containers.read().get(&address).cloned()
     }
 }
@@ -58,9 +60,9 @@ impl LocalServices for LocalContainers {
             body.map_err(|error| NetworkError::Other(format!("the request was cut off: {error}")))
                 .boxed_unsync()
         });
-        let caller = Caller { observer: Some(count_for(service)), arrival, ..Caller::default() };
+        let (service, caller) = (service.clone(), Caller { arrival, ..Caller::default() });
         Ok(Box::pin(async move {
-            match container.handle_from(caller, request).await {
+            match container.handle_from(Some(&service), caller, request).await {
                 Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
                 Err(error) => Err(NoResponse {
                     is_refused: matches!(error, NetworkError::Refused(_)),
@@ -71,11 +73,11 @@ impl LocalServices for LocalContainers {
     }
 }
 
-struct Served(Container);
+struct Served(WasmContainer);
 
 impl ServesConnections for Served {
     fn serve(&self, stream: TcpStream) -> Result<(), TcpStream> {
-        self.0.serve_connection(stream, Caller::default())
+        self.0.serve_connection(None, None, stream)
     }
 
     fn serve_for(
@@ -84,11 +86,7 @@ impl ServesConnections for Served {
         wake_up: Option<Period>,
         stream: TcpStream,
     ) -> Result<(), TcpStream> {
-        let arrival = Arrival { gateway: None, wake_up };
-        self.0.serve_connection(
-            stream,
-            Caller { observer: Some(count_for(service)), arrival, ..Caller::default() },
-        )
+        self.0.serve_connection(Some(service), wake_up, stream)
     }
 }
 

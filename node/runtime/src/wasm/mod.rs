@@ -8,13 +8,14 @@ mod log; // Log files in CRI's format.
 mod lookups; // Each namespace's share of name look-ups.
 mod name_servers; // DNS queries of guests.
 mod outgoing; // HTTP requests of guests.
+mod placement; // A container in this process or in a worker.
 mod pod_host; // The shim's view of the agent.
 mod pod_network; // The shim's view of a pod's network.
 mod ports; // Declared and default ports.
 mod recording; // Log lines, imports and traces, for the node's telemetry.
 mod session; // The streams of programs.
-
 mod spin; // Spin applications.
+pub mod worker; // Processes for trust groups.
 
 use std::{
     collections::BTreeSet,
@@ -39,18 +40,18 @@ use naru_network::Network;
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
 use naru_telemetry::ContainerRecorder;
-use naru_wasi_shim::{
-    ComponentSpec, Container, ContainerSpec, Engine, Limits, MemoryGuard, Module, Program, Reuse,
-};
+use naru_wasi_shim::{ComponentSpec, ContainerSpec, Engine, Limits, MemoryGuard, Module, Program, Reuse};
 use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
+use placement::WasmContainer;
 use pod_host::{ContainerHost, RecordingHost};
 use pod_network::PodNet;
 use recording::RecordedLog;
 use spin::SpinComponent;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use worker::{TrustGroup, Workers};
 
 use super::{
     backend::{
@@ -76,9 +77,10 @@ const NOT_FOR_WASM: [&str; 3] = [HOSTS, "/etc/hostname", "/etc/resolv.conf"];
 /// termination log only at a non-default path.
 const NOT_FOR_SERVICES: &str = "/dev/termination-log";
 
-/// Runs WebAssembly containers in this process.
+/// Runs WebAssembly containers, in this process or in workers.
 pub struct Wasm {
     engine: Engine,
+    pub workers: Arc<Workers>,
     images: ImageStore,
     network: Network,
     pub local_containers: Arc<LocalContainers>,
@@ -92,11 +94,12 @@ pub struct Wasm {
 }
 
 impl Wasm {
-    pub fn new(engine: Engine, images: ImageStore, network: Network, dir: PathBuf) -> Self {
+    pub fn new(engine: Engine, workers: Workers, images: ImageStore, network: Network, dir: PathBuf) -> Self {
         let local_containers = Arc::new(LocalContainers::new(network.clone()));
         let (warnings, key_value) = (Warnings::default(), KeyValueBroker::default());
         Self {
             engine,
+            workers: Arc::new(workers),
             images,
             network,
             local_containers,
@@ -148,6 +151,17 @@ impl Wasm {
         .await
     }
 
+    async fn module(
+        &self,
+        file: &Path,
+        digest: &str,
+        reuse: Reuse,
+        sandbox: &Sandbox,
+    ) -> Result<Arc<Module>, naru_wasi_shim::LoadError> {
+        let namespace = sandbox.metadata().namespace;
+        self.engine.load_from(TrustGroup::of(sandbox).origin(), file, digest, reuse, &namespace).await
+    }
+
     /// Compiles the components of a container's image, and gives them their files.
     async fn load(&self, request: CreateRequest<'_>, reuse: Reuse) -> Result<Loaded, PodError> {
         let CreateRequest { id, image, config, .. } = request;
@@ -156,7 +170,6 @@ impl Wasm {
         let ImageKind::Wasm { file, layout } = image.kind.clone() else {
             return Err(failed("it is no WebAssembly".into()));
         };
-        let namespace = request.sandbox.config.metadata.as_ref().map_or("", |pod| &pod.namespace);
         let mut image_files = None;
         if layout != WasmLayout::Program {
             let (images, image) = (self.images.clone(), image.clone());
@@ -165,8 +178,7 @@ impl Wasm {
         let files = ContainerFiles::new(self.dir.join(id));
         let Some(of_spin) = image_files.clone().filter(|_| layout != WasmLayout::ProgramWithFiles) else {
             let module = self
-                .engine
-                .load(&file, &image.content_digest, reuse, namespace)
+                .module(&file, &image.content_digest, reuse, request.sandbox)
                 .await
                 .map_err(|error| failed(error.to_string()))?;
             return Loaded::plain(request, module, files, image_files).await.map_err(PodError::Start);
@@ -179,7 +191,7 @@ impl Wasm {
         self.loading.lock().push(Arc::downgrade(&loading));
         let mut components = Vec::new();
         for SpinComponent { file, digest, mut program } in application.components {
-            let module = self.engine.load(&file, &digest, reuse, namespace).await;
+            let module = self.module(&file, &digest, reuse, request.sandbox).await;
             let module =
                 module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
             if application.triggers.is_none() {
@@ -328,12 +340,15 @@ impl Backend for Wasm {
             http_ports,
             reuse,
             limits: Limits::default(),
-            network,
+            network: network.clone(),
             log: Arc::new(RecordedLog { file: log.clone(), recorder: recorder.clone() }),
             stdin: config.stdin,
         };
         Ok(Box::new(CreatedWasm {
             engine: self.engine.clone(),
+            workers: Arc::clone(&self.workers),
+            group: TrustGroup::of(sandbox),
+            network,
             local_containers: Arc::clone(&self.local_containers),
             spec,
             declared_ports: ports::declared_ports(config)?,
@@ -382,6 +397,9 @@ type HeldFiles = (ContainerFiles, Option<Arc<ImageFiles>>, BackendMounts);
 
 struct CreatedWasm {
     engine: Engine,
+    workers: Arc<Workers>,
+    group: TrustGroup,
+    network: Arc<PodNet>,
     local_containers: Arc<LocalContainers>,
     spec: ContainerSpec,
     declared_ports: Vec<u16>,
@@ -406,7 +424,13 @@ impl CreatedContainer for CreatedWasm {
         let own = [Some(self.spec.network.address()), second];
         let ports = self.spec.http_ports.clone();
         let has_stdin = self.spec.stdin;
-        let container = naru_wasi_shim::start(&self.engine, self.spec).await?;
+        let container = if self.workers.has_worker_for(&self.group) {
+            WasmContainer::InWorker(
+                self.workers.start(self.group, self.engine, self.network, self.spec).await?,
+            )
+        } else {
+            WasmContainer::InRuntime(naru_wasi_shim::start(&self.engine, self.spec).await?)
+        };
         let addresses: Vec<_> = if container.is_http() {
             let on = |address| ports.iter().map(move |port| SocketAddr::new(address, *port));
             own.into_iter().flatten().flat_map(on).collect()
@@ -429,7 +453,7 @@ impl CreatedContainer for CreatedWasm {
 }
 
 struct RunningWasm {
-    container: Container,
+    container: WasmContainer,
     local_containers: Arc<LocalContainers>,
     /// The addresses on which a wasi:http container serves.
     addresses: Vec<SocketAddr>,
@@ -456,11 +480,11 @@ impl RunningContainer for RunningWasm {
     }
 
     async fn set_resources(&self, resources: &LinuxContainerResources) -> Result<(), String> {
-        self.container.set_limits(limits(Some(resources)))
+        self.container.set_limits(limits(Some(resources))).await
     }
 
     async fn usage(&self) -> Usage {
-        let stats = self.container.stats();
+        let stats = self.container.stats().await;
         Usage {
             cpu_time: stats.cpu_usage,
             cpu_periods: stats.cpu_periods,
@@ -490,8 +514,7 @@ impl RunningContainer for RunningWasm {
 
     fn join_namespace(&self, is_of_node: bool) -> Result<(), String> {
         let ports: BTreeSet<_> = self.addresses.iter().map(SocketAddr::port).collect();
-        let ports = Vec::from_iter(ports);
-        if is_of_node { self.container.listen_on_localhost(&ports) } else { self.container.listen(&ports) }
+        self.container.join_namespace(Vec::from_iter(ports), is_of_node)
     }
 
     fn counts_requests(&self) -> bool {
@@ -499,7 +522,7 @@ impl RunningContainer for RunningWasm {
     }
 
     async fn exec(&self, request: ExecRequest) -> Result<Session, PodError> {
-        session::exec(&self.container, request)
+        self.container.exec(request).await
     }
 
     async fn attach(&self) -> Result<Session, PodError> {

@@ -8,10 +8,10 @@ use http_body_util::{BodyExt as _, Full};
 use naru_model::telemetry::{ComponentImports, Import};
 use naru_records::SpanId;
 use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport};
-use naru_wasi_shim::{Container, LogStream, LogWriter, NetworkError, PodHost as _, Program};
+use naru_wasi_shim::{LogStream, LogWriter, NetworkError, PodHost as _, Program};
 use naru_wasm_settings::{AllowedHosts, BlobStore, ContainerSettings, DataDir, KeyValueStore};
 
-use super::{log::LogFile, pod_host::ContainerHost, pod_network::PodNet};
+use super::{log::LogFile, placement::WasmContainer, pod_host::ContainerHost, pod_network::PodNet};
 use crate::sandbox::Sandbox;
 
 /// The most components of a container that are listed, the most bindings of an import, and the most characters of a name.
@@ -85,9 +85,9 @@ impl Transport for PodTransport {
 }
 
 /// What each component of the container `name` imports.
-pub fn imports(name: &str, container: &Container) -> Vec<ComponentImports> {
+pub fn imports(name: &str, container: &WasmContainer) -> Vec<ComponentImports> {
     let mut components = Vec::<ComponentImports>::new();
-    for (module, program) in container.components().take(MAX_COMPONENTS) {
+    for (module, program) in container.components().into_iter().take(MAX_COMPONENTS) {
         let component = format!("{:.MAX_NAME$}", program.settings.id);
         if components.iter().any(|known| known.component == component) {
             continue;

@@ -8,7 +8,7 @@ use futures::{StreamExt, stream};
 use naru_wasi_shim::{Container, Exec, ExecError, LogStream, PipeReader};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
-use super::log::Attached;
+use super::{log::Attached, placement::WasmContainer};
 use crate::{
     backend::{ExecRequest, Input, Output, Session},
     error::PodError,
@@ -66,7 +66,7 @@ impl Input for ProgramInput {
 }
 
 /// Attaches to the container's main program. `stdin_once` is `None` if it has no stdin.
-pub fn attach(container: &Container, stdin_once: Option<bool>, log: Attached) -> Session {
+pub fn attach(container: &WasmContainer, stdin_once: Option<bool>, log: Attached) -> Session {
     let own = OwnProgram { container: container.clone(), log, is_over: false };
     let output = stream::unfold(own, |mut own| async { Some((own.next().await?, own)) });
     let input = stdin_once
@@ -75,7 +75,7 @@ pub fn attach(container: &Container, stdin_once: Option<bool>, log: Attached) ->
 }
 
 struct OwnProgram {
-    container: Container,
+    container: WasmContainer,
     log: Attached,
     is_over: bool,
 }
@@ -106,7 +106,7 @@ fn output((stream, bytes): (LogStream, Vec<u8>)) -> Output {
 }
 
 struct ContainerInput {
-    container: Container,
+    container: WasmContainer,
     /// Whether stdin closes when the first client disconnects.
     is_once: bool,
 }

@@ -74,9 +74,21 @@ impl Compiler {
         self.run(Task::Convert, Lane::Conversion, wasm, namespace)
     }
 
-    /// Checks the imports and exports of `wasm`, and compiles it. Blocks as [`Compiler::convert`] does.
-    pub fn compile(&self, wasm: &[u8], target: Target, namespace: &str) -> Result<Code, LoadError> {
-        let code = self.run(Task::Compile(target), Lane::of(target.kind, wasm.len()), wasm, namespace);
+    /// Checks the imports and exports of `wasm`, and compiles it. Blocks as [`Compiler::convert`] does. Without
+    /// `shares_functions`, the code depends on no other file's compiler.
+    pub fn compile(
+        &self,
+        wasm: &[u8],
+        target: Target,
+        shares_functions: bool,
+        namespace: &str,
+    ) -> Result<Code, LoadError> {
+        let code = self.run(
+            Task::Compile { target, shares_functions },
+            Lane::of(target.kind, wasm.len()),
+            wasm,
+            namespace,
+        );
         self.functions.save();
         code.map(|bytes| Code { bytes })
     }
@@ -118,13 +130,14 @@ impl Compiler {
     ) -> io::Result<Result<Vec<u8>, Refusal>> {
         channel.send(Tag::Job, &[&serde_json::to_vec(job)?])?;
         channel.send(Tag::Wasm, &[wasm])?;
+        let shares_functions = matches!(job.task, Task::Compile { shares_functions: true, .. });
         let mut unsaved = 0;
         loop {
             match channel.receive(job.limits.output_bytes)? {
-                (Tag::GetFunction, key) => {
+                (Tag::GetFunction, key) if shares_functions => {
                     channel.send(Tag::Function, &[&self.functions.get(&key).unwrap_or_default()])?;
                 }
-                (Tag::PutFunction, entry) => {
+                (Tag::PutFunction, entry) if shares_functions => {
                     let (key, code) = protocol::split_entry(&entry)?;
                     self.functions.insert(key, code.to_vec());
                     // An entry takes memory beyond its bytes.
@@ -202,7 +215,7 @@ mod tests {
         let command = ["/bin/sh", "-c", script].map(OsString::from).to_vec();
         let compiler = Compiler::new(Some(command), Extensions::default(), dir.path().join("functions"));
         let target = Target { kind: EngineKind::Standard, is_pooled: true };
-        compiler.compile(b"\0asm\x01\0\0\0", target, "a").err().unwrap().to_string()
+        compiler.compile(b"\0asm\x01\0\0\0", target, true, "a").err().unwrap().to_string()
     }
 
     #[test]

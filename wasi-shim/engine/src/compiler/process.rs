@@ -57,12 +57,12 @@ fn work(
 ) -> Result<Vec<u8>, LoadError> {
     let output = match job.task {
         Task::Convert => extensions.convert(&wasm)?,
-        Task::Compile(target) => {
+        Task::Compile { target, shares_functions } => {
             let binary = Binary::new(wasm)?;
             compile_cost::check(binary.wasm())?;
             let failed = |error| LoadError::Invalid(format!("it cannot be checked: {error:#}"));
             let mut config = engine_config::code(target);
-            if target.kind != EngineKind::Baseline {
+            if shares_functions && target.kind != EngineKind::Baseline {
                 config.enable_incremental_compilation(runtime.clone()).map_err(failed)?;
             }
             let engine = wasmtime::Engine::new(&config).map_err(failed)?;

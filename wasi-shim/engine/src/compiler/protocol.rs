@@ -43,7 +43,7 @@ pub struct Job {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum Task {
     Convert,
-    Compile(Target),
+    Compile { target: Target, shares_functions: bool },
 }
 
 #[derive(Serialize, Deserialize)]

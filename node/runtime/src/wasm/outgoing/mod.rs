@@ -1,4 +1,4 @@
-//! HTTP requests that guests send: a function call where the endpoint is a container of this process, else TCP.
+//! HTTP requests that guests send: passed on where the endpoint is a wasi:http container of this node, else TCP.
 //!
 //! **Invariant:** containers share no connections, and NetworkPolicies are checked for every request. Not here: the lists of
 //! allowed hosts, which the shim has checked against the request's own URL, whether or not it goes through a proxy.
@@ -25,10 +25,7 @@ use naru_network::{ActiveRequest, Choice, Traffic};
 use naru_records::{Arrival, Period};
 use naru_wasi_shim::{Caller, ConnectionAccount, HttpBody, NetworkError, PodNetwork as _};
 
-use super::{
-    local_containers::{LocalContainers, count_for},
-    pod_network::PodNet,
-};
+use super::{local_containers::LocalContainers, placement::WasmContainer, pod_network::PodNet};
 use connector::Connector;
 use pool::{Pool, PoolKey};
 use proxy::Proxy;
@@ -93,6 +90,24 @@ impl Outgoing {
         self.send_routed(pod, request, &mut None).await
     }
 
+    /// Routes `count` imagined requests for a plain `http` URL. Returns their containers, and the Service that they count
+    /// for, unless any of them would leave this node's wasi:http containers, or fail.
+    pub async fn local_destinations(
+        &self,
+        pod: &PodNet,
+        uri: &Uri,
+        count: usize,
+    ) -> Option<(Vec<WasmContainer>, Option<Arc<Traffic>>)> {
+        let authority = uri.authority().filter(|_| matches!(self.proxies.choose(pod, uri), Ok(None)))?;
+        let (mut containers, mut service) = (Vec::new(), None);
+        for _ in 0..count {
+            let to = destination(pod, authority.host(), port(authority, false), &[]).await.ok()?;
+            containers.push(self.local_containers.get(to.endpoint)?);
+            service = to.service;
+        }
+        Some((containers, service))
+    }
+
     /// Sets `service` to the Service that the request went to.
     async fn send_routed(
         &self,
@@ -100,13 +115,7 @@ impl Outgoing {
         mut request: Request<HttpBody>,
         service: &mut Option<Arc<Traffic>>,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let authority = authority(&request)?;
-        if !request.headers().contains_key(header::HOST)
-            && let Ok(host) = HeaderValue::from_str(authority.as_str())
-        {
-            request.headers_mut().insert(header::HOST, host);
-        }
-        *request.version_mut() = if needs_http2(&request) { Version::HTTP_2 } else { Version::HTTP_11 };
+        let authority = complete(&mut request)?;
         let Some(proxy) = self.proxies.choose(pod, request.uri())? else {
             return self.send_with_retries(pod, &authority, None, request, service).await;
         };
@@ -168,12 +177,12 @@ impl Outgoing {
             let address = Some(SocketAddr::new(pod.address, 0));
             let caller = Caller {
                 address,
-                observer: service.as_ref().map(count_for),
+                observer: None,
                 is_guest: true,
                 is_nested: false,
                 arrival: Arrival { gateway: None, wake_up },
             };
-            return container.handle_from(caller, request).await;
+            return container.handle_from(service.as_ref(), caller, request).await;
         }
         let active = service.map(|service| ActiveRequest::begin(pod.network.counters(&service, endpoint)));
         let endpoint = real_address(endpoint);
@@ -211,6 +220,18 @@ impl Outgoing {
         active.record_response(Some(response.status().as_u16()), None);
         Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
     }
+}
+
+/// Gives a guest's request its `Host` and its version. Returns its authority.
+pub(super) fn complete(request: &mut Request<HttpBody>) -> Result<Authority, NetworkError> {
+    let authority = authority(request)?;
+    if !request.headers().contains_key(header::HOST)
+        && let Ok(host) = HeaderValue::from_str(authority.as_str())
+    {
+        request.headers_mut().insert(header::HOST, host);
+    }
+    *request.version_mut() = if needs_http2(request) { Version::HTTP_2 } else { Version::HTTP_11 };
+    Ok(authority)
 }
 
 /// Resolves a request's destination, using the first routable address of its host name.

@@ -1,0 +1,605 @@
+//! The runtime's side of a container that runs in a worker. Its methods are those of [`naru_wasi_shim::Container`].
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    os::fd::OwnedFd,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use async_trait::async_trait;
+use futures::{StreamExt as _, stream};
+use http::{Request, Response};
+use naru_network::Traffic;
+use naru_records::{Period, RequestRecord, Timestamp, truncated};
+use naru_shares::Permit;
+use naru_wasi_shim::{
+    Caller, ComponentSpec, ConnectionAccount, ContainerSpec, Engine, EngineKind, ExitReason, ExitStatus,
+    HttpBody, Limits, LogStream, LogWriter, Module, Mount, NetworkError, NextTier, PodHost, PodNetwork as _,
+    RequestEvent, Stats,
+};
+use naru_wasm_settings::{BlobStore, ContainerSettings, DataDir, KeyValueAccess};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncWriteExt as _, BufReader},
+    net::{TcpStream, UnixStream},
+    sync::watch,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    LINGER, Worker, bridge,
+    link::{Link, socket_pair},
+    mounts,
+    protocol::{
+        self, Command, Component, ContainerId, Counter, ExecOutput, ExecRefusal, MountPoint, Query, Report,
+        Sender, Shortcut, Start, ToWorker, WireError, encode,
+    },
+};
+use crate::{
+    backend::{ExecRequest, Input, Output, Session},
+    error::PodError,
+    wasm::{blocking, local_containers::count, placement::WasmContainer, pod_network::PodNet},
+};
+
+/// The most outgoing HTTP requests of a container at a time. Further ones wait in the worker.
+const MAX_OUTGOING: u32 = 1024;
+/// The most Services that a container's requests are counted for.
+const MAX_SERVICES: usize = 1024;
+/// The time for a reply. A worker that has not stopped a container by then is killed.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The requests that a [`Shortcut`] is made from.
+const SHORTCUT_LENGTH: usize = 16;
+/// The time for requests on the bridge to reach a container, before it is told to accept no more.
+const TRANSIT: Duration = Duration::from_millis(100);
+/// The most bytes of a record beyond its own. The worker's limits are lower.
+const MAX_RECORD: usize = 128 << 10;
+/// The limit on durations that a worker reports, so that sums cannot overflow.
+const LONGEST: Duration = Duration::from_hours(24);
+
+/// It is killed when this is dropped.
+pub struct RemoteContainer {
+    id: ContainerId,
+    link: Arc<Link>,
+    namespace: String,
+    /// `None` once the container has exited.
+    running: Mutex<Option<Running>>,
+    engine: Engine,
+    pub(super) network: Arc<PodNet>,
+    host: Arc<dyn PodHost>,
+    log: Arc<dyn LogWriter>,
+    pub components: Vec<ComponentSpec>,
+    pub settings: ContainerSettings,
+    pub is_http: bool,
+    requests: bridge::Client,
+    stdin: tokio::sync::Mutex<Option<UnixStream>>,
+    limits: Mutex<Limits>,
+    stats: Mutex<Stats>,
+    counters: Mutex<Counters>,
+    exited: watch::Sender<Option<ExitStatus>>,
+}
+
+struct Running {
+    worker: Arc<Worker>,
+    /// The tasks that serve outgoing requests, the latest first. The one before may still be sending bodies.
+    bridges: [Option<AbortOnDropHandle<()>>; 2],
+    /// The code that the container has moved to, which stays loaded for others.
+    next_tiers: Vec<Arc<Module>>,
+    _mounts: Permit,
+}
+
+#[derive(Default)]
+struct Counters {
+    services: Vec<Arc<Traffic>>,
+    /// The requests in flight. They end with the container, or they would keep their workload awake.
+    open: HashMap<Counter, u64>,
+    is_closed: bool,
+}
+
+impl RemoteContainer {
+    pub(super) async fn start(
+        worker: Arc<Worker>,
+        engine: Engine,
+        network: Arc<PodNet>,
+        spec: ContainerSpec,
+    ) -> Result<Arc<Self>, String> {
+        let failed = |error: io::Error| format!("cannot pass the container to its worker process: {error}");
+        let of_component =
+            |of: &ComponentSpec| of.program.mounts.iter().filter(|mount| !is_token(mount)).count();
+        let mounts = mounts::reserve(&spec.namespace, spec.components.iter().map(of_component).sum())?;
+        let (described, link) = (spec.clone(), worker.0.clone());
+        let (start, files) = blocking(move || describe(described).map_err(failed)).await?;
+        let (stdin, its_stdin) = spec.stdin.then(socket_pair).transpose().map_err(failed)?.unzip();
+        network.charge_connections_to(ConnectionAccount::of_worker(&spec.namespace));
+        let container = Arc::new(Self {
+            id: link.next_id(),
+            link: link.clone(),
+            namespace: spec.namespace,
+            requests: bridge::Client::default(),
+            running: Mutex::new(Some(Running {
+                worker,
+                bridges: [None, None],
+                next_tiers: Vec::new(),
+                _mounts: mounts,
+            })),
+            engine,
+            network,
+            host: spec.host,
+            log: spec.log,
+            components: spec.components,
+            settings: spec.settings,
+            is_http: !spec.http_ports.is_empty(),
+            stdin: stdin.into(),
+            limits: spec.limits.into(),
+            stats: Mutex::default(),
+            counters: Mutex::default(),
+            exited: watch::Sender::new(None),
+        });
+        link.add(container.id, &container);
+        let descriptors = its_stdin.into_iter().chain(files).collect();
+        container.call::<()>(Command::Start(Box::new(start)), descriptors).await?;
+        Ok(container)
+    }
+
+    async fn call<T: serde::de::DeserializeOwned>(
+        &self,
+        command: Command,
+        descriptors: Vec<OwnedFd>,
+    ) -> Result<T, String> {
+        let reply = tokio::time::timeout(TIMEOUT, self.link.call(self.id, command, descriptors)).await;
+        reply.map_err(|_| "the container's worker process does not respond")?
+    }
+
+    pub async fn wait(&self) -> ExitStatus {
+        let mut exited = self.exited.subscribe();
+        let status = exited.wait_for(Option::is_some).await.expect("the sender is part of this container");
+        status.clone().expect("waited for")
+    }
+
+    pub async fn stop(&self, grace: Duration) {
+        let stopped = async {
+            if self.requests.is_in_use() {
+                tokio::time::sleep(TRANSIT.min(grace)).await;
+            }
+            let _ = self.link.call::<()>(self.id, Command::Stop { grace }, Vec::new()).await;
+            self.wait().await
+        };
+        if !self.has_exited() && tokio::time::timeout(grace.saturating_add(TIMEOUT), stopped).await.is_err() {
+            self.link.kill("it did not stop a container");
+            self.wait().await;
+        }
+    }
+
+    pub(super) fn open_token(&self) -> io::Result<OwnedFd> {
+        let mut all = self.components.iter().flat_map(|component| &component.program.mounts);
+        mounts::open(&all.find(|mount| is_token(mount)).ok_or(io::ErrorKind::NotFound)?.dir.path(), true)
+    }
+
+    fn has_exited(&self) -> bool {
+        self.exited.borrow().is_some()
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        *self.limits.lock()
+    }
+
+    pub async fn set_limits(&self, limits: Limits) -> Result<(), String> {
+        self.call::<()>(Command::SetLimits(limits), Vec::new()).await?;
+        *self.limits.lock() = limits;
+        self.link.update_cgroup();
+        Ok(())
+    }
+
+    pub async fn stats(&self) -> Stats {
+        if !self.has_exited() {
+            self.link.update_stats().await;
+        }
+        *self.stats.lock()
+    }
+
+    pub(super) fn set_stats(&self, stats: Stats) {
+        let longest = LONGEST * 10_000;
+        *self.stats.lock() = Stats {
+            cpu_usage: stats.cpu_usage.min(longest),
+            throttled: stats.throttled.min(longest),
+            memory_bytes: stats
+                .memory_bytes
+                .min(self.limits().memory_bytes.unwrap_or(4 << 30).saturating_mul(2)),
+            ..stats
+        };
+    }
+
+    pub fn kill_for_memory(&self, message: String) {
+        self.link.send(&ToWorker::KillForMemory { container: self.id, message });
+    }
+
+    /// Failures become events of the pod.
+    pub fn join_namespace(&self, ports: Vec<u16>, is_of_node: bool) {
+        self.link.send(&ToWorker::JoinNamespace { container: self.id, ports, is_of_node });
+    }
+
+    pub async fn write_stdin(&self, bytes: &[u8]) -> io::Result<()> {
+        self.stdin.lock().await.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes).await
+    }
+
+    pub async fn close_stdin(&self) {
+        *self.stdin.lock().await = None;
+    }
+
+    pub async fn exec(&self, request: ExecRequest) -> Result<Session, PodError> {
+        let failed = |error: io::Error| PodError::NoCapacity(error.to_string());
+        let ((output, its_output), (input, its_input)) =
+            (socket_pair().map_err(failed)?, socket_pair().map_err(failed)?);
+        let command = Command::Exec { args: request.command, has_stdin: request.stdin };
+        match self.call(command, vec![its_output, its_input]).await.map_err(PodError::Exited)? {
+            Some(ExecRefusal::Invalid(message)) => return Err(PodError::Invalid(format!("{message:.2000}"))),
+            Some(ExecRefusal::NoCapacity(message)) => {
+                return Err(PodError::NoCapacity(format!("{message:.2000}")));
+            }
+            None => {}
+        }
+        let output = stream::unfold(Some(BufReader::new(output)), |socket| async {
+            let mut socket = socket?;
+            Some(match protocol::read(&mut socket).await {
+                Ok(ExecOutput::Stdout(bytes)) => (Ok(Output::Stdout(bytes.into())), Some(socket)),
+                Ok(ExecOutput::Stderr(bytes)) => (Ok(Output::Stderr(bytes.into())), Some(socket)),
+                Ok(ExecOutput::Exited(code)) => (Ok(Output::Exited(code)), None),
+                Err(_) => (Err(PodError::Exited("the program's worker process has ended".into())), None),
+            })
+        });
+        let input = request.stdin.then(|| Box::new(ExecInput(Some(input))) as Box<dyn Input>);
+        Ok(Session { input, output: output.boxed(), resize: None })
+    }
+
+    /// Serves a request, which counts for `service` if it came through one.
+    pub async fn handle_from(
+        &self,
+        service: Option<&Arc<Traffic>>,
+        caller: Caller,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let sender =
+            Sender { address: caller.address, service: self.counter(service), arrival: caller.arrival };
+        let connect = async {
+            let (ours, theirs) = socket_pair().map_err(bridge::broken)?;
+            let message = ToWorker::Bridge { container: self.id };
+            if self.has_exited() || !self.link.send_connection(&message, &self.namespace, theirs) {
+                return Err(NetworkError::Refused("the container accepts no requests".into()));
+            }
+            Ok(ours)
+        };
+        self.requests.send(connect, sender, request).await
+    }
+
+    /// Hands a connection to the worker. Returns it if the container has exited.
+    pub fn serve_connection(
+        &self,
+        service: Option<&Arc<Traffic>>,
+        wake_up: Option<Period>,
+        stream: TcpStream,
+    ) -> Result<(), TcpStream> {
+        if self.has_exited() {
+            return Err(stream);
+        }
+        if let Ok(stream) = stream.into_std() {
+            let message =
+                ToWorker::Connection { container: self.id, service: self.counter(service), wake_up };
+            self.link.send_connection(&message, &self.namespace, stream.into());
+        }
+        Ok(())
+    }
+
+    fn counter(&self, service: Option<&Arc<Traffic>>) -> Option<Counter> {
+        let (service, services) = (service?, &mut self.counters.lock().services);
+        let index = services.iter().position(|known| Arc::ptr_eq(known, service)).unwrap_or(services.len());
+        if index == services.len() && index < MAX_SERVICES {
+            services.push(service.clone());
+        }
+        Some(Counter::Service(index))
+    }
+
+    /// The encoded reply to a query about a container, which may have exited, and its descriptor.
+    pub(super) async fn answer(container: Option<Arc<Self>>, query: Query) -> (Vec<u8>, Option<OwnedFd>) {
+        let answered = match container {
+            Some(container) => container.try_answer(query).await,
+            None => Err(exited()),
+        };
+        answered.unwrap_or_else(|error| (encode(&Err::<(), _>(WireError::from(error))), None))
+    }
+
+    async fn try_answer(&self, query: Query) -> Result<(Vec<u8>, Option<OwnedFd>), NetworkError> {
+        fn reply(value: impl serde::Serialize) -> Vec<u8> {
+            encode(&Ok::<_, WireError>(value))
+        }
+        Ok(match query {
+            Query::Resolve(name) => (reply(self.network.resolve(truncated(&name, 1024)).await?), None),
+            Query::Connect(protocol, address) => {
+                (reply(self.network.connect(protocol, address).await?), None)
+            }
+            Query::KeyValueAccess => (reply(self.key_value_access().await?), None),
+            Query::Bridge => (reply(()), Some(self.serve_outgoing()?)),
+            Query::NextTier(digest, tier) => {
+                let (engine, code) =
+                    self.next_tier(&digest, tier).await.map_err(NetworkError::Other)?.unzip();
+                (reply(engine), code)
+            }
+            Query::Shortcut(authority) => (reply(self.shortcut(&authority).await), None),
+        })
+    }
+
+    /// With addresses in place of host names, which a worker cannot resolve.
+    async fn key_value_access(&self) -> Result<KeyValueAccess, NetworkError> {
+        let mut access = self.host.key_value_access().await.map_err(NetworkError::Other)?;
+        for server in std::mem::take(&mut access.servers) {
+            match tokio::net::lookup_host(server.clone()).await {
+                Ok(addresses) => access.servers.extend(addresses.map(|address| address.to_string())),
+                Err(_) => access.servers.push(server),
+            }
+        }
+        Ok(access)
+    }
+
+    /// Returns the worker's end of a new bridge.
+    fn serve_outgoing(&self) -> Result<OwnedFd, NetworkError> {
+        let ((ours, theirs), network) = (socket_pair().map_err(bridge::broken)?, self.network.clone());
+        let task = AbortOnDropHandle::new(tokio::spawn(bridge::serve(
+            ours,
+            MAX_OUTGOING,
+            move |(): (), request| {
+                let network = network.clone();
+                async move { network.send(request).await }
+            },
+        )));
+        let mut running = self.running.lock();
+        let [latest, previous] = &mut running.as_mut().ok_or_else(exited)?.bridges;
+        *previous = latest.replace(task);
+        Ok(theirs)
+    }
+
+    async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, OwnedFd)>, String> {
+        let component = self.components.iter().find(|component| component.module.digest() == digest);
+        let Some(ComponentSpec { module, .. }) = component else { return Ok(None) };
+        let loaded = self.engine.load_next_tier(module, tier, &self.namespace, || !self.has_exited()).await;
+        let Some(module) = loaded.map_err(|error| error.to_string())? else { return Ok(None) };
+        if let Some(Running { next_tiers, .. }) = &mut *self.running.lock() {
+            next_tiers.retain(|known| !Arc::ptr_eq(known, &module));
+            next_tiers.push(module.clone());
+        }
+        let code =
+            move || mounts::open_code(module.machine_code()).map(|file| (module.machine_code().engine, file));
+        blocking(code).await.map(Some)
+    }
+
+    async fn shortcut(&self, authority: &str) -> Option<Shortcut> {
+        let uri = format!("http://{authority}/").parse().ok()?;
+        let network = &self.network;
+        let (containers, service) =
+            network.outgoing.local_destinations(network, &uri, SHORTCUT_LENGTH).await?;
+        let targets = containers.iter().map(|container| match container {
+            WasmContainer::InWorker(target) if Arc::ptr_eq(&target.link, &self.link) => {
+                Some((target.id, target.counter(service.as_ref())))
+            }
+            _ => None,
+        });
+        Some(Shortcut { targets: targets.collect::<Option<_>>()?, service: self.counter(service.as_ref()) })
+    }
+
+    pub(super) fn handle(&self, report: Report) {
+        match report {
+            Report::Log { request, stream, bytes } => self.log.write_for(request, stream, &bytes),
+            Report::Warning { reason, message } => {
+                let is_word = (1..=40).contains(&reason.len())
+                    && reason.bytes().all(|byte| byte.is_ascii_alphanumeric());
+                self.host.warn(
+                    is_word.then(|| protocol::interned(&reason)).flatten().unwrap_or("WorkerWarning"),
+                    message,
+                );
+            }
+            Report::Request(record) => {
+                if let Some((sink, record)) = self.host.records().zip(plausible(*record)) {
+                    sink.record_request(record);
+                }
+            }
+            Report::BackendCall { backend, peer, is_error } => {
+                self.host
+                    .records()
+                    .into_iter()
+                    .for_each(|sink| sink.record_call(backend, truncated(&peer, 256), is_error));
+            }
+            Report::LocalCall { service, host, is_error } => {
+                let service = match service {
+                    Some(Counter::Service(index)) => self.counters.lock().services.get(index).cloned(),
+                    _ => None,
+                };
+                self.network.record_call(service.as_deref(), || truncated(&host, 300).to_owned(), is_error);
+            }
+            Report::Event(counter, event) => self.record_event(counter, event),
+            Report::DatagramFrom(sender) => self.network.record_sender(sender),
+            Report::Exited(status, stats) => {
+                self.set_stats(stats);
+                let message = truncated(&status.message, 16 << 10).to_owned();
+                self.exit(status.code.clamp(0, 255), status.reason, message);
+            }
+        }
+    }
+
+    fn record_event(&self, counter: Counter, mut event: RequestEvent) {
+        let mut counters = self.counters.lock();
+        if counters.is_closed
+            || matches!(counter, Counter::Service(index) if index >= counters.services.len())
+        {
+            return;
+        }
+        let open = counters.open.entry(counter).or_default();
+        match &mut event {
+            RequestEvent::Began => *open += 1,
+            RequestEvent::Ended if *open == 0 => return,
+            RequestEvent::Ended => *open -= 1,
+            RequestEvent::Responded { after, status } => {
+                (*after, *status) = ((*after).min(LONGEST), (*status).clamp(100, 999));
+            }
+        }
+        self.forward_event(&counters, counter, event);
+    }
+
+    fn forward_event(&self, counters: &Counters, counter: Counter, event: RequestEvent) {
+        match counter {
+            Counter::Pod => self.network.observe(event),
+            Counter::Direct => self.network.observe_direct(event),
+            Counter::Service(index) => count(&counters.services[index], event),
+        }
+    }
+
+    /// Ends the container because its worker has ended.
+    pub(super) fn lose(&self, message: String) {
+        self.log.write(LogStream::Stderr, format!("naru: {message}\n").as_bytes());
+        self.exit(137, ExitReason::Error, message);
+    }
+
+    fn exit(&self, code: i32, reason: ExitReason, message: String) {
+        if self.release() {
+            self.exited.send_replace(Some(ExitStatus {
+                code,
+                reason,
+                message,
+                finished_at: SystemTime::now(),
+            }));
+        }
+    }
+
+    /// Gives up what a running container holds. Returns false if that has been done.
+    fn release(&self) -> bool {
+        let Some(Running { worker, .. }) = self.running.lock().take() else { return false };
+        self.link.remove(self.id);
+        self.requests.close();
+        let mut counters = self.counters.lock();
+        counters.is_closed = true;
+        for (counter, open) in &counters.open {
+            (0..*open).for_each(|_| self.forward_event(&counters, *counter, RequestEvent::Ended));
+        }
+        // The supervisor's thread may drop the last reference, and is not part of the async runtime.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                tokio::time::sleep(LINGER).await;
+                drop(worker);
+            });
+        }
+        true
+    }
+}
+
+impl Drop for RemoteContainer {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Every pod has this mount, and few guests read it. Opened on demand, it does not double the descriptors of an idle pod.
+fn is_token(mount: &Mount) -> bool {
+    mount.read_only && mount.guest_path == "/var/run/secrets/kubernetes.io/serviceaccount"
+}
+
+fn exited() -> NetworkError {
+    NetworkError::Other("the container has exited".into())
+}
+
+/// The record, within the bounds that honest ones keep. `None` if it is too large.
+fn plausible(mut record: RequestRecord) -> Option<RequestRecord> {
+    let now = Timestamp::now();
+    let earliest = |latest: Timestamp| Timestamp(latest.0.saturating_sub(LONGEST.as_nanos() as u64));
+    for period in [Some(&mut record.period), record.wake_up.as_mut()].into_iter().flatten() {
+        period.end = period.end.clamp(earliest(now), now);
+        period.start = period.start.clamp(earliest(period.end), period.end);
+    }
+    let Period { start, end } = record.period;
+    for time in [&mut record.admitted_at, &mut record.instantiated_at].into_iter().flatten() {
+        *time = (*time).clamp(start, end);
+    }
+    record.cpu_time = record.cpu_time.min(LONGEST);
+    record.peak_memory_bytes = record.peak_memory_bytes.min(1 << 44);
+    record.dropped_spans = record.dropped_spans.min(1 << 20);
+    record.status = record.status.min(999);
+    let route = record.gateway.as_ref().map_or(0, |hop| hop.route.len());
+    (record.heap_size() <= MAX_RECORD && route <= 1024).then_some(record)
+}
+
+/// The data of a container, and the descriptors of its files in the order of [`Command::Start`]. Blocks.
+fn describe(spec: ContainerSpec) -> io::Result<(Start, Vec<OwnedFd>)> {
+    let (mut settings, mut descriptors) = (spec.settings, Vec::new());
+    let imports = || spec.components.iter().flat_map(|component| component.module.imports());
+    let mut pass = |dir: &mut DataDir, is_used: bool| -> io::Result<()> {
+        if !is_used {
+            dir.path.clear();
+            return Ok(());
+        }
+        if dir.is_temporary {
+            fs::create_dir_all(&dir.path)?;
+        }
+        descriptors.push(mounts::open(&dir.path, false)?);
+        // The path on the host is nothing to the worker.
+        dir.path = "passed".into();
+        Ok(())
+    };
+    pass(&mut settings.sqlite.dir, imports().any(|name| naru_wasi_shim::is_sqlite(name)))?;
+    if let BlobStore::Directory(dir) = &mut settings.blob_store {
+        pass(dir, imports().any(|name| name.starts_with("wasi:blobstore/")))?;
+    }
+    let mut components = Vec::new();
+    for ComponentSpec { module, program } in spec.components {
+        let code = module.machine_code();
+        descriptors.push(mounts::open_code(code)?);
+        let mut points = Vec::new();
+        for mount in program.mounts {
+            let is_token = is_token(&mount);
+            if !is_token {
+                descriptors.push(mounts::open(&mount.dir.path(), mount.read_only)?);
+            }
+            points.push(MountPoint {
+                file: mount.file,
+                guest_path: mount.guest_path,
+                read_only: mount.read_only,
+                is_token,
+            });
+        }
+        components.push(Component {
+            digest: module.digest().to_owned(),
+            engine: code.engine,
+            args: program.args,
+            env: program.env,
+            working_dir: program.working_dir,
+            mounts: points,
+            owner: program.owner,
+            settings: program.settings,
+        });
+    }
+    let start = Start {
+        name: spec.name,
+        namespace: spec.namespace,
+        components,
+        triggers: spec.triggers,
+        settings,
+        limits: spec.limits,
+        http_ports: spec.http_ports,
+        reuse: spec.reuse,
+        stdin: spec.stdin,
+        address: spec.network.address(),
+        ipv6: spec.network.ipv6(),
+        has_network_namespace: spec.network.namespace().is_some(),
+        sampler: spec.host.records().and_then(|sink| sink.sampler()),
+    };
+    Ok((start, descriptors))
+}
+
+struct ExecInput(Option<UnixStream>);
+
+#[async_trait]
+impl Input for ExecInput {
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes).await
+    }
+
+    async fn close(&mut self) {
+        self.0 = None;
+    }
+}

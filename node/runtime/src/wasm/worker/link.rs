@@ -1,0 +1,403 @@
+//! The runtime's side of the connection to one worker.
+
+use std::{
+    collections::HashMap,
+    io,
+    os::fd::OwnedFd,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
+
+use naru_linux_containers::{Cgroup, Resources};
+use naru_shares::Pool;
+use naru_wasi_shim::Descriptors;
+use parking_lot::Mutex;
+use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, socketpair};
+use serde::de::DeserializeOwned;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Interest},
+    net::{
+        UnixStream,
+        unix::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    sync::{Semaphore, SetOnce, mpsc, oneshot},
+    time::Instant,
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use super::{
+    bridge,
+    container::RemoteContainer,
+    protocol::{self, Command, ContainerId, FromWorker, MAX_CALLS, MAX_DESCRIPTORS, ToWorker, Usage},
+    supervisor::{self, Launch, WorkerEnds},
+};
+
+/// The most connections that wait to be sent to a worker.
+const MAX_CONNECTIONS: u64 = 8192;
+/// The most lines of a worker's own messages that are logged in a minute, and the most bytes of each.
+const STDERR: (usize, u64) = (200, 1000);
+/// The time for a reply with the usage of containers. After it, the last known figures are used.
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
+/// For each container of a worker, its figures are reused this long. They are read one by one, and fetched all at once.
+const STATS_LIFETIME: Duration = Duration::from_micros(100);
+/// A worker's memory limit in bytes is this, plus twice the limits of its containers: the engine only estimates what the
+/// host holds for them.
+const BASE_MEMORY: u64 = 256 << 20;
+/// How long the last messages of a worker that has ended are read.
+const DRAIN: Duration = Duration::from_millis(200);
+
+pub struct Link {
+    /// For the log.
+    group: String,
+    is_shared: bool,
+    queue: mpsc::UnboundedSender<Queued>,
+    /// The runtime's end of the socket for [`SocketQuery`](protocol::SocketQuery)s.
+    sockets: OwnedFd,
+    cgroup: OnceLock<Cgroup>,
+    /// `None` once the worker has ended. Locked only briefly.
+    state: Mutex<Option<LinkState>>,
+    last_id: AtomicU64,
+    calls_of_worker: Arc<Semaphore>,
+    connections: Pool,
+    /// The last request for the usage of containers. Locked only briefly.
+    stats: Mutex<Option<Arc<StatsRound>>>,
+    /// As of that request.
+    pub descriptors: Mutex<Option<Descriptors>>,
+    /// Why the worker has ended, or is being killed.
+    reason: OnceLock<String>,
+    ended: CancellationToken,
+}
+
+#[derive(Default)]
+struct LinkState {
+    containers: HashMap<ContainerId, Weak<RemoteContainer>>,
+    replies: HashMap<u64, oneshot::Sender<Vec<u8>>>,
+}
+
+struct StatsRound {
+    deadline: Instant,
+    /// Set when the worker has replied.
+    expires_at: SetOnce<Instant>,
+}
+
+struct Queued {
+    frame: Vec<u8>,
+    descriptors: Vec<OwnedFd>,
+    /// Bounds the queue, for the messages whose number others choose.
+    permit: Option<Box<dyn Send>>,
+}
+
+/// A connected pair: the runtime's end, and the worker's.
+pub fn socket_pair() -> io::Result<(UnixStream, OwnedFd)> {
+    let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    Ok((bridge::stream(ours)?, theirs))
+}
+
+impl Link {
+    /// Starts a worker in the background. Messages wait for it.
+    pub fn start(launch: Launch, group: String) -> io::Result<Arc<Self>> {
+        let ((control, its_control), (stderr, its_stderr)) = (socket_pair()?, socket_pair()?);
+        let (sockets, its_sockets) =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        let (queue, queued) = mpsc::unbounded_channel();
+        let link = Arc::new(Self {
+            group,
+            is_shared: launch.settings.is_shared,
+            queue,
+            sockets,
+            cgroup: OnceLock::new(),
+            state: Mutex::new(Some(LinkState::default())),
+            last_id: AtomicU64::new(0),
+            calls_of_worker: Arc::new(Semaphore::new(MAX_CALLS)),
+            connections: Pool::new("connections on their way to a worker", MAX_CONNECTIONS),
+            stats: Mutex::default(),
+            descriptors: Mutex::default(),
+            reason: OnceLock::new(),
+            ended: CancellationToken::new(),
+        });
+        let ((start, started), (reap, reaped)) = (oneshot::channel(), oneshot::channel());
+        let ends = WorkerEnds { control: its_control, sockets: its_sockets, stderr: its_stderr };
+        let supervised = link.clone();
+        thread::Builder::new().name("naru-worker".into()).spawn(move || {
+            let status = supervisor::run(&launch, ends, &supervised, |cgroup| {
+                let _ = cgroup.map(|cgroup| supervised.cgroup.set(cgroup));
+                supervised.update_cgroup();
+                let _ = start.send(());
+            });
+            let _ = reap.send(status);
+        })?;
+        let (input, output) = control.into_split();
+        let writer = AbortOnDropHandle::new(tokio::spawn(async move {
+            let _ = started.await;
+            write(output, queued).await
+        }));
+        let watched = link.clone();
+        tokio::spawn(async move {
+            watched.watch(input, stderr, reaped).await;
+            drop(writer);
+        });
+        Ok(link)
+    }
+
+    pub fn sockets(&self) -> &OwnedFd {
+        &self.sockets
+    }
+
+    pub fn is_alive(&self) -> bool {
+        self.reason.get().is_none()
+    }
+
+    /// Completes when the process has been reaped, and its containers have exited.
+    pub async fn ended(&self) {
+        self.ended.cancelled().await;
+    }
+
+    /// Kills the worker, without waiting for that.
+    pub fn kill(&self, reason: &str) {
+        self.reason.get_or_init(|| reason.to_owned());
+        self.wake_supervisor();
+    }
+
+    fn wake_supervisor(&self) {
+        let _ = rustix::net::shutdown(&self.sockets, Shutdown::Both);
+    }
+
+    /// The message for the containers of a worker that has ended.
+    fn end_message(&self) -> String {
+        let whose = if self.is_shared { "the node's shared" } else { "the container's" };
+        format!("{whose} worker process has ended: {}", self.reason.get().map_or("", String::as_str))
+    }
+
+    pub fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Relaxed)
+    }
+
+    pub fn add(&self, id: ContainerId, container: &Arc<RemoteContainer>) {
+        if let Some(state) = &mut *self.state.lock() {
+            state.containers.insert(id, Arc::downgrade(container));
+        }
+        self.update_cgroup();
+    }
+
+    pub fn remove(&self, id: ContainerId) {
+        let was_known =
+            self.state.lock().as_mut().is_some_and(|state| state.containers.remove(&id).is_some());
+        if was_known {
+            self.send(&ToWorker::Remove { container: id });
+        }
+    }
+
+    pub fn container(&self, id: ContainerId) -> Option<Arc<RemoteContainer>> {
+        self.state.lock().as_ref()?.containers.get(&id)?.upgrade()
+    }
+
+    /// Gives the worker the CPU weight and the memory of its containers together. Memory that has just been freed may
+    /// still be in use, so this is not called when one exits.
+    pub fn update_cgroup(&self) {
+        let Some(cgroup) = self.cgroup.get() else { return };
+        let containers: Vec<_> =
+            self.state.lock().iter().flat_map(|state| state.containers.values().cloned()).collect();
+        let limits: Vec<_> =
+            containers.iter().filter_map(Weak::upgrade).map(|container| container.limits()).collect();
+        // A container without a limit counts with the engine's default.
+        let memory =
+            limits.iter().map(|limits| limits.memory_bytes.unwrap_or(4 << 30).min(1 << 44)).sum::<u64>();
+        let resources = Resources {
+            cpu_shares: Some(limits.iter().map(|limits| limits.cpu_shares).sum::<u64>().clamp(2, 262_144)),
+            memory_limit: Some((BASE_MEMORY + 2 * memory).cast_signed()),
+            ..Resources::default()
+        };
+        if let Err(error) = cgroup.limit(&resources) {
+            tracing::warn!(group = self.group, %error, "cannot set the limits of a worker");
+        }
+    }
+
+    pub fn send(&self, message: &ToWorker) {
+        self.enqueue(message, Vec::new(), None);
+    }
+
+    /// Hands a connection over. It is closed if the worker has too many of this namespace to take.
+    pub fn send_connection(&self, message: &ToWorker, namespace: &str, connection: OwnedFd) -> bool {
+        let Ok(permit) = self.connections.share(namespace).try_take(1) else { return false };
+        self.enqueue(message, vec![connection], Some(Box::new(permit)));
+        true
+    }
+
+    /// Updates the usage of all containers, unless it is recent. Waits only once for a worker that does not reply.
+    pub async fn update_stats(self: &Arc<Self>) {
+        let round = {
+            let (mut last, now) = (self.stats.lock(), Instant::now());
+            last.take_if(|round| round.expires_at.get().is_some_and(|time| *time <= now));
+            let begin = || {
+                let round =
+                    Arc::new(StatsRound { deadline: now + STATS_TIMEOUT, expires_at: SetOnce::new() });
+                tokio::spawn(self.clone().fetch_stats(round.clone()));
+                round
+            };
+            last.get_or_insert_with(begin).clone()
+        };
+        let _ = tokio::time::timeout_at(round.deadline, round.expires_at.wait()).await;
+    }
+
+    async fn fetch_stats(self: Arc<Self>, round: Arc<StatsRound>) {
+        let usage: Option<Usage> = self.call(0, Command::Stats, Vec::new()).await.ok();
+        *self.descriptors.lock() = usage.as_ref().map(|usage| usage.descriptors);
+        let all = usage.map(|usage| usage.containers).unwrap_or_default();
+        let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
+        for (id, stats) in all {
+            if let Some(container) = self.container(id) {
+                container.set_stats(stats);
+            }
+        }
+        let _ = round.expires_at.set(Instant::now() + STATS_LIFETIME * count);
+    }
+
+    fn enqueue(&self, message: &ToWorker, descriptors: Vec<OwnedFd>, permit: Option<Box<dyn Send>>) {
+        let frame = protocol::frame(Vec::new(), message, descriptors.len());
+        // If the worker has ended, its containers are told so.
+        let _ = self.queue.send(Queued { frame, descriptors, permit });
+    }
+
+    /// Sends a command, and waits for the reply. Callers set a timeout.
+    ///
+    /// # Errors
+    /// A user-facing message.
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        container: ContainerId,
+        command: Command,
+        descriptors: Vec<OwnedFd>,
+    ) -> Result<T, String> {
+        let (call, (sender, reply)) = (self.next_id(), oneshot::channel());
+        {
+            let mut state = self.state.lock();
+            let replies = &mut state.as_mut().ok_or_else(|| self.end_message())?.replies;
+            if replies.len() >= 8 * MAX_CALLS {
+                self.kill("it does not respond");
+            }
+            replies.insert(call, sender);
+        }
+        self.enqueue(&ToWorker::Call { call, container, command }, descriptors, None);
+        let reply = reply.await.map_err(|_| self.end_message())?;
+        let reply = protocol::decode::<Result<T, String>>(&reply)
+            .map_err(|error| format!("the worker's reply is invalid: {error}"))?;
+        reply.map_err(|message| format!("{message:.2000}"))
+    }
+
+    /// Handles the worker's messages until it has ended, and then ends its containers.
+    async fn watch(
+        self: &Arc<Self>,
+        input: OwnedReadHalf,
+        stderr: UnixStream,
+        reaped: oneshot::Receiver<String>,
+    ) {
+        let reading = async {
+            let error = self.read(input).await;
+            if error.kind() == io::ErrorKind::InvalidData {
+                self.kill(&format!("it has broken the protocol: {error}"));
+            }
+            self.wake_supervisor();
+        };
+        let mut both = std::pin::pin!(futures::future::join(reading, self.log(stderr)));
+        let mut reaped = std::pin::pin!(reaped);
+        let (status, said) = tokio::select! {
+            ((), said) = &mut both => (reaped.await, said),
+            status = &mut reaped => (status, tokio::time::timeout(DRAIN, both).await.unwrap_or_default().1),
+        };
+        let reason = self
+            .reason
+            .get_or_init(|| format!("{} {said}", status.unwrap_or_default()).trim_end().to_owned());
+        let state = self.state.lock().take().unwrap_or_default();
+        if !state.containers.is_empty() {
+            tracing::warn!(
+                group = self.group,
+                containers = state.containers.len(),
+                reason,
+                "a worker has ended"
+            );
+        }
+        for container in state.containers.values().filter_map(Weak::upgrade) {
+            container.lose(self.end_message());
+        }
+        self.ended.cancel();
+    }
+
+    async fn read(self: &Arc<Self>, input: OwnedReadHalf) -> io::Error {
+        let mut input = BufReader::new(input);
+        loop {
+            if let Err(error) = protocol::read(&mut input).await.and_then(|message| self.handle(message)) {
+                return error;
+            }
+        }
+    }
+
+    fn handle(self: &Arc<Self>, message: FromWorker) -> io::Result<()> {
+        match message {
+            FromWorker::Reply { call, value } => {
+                let caller = self.state.lock().as_mut().and_then(|state| state.replies.remove(&call));
+                let _ = caller.map(|caller| caller.send(value));
+            }
+            FromWorker::Report { container, report } => {
+                if let Some(container) = self.container(container) {
+                    container.handle(report);
+                }
+            }
+            FromWorker::Call { call, container, query } => {
+                let permit = self.calls_of_worker.clone().try_acquire_owned();
+                let permit =
+                    permit.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "too many calls"))?;
+                let (link, container) = (self.clone(), self.container(container));
+                tokio::spawn(async move {
+                    let (value, descriptor) = RemoteContainer::answer(container, query).await;
+                    link.enqueue(
+                        &ToWorker::Reply { call, value },
+                        Vec::from_iter(descriptor),
+                        Some(Box::new(permit)),
+                    );
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs the worker's own messages, and returns the one that came just before its end, if any.
+    async fn log(&self, stderr: UnixStream) -> String {
+        let (mut stderr, mut last) = (BufReader::new(stderr), (Instant::now(), String::new()));
+        let (mut since, mut count) = (Instant::now(), 0);
+        loop {
+            let mut line = Vec::new();
+            if (&mut stderr).take(STDERR.1).read_until(b'\n', &mut line).await.unwrap_or(0) == 0 {
+                return if last.0.elapsed() < Duration::from_secs(1) { last.1 } else { String::new() };
+            }
+            last = (Instant::now(), String::from_utf8_lossy(&line).trim().replace(char::is_control, " "));
+            if since.elapsed() > Duration::from_mins(1) {
+                (since, count) = (last.0, 0);
+            }
+            count += 1;
+            if count <= STDERR.0 {
+                tracing::info!(group = self.group, "worker: {}", last.1);
+            }
+        }
+    }
+}
+
+async fn write(output: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<Queued>) -> io::Result<()> {
+    let socket: &UnixStream = output.as_ref();
+    while let Some(Queued { frame, descriptors, permit }) = queued.recv().await {
+        // Before the worker can act on a reply, and make its next call.
+        drop(permit);
+        let (mut rest, mut batches) = (&frame[..], descriptors.chunks(MAX_DESCRIPTORS).peekable());
+        while !rest.is_empty() {
+            let batch = batches.next().unwrap_or_default();
+            // Each batch needs a byte to travel with.
+            let bytes = if batches.peek().is_some() { &rest[..1] } else { rest };
+            rest =
+                &rest[socket.async_io(Interest::WRITABLE, || protocol::send(socket, bytes, batch)).await?..];
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,240 @@
+//! What the shim needs of a pod, implemented by messages to the runtime.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    os::fd::OwnedFd,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use async_trait::async_trait;
+use http::{Request, Response, Uri, uri::Scheme};
+use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, truncated};
+use naru_wasi_shim::{
+    Caller, CodeSource, HttpBody, LoadError, LogStream, LogWriter, MachineCode, Module, NetworkError,
+    NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver,
+};
+use naru_wasm_settings::KeyValueAccess;
+use serde::de::DeserializeOwned;
+
+use super::{Running, WorkerState, outbox::Outbox, shortcuts::Shortcuts, sockets};
+use crate::wasm::worker::{
+    bridge,
+    protocol::{self, ContainerId, Counter, FromWorker, MAX_OUTPUT, Query, Report, Start, WireError},
+};
+use crate::wasm::{blocking, outgoing};
+
+/// The most bytes of a text that a guest can influence. The runtime kills a worker whose message is too long.
+const MAX_TEXT: usize = 16 << 10;
+
+pub struct RemotePod {
+    reporter: Reporter,
+    /// The same reporter.
+    records: Arc<dyn RecordSink>,
+    worker: Arc<WorkerState>,
+    namespace: String,
+    outgoing: bridge::Client,
+    shortcuts: Shortcuts,
+    address: IpAddr,
+    ipv6: Option<Ipv6Addr>,
+    has_namespace: AtomicBool,
+}
+
+#[derive(Clone)]
+struct Reporter {
+    container: ContainerId,
+    outbox: Arc<Outbox>,
+    sampler: Option<Sampler>,
+}
+
+impl Reporter {
+    fn report(&self, report: Report) {
+        let is_urgent = matches!(report, Report::Exited(..));
+        self.outbox.send(&FromWorker::Report { container: self.container, report }, is_urgent);
+    }
+}
+
+impl RemotePod {
+    pub fn new(container: ContainerId, worker: Arc<WorkerState>, start: &Start) -> Arc<Self> {
+        let reporter = Reporter { container, outbox: worker.outbox.clone(), sampler: start.sampler };
+        Arc::new(Self {
+            records: Arc::new(reporter.clone()),
+            reporter,
+            worker,
+            namespace: start.namespace.clone(),
+            outgoing: bridge::Client::default(),
+            shortcuts: Shortcuts::default(),
+            address: start.address,
+            ipv6: start.ipv6,
+            has_namespace: start.has_network_namespace.into(),
+        })
+    }
+
+    pub fn report_exit(&self, mut status: naru_wasi_shim::ExitStatus, stats: naru_wasi_shim::Stats) {
+        status.message.truncate(truncated(&status.message, MAX_TEXT).len());
+        self.reporter.report(Report::Exited(status, stats));
+    }
+
+    pub fn join_namespace(&self) {
+        self.has_namespace.store(true, Relaxed);
+    }
+
+    /// Counts requests for the Service that they came through.
+    pub fn observer(&self, service: Option<Counter>) -> Option<RequestObserver> {
+        let (service, reporter) = (service?, self.reporter.clone());
+        Some(Arc::new(move |event| reporter.report(Report::Event(service, event))))
+    }
+
+    async fn call<T: DeserializeOwned>(&self, query: Query) -> Result<T, NetworkError> {
+        Ok(self.call_for_descriptor(query).await?.0)
+    }
+
+    async fn call_for_descriptor<T: DeserializeOwned>(
+        &self,
+        query: Query,
+    ) -> Result<(T, Option<OwnedFd>), NetworkError> {
+        let (value, descriptor) =
+            self.reporter.outbox.call(self.reporter.container, &self.namespace, query).await;
+        let value = protocol::decode::<Result<T, WireError>>(&value).map_err(bridge::broken)??;
+        Ok((value, descriptor))
+    }
+
+    /// The container of this worker that gets a request by a function call, with the Service as it counts there and here.
+    async fn shortcut(&self, uri: &Uri) -> Option<(Arc<Running>, [Option<Counter>; 2])> {
+        let authority = uri.authority().filter(|_| uri.scheme() == Some(&Scheme::HTTP))?;
+        let ask = async { self.call(Query::Shortcut(authority.to_string())).await.ok().flatten() };
+        let (id, services) = self.shortcuts.next(authority, ask).await?;
+        Some((self.worker.running(id).filter(|target| !target.is_stopping.load(Relaxed))?, services))
+    }
+}
+
+#[async_trait]
+impl CodeSource for RemotePod {
+    async fn load_next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<Arc<Module>>, LoadError> {
+        let reply = self.call_for_descriptor::<Option<_>>(Query::NextTier(digest.to_owned(), tier)).await;
+        let (engine, file) = reply.map_err(|error| LoadError::Compiler(error.to_string()))?;
+        let Some((engine, file)) = engine.zip(file) else { return Ok(None) };
+        let (worker, digest) = (self.worker.clone(), digest.to_owned());
+        let module = blocking(move || worker.module(digest, MachineCode { file: file.into(), engine })).await;
+        module.map(Some).map_err(LoadError::Compiler)
+    }
+}
+
+#[async_trait]
+impl PodNetwork for RemotePod {
+    fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    fn ipv6(&self) -> Option<Ipv6Addr> {
+        self.ipv6
+    }
+
+    fn namespace(&self) -> Option<&dyn NetworkNamespace> {
+        self.has_namespace.load(Relaxed).then_some(self)
+    }
+
+    fn is_reserved(&self, protocol: Protocol, port: u16) -> bool {
+        sockets::is_reserved(self.reporter.container, protocol, port)
+    }
+
+    async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
+        self.call(Query::Resolve(truncated(name, MAX_TEXT).to_owned())).await
+    }
+
+    async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError> {
+        self.call(Query::Connect(protocol, address)).await
+    }
+
+    async fn send(&self, mut request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
+        let uri = request.uri().clone();
+        let Some((target, [there, service])) = self.shortcut(&uri).await else {
+            let connect = async {
+                let ((), socket) = self.call_for_descriptor(Query::Bridge).await?;
+                bridge::stream(socket.expect("it comes with the reply")).map_err(bridge::broken)
+            };
+            return self.outgoing.send(connect, (), request).await;
+        };
+        let authority = outgoing::complete(&mut request)?;
+        let caller = Caller {
+            address: Some(SocketAddr::new(self.address, 0)),
+            observer: target.pod.observer(there),
+            is_guest: true,
+            ..Caller::default()
+        };
+        let response = target.container.handle_from(caller, request).await;
+        let host =
+            format!("{}:{}", truncated(authority.host(), MAX_TEXT), authority.port_u16().unwrap_or(80));
+        let is_error = !response.as_ref().is_ok_and(|response| response.status().as_u16() < 500);
+        self.reporter.report(Report::LocalCall { service, host, is_error });
+        response
+    }
+
+    fn record_sender(&self, sender: SocketAddr) {
+        self.reporter.report(Report::DatagramFrom(sender));
+    }
+
+    fn observe(&self, event: RequestEvent) {
+        self.reporter.report(Report::Event(Counter::Pod, event));
+    }
+
+    fn observe_direct(&self, event: RequestEvent) {
+        self.reporter.report(Report::Event(Counter::Direct, event));
+    }
+}
+
+impl NetworkNamespace for RemotePod {
+    fn within(&self, create: &mut dyn FnMut()) -> io::Result<()> {
+        sockets::for_container(self.reporter.container, create);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl PodHost for RemotePod {
+    fn warn(&self, reason: &'static str, message: String) {
+        self.reporter
+            .report(Report::Warning { reason: reason.into(), message: truncated(&message, MAX_TEXT).into() });
+    }
+
+    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
+        self.call(Query::KeyValueAccess).await.map_err(|error| error.to_string())
+    }
+
+    fn records(&self) -> Option<&Arc<dyn RecordSink>> {
+        Some(&self.records)
+    }
+
+    fn code_source(&self) -> Option<&dyn CodeSource> {
+        Some(self)
+    }
+}
+
+impl LogWriter for RemotePod {
+    fn write(&self, stream: LogStream, bytes: &[u8]) {
+        self.write_for(None, stream, bytes);
+    }
+
+    fn write_for(&self, request: Option<SpanId>, stream: LogStream, bytes: &[u8]) {
+        for part in bytes.chunks(MAX_OUTPUT) {
+            self.reporter.report(Report::Log { request, stream, bytes: part.to_vec() });
+        }
+    }
+}
+
+impl RecordSink for Reporter {
+    fn sampler(&self) -> Option<Sampler> {
+        self.sampler
+    }
+
+    fn record_request(&self, record: RequestRecord) {
+        self.report(Report::Request(Box::new(record)));
+    }
+
+    fn record_call(&self, backend: Backend, peer: &str, is_error: bool) {
+        self.report(Report::BackendCall { backend, peer: truncated(peer, MAX_TEXT).into(), is_error });
+    }
+}

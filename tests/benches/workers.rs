@@ -1,0 +1,169 @@
+//! What worker processes cost, beside a node with `--no-shared-worker` in the same run, and what a hostile tenant does to its
+//! neighbour.
+
+use std::{
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use naru_tests::{
+    Cluster, Options,
+    bench::{Samples, Table, children, private_mib, report, wrk},
+    eventually, guest, signal, web,
+};
+use rustix::process::Signal;
+
+const ROUNDS: usize = 5;
+const SECONDS: u64 = 3;
+const IDLE_WORKERS: usize = 200;
+const WAKE_UPS: usize = 20;
+
+const ROUTE: &str = "
+{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge},
+ spec: {gatewayClassName: naru, listeners: [{name: http, port: 80, protocol: HTTP}]}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web},
+ spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}}";
+
+/// [`web`] under another name, with more fields of its pods' spec.
+fn workload(name: &str, image: &str, replicas: usize, fields: &str) -> String {
+    let yaml = web(u32::try_from(replicas).expect("a small number"));
+    let yaml = yaml.replace("      containers:", &format!("      {fields}\n      containers:"));
+    yaml.replace("web", name).replace("hello:v1", image)
+}
+
+async fn responding(cluster: &Cluster, object: &str, field: &str) -> String {
+    eventually(object, async || {
+        let url = format!("http://{}/", cluster.kubectl().try_field(object, field)?);
+        let response = cluster.http().get(&url).send().await.and_then(reqwest::Response::error_for_status);
+        response.map(|_| url).map_err(|error| error.to_string())
+    })
+    .await
+}
+
+/// A node, with the URLs of a Service, of a gateway, and of a guest that calls the Service.
+async fn node(args: &[&str]) -> (Cluster, [String; 3]) {
+    let args = args.iter().map(ToString::to_string).collect();
+    let cluster = Cluster::start_with(Options { args, ..Options::default() });
+    cluster.import_samples(&["hello"]);
+    cluster.import(&guest("service02"), "service02:v1");
+    cluster.kubectl().established("httproutes.gateway.networking.k8s.io");
+    cluster.kubectl().apply(&[web(1), workload("caller", "service02:v1", 1, ""), ROUTE.into()].join("---\n"));
+    let urls = [
+        responding(&cluster, "service/web", ".spec.clusterIP").await,
+        responding(&cluster, "gateway/edge", ".status.addresses[0].value").await,
+        responding(&cluster, "service/caller", ".spec.clusterIP").await + "get/web",
+    ];
+    (cluster, urls)
+}
+
+fn workers(cluster: &Cluster) -> Vec<u32> {
+    children(children(cluster.pid())[0])
+}
+
+/// Four pods of another namespace, whose clients keep them computing, allocating, and opening sockets and requests.
+async fn start_attack(cluster: &Cluster) -> Vec<Child> {
+    let kubectl = cluster.kubectl();
+    kubectl.run(&["create", "namespace", "hostile"]).ok();
+    kubectl
+        .run_with(&["-n", "hostile", "apply", "-f", "-"], &workload("hostile", "service02:v1", 4, ""))
+        .ok();
+    kubectl.run(&["-n", "hostile", "rollout", "status", "deployment/hostile"]).ok();
+    let address =
+        kubectl.run(&["-n", "hostile", "get", "service/hostile", "-o=jsonpath={.spec.clusterIP}"]).ok();
+    let attack = |path| {
+        let mut wrk = Command::new("wrk");
+        wrk.args(["-t1", "-c32", "-d1h", &format!("http://{address}/{path}")]).stdout(Stdio::null());
+        wrk.spawn().expect("wrk is installed")
+    };
+    let attacks = ["spin", "fill/4000000", "sockets", "get/nobody.invalid"].map(attack).into();
+    tokio::time::sleep(Duration::from_secs(3)).await; // Let the load build up.
+    attacks
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let mut table = Table::new(&["what", "in a worker", "in the runtime", "ratio", "target"]);
+    let nodes = [node(&[]).await, node(&["--no-shared-worker"]).await];
+    let paths = [("Service", "≥ 0.9"), ("gateway", "≥ 0.7"), ("guest that calls another", "")];
+    for (index, (name, target)) in paths.into_iter().enumerate() {
+        let mut rates = [Samples::default(), Samples::default()];
+        for _ in 0..ROUNDS {
+            for (rate, (_, urls)) in rates.iter_mut().zip(&nodes) {
+                rate.push(wrk(&urls[index], None, 64, SECONDS)[0]);
+            }
+        }
+        let [ours, peer] = rates.map(|rate| rate.median());
+        let cells = [format!("{ours:.0}"), format!("{peer:.0}"), format!("{:.2}", ours / peer)];
+        table.row(&[&format!("requests/s through a {name}"), &cells[0], &cells[1], &cells[2], target]);
+    }
+
+    let mut latencies = Vec::new();
+    for (cluster, [url, ..]) in &nodes {
+        // The usual load fills the cores, as the attack will.
+        let usual = wrk(url, None, 64, 2 * SECONDS)[2];
+        let attacks = start_attack(cluster).await;
+        latencies.push(format!("{:.1} ms (usual: {usual:.1} ms)", wrk(url, None, 64, 2 * SECONDS)[2]));
+        for mut attack in attacks {
+            attack.kill().and_then(|()| attack.wait()).expect("it is our child");
+        }
+        cluster
+            .kubectl()
+            .run(&["delete", "deployment", "hostile", "-n", "hostile", "--cascade=foreground"])
+            .ok();
+    }
+    table.row(&["p99 beside a hostile tenant", &latencies[0], &latencies[1], "", "≤ 2 × usual"]);
+
+    let [(cluster, [url, ..]), _] = &nodes;
+    let (kubectl, http, began) = (cluster.kubectl(), cluster.http(), Instant::now());
+    signal(workers(cluster)[0], Signal::KILL);
+    while !http.get(url).send().await.is_ok_and(|response| response.status().is_success()) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    table.row(&[
+        "from the kill of a worker to a response",
+        &format!("{:.0?}", began.elapsed()),
+        "",
+        "",
+        "< 1 s",
+    ]);
+
+    let isolated = "runtimeClassName: naru-isolated";
+    let mut wake_ups = Samples::default();
+    for index in 0..=WAKE_UPS {
+        let name = format!("sleeps{index}");
+        kubectl.apply(&workload(&name, "hello:v1", 0, isolated));
+        kubectl.run(&["annotate", "deployment", &name, "autoscaling.naru.dev/idle-timeout=1h"]).ok();
+        let url = format!("http://{}/", kubectl.field(&format!("service/{name}"), ".spec.clusterIP"));
+        tokio::time::sleep(Duration::from_millis(300)).await; // No event says that the node knows the Service.
+        let began = Instant::now();
+        http.get(url).send().await.and_then(reqwest::Response::error_for_status).expect("a response");
+        // The first one compiles.
+        if index > 0 {
+            wake_ups.push(began.elapsed().as_secs_f64() * 1000.0);
+        }
+    }
+    table.row(&[
+        "first request to a sleeping pod without a worker",
+        &format!("{:.0} ms", wake_ups.median()),
+        "",
+        "",
+        "< 50 ms",
+    ]);
+
+    kubectl.apply(&workload("idle", "hello:v1", IDLE_WORKERS - WAKE_UPS - 1, isolated));
+    kubectl.run(&["rollout", "status", "deployment/idle"]).ok();
+    for address in kubectl.run(&["get", "pods", "-o=jsonpath={.items[*].status.podIP}"]).ok().split(' ') {
+        http.get(format!("http://{address}:8080/")).send().await.expect("a response");
+    }
+    let all = workers(cluster);
+    let each = all.iter().copied().map(private_mib).sum::<f64>() / all.len() as f64;
+    table.row(&[
+        &format!("private memory of each of {} idle workers", all.len()),
+        &format!("{each:.1} MiB"),
+        "",
+        "",
+        "< 10 MiB",
+    ]);
+    report("workers", "cargo bench -p naru-tests --bench workers", &table);
+}

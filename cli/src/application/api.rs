@@ -7,7 +7,7 @@ use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::{Deployment, ReplicaSet},
-        core::v1::{ConfigMap, Secret},
+        core::v1::{ConfigMap, Namespace, Secret},
     },
 };
 use kube::{
@@ -54,6 +54,13 @@ impl ApplicationApi {
         let application =
             application.with_context(|| format!("{name:?} is not the name of an application"))?;
         Ok(Self { client: cluster.client, application })
+    }
+
+    /// Whether the namespace enforces the Pod Security Standard `restricted`. False if the user may not know.
+    pub async fn is_restricted(&self) -> bool {
+        let namespace = Api::<Namespace>::all(self.client.clone()).get(&self.application.namespace).await;
+        let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
+        labels.get("pod-security.kubernetes.io/enforce").is_some_and(|level| level == "restricted")
     }
 
     /// The API for all objects of a kind in the namespace.

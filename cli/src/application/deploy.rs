@@ -44,6 +44,8 @@ struct CurrentObjects {
     canary: Option<Deployment>,
     route: Option<HttpRoute>,
     claim: Option<PersistentVolumeClaim>,
+    /// Whether the namespace enforces the Pod Security Standard `restricted`.
+    is_restricted: bool,
 }
 
 /// The objects that the command writes.
@@ -208,6 +210,7 @@ impl CurrentObjects {
             },
             route: api.get(&application.name).await?,
             claim: api.list().await?.pop(),
+            is_restricted: api.is_restricted().await,
         })
     }
 }
@@ -237,6 +240,9 @@ impl Manifests {
         // A claim that a deleted application has left is used again, also for an image whose imports are unknown.
         changes.has_sqlite |= current.claim.is_some() && !args.no_storage;
         changes.apply(application, &mut deployment.spec.template)?;
+        if current.is_restricted {
+            version::restrict(&mut deployment.spec.template);
+        }
 
         let scaling = match (args.replicas, args.idle_timeout) {
             (Some(replicas), _) => Scaling::Fixed(replicas),

@@ -148,6 +148,18 @@ pub fn has_sqlite(template: &PodTemplateSpec) -> bool {
     volumes(template).any(|volume| volume.name == SQLITE_VOLUME)
 }
 
+/// Makes the containers that have no security context meet the Pod Security Standard `restricted`.
+pub fn restrict(template: &mut PodTemplateSpec) {
+    for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        container.security_context.get_or_insert_with(|| {
+            typed(json!({
+                "runAsNonRoot": true, "allowPrivilegeEscalation": false,
+                "capabilities": { "drop": ["ALL"] }, "seccompProfile": { "type": "RuntimeDefault" },
+            }))
+        });
+    }
+}
+
 /// The names of the Secrets and ConfigMaps that the template uses in the ways in which [`VersionChanges`] adds them.
 pub fn references(template: &PodTemplateSpec) -> BTreeSet<&str> {
     let variables = containers(template).flat_map(|container| container.env.iter().flatten());

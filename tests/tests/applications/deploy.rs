@@ -246,3 +246,13 @@ spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [taken.
     assert!(shop.objects().contains(&"persistentvolumeclaim/pair-data".to_owned()));
     assert_eq!(call(&url, "").await, "later");
 }
+
+#[test]
+fn a_tenant_deploys_into_a_restricted_namespace_with_a_worker_of_its_own() {
+    let shop = Fixture::start();
+    let label = |label: &str| shop.cluster.kubectl().run(&["label", "namespace", "shop", label]);
+    assert!(label("naru.dev/isolation=Process").refused().contains(r#"can only be "process""#));
+    label("naru.dev/isolation=process").ok();
+    label("pod-security.kubernetes.io/enforce=restricted").ok();
+    shop.naru("deploy @hello").ok();
+}

@@ -1,6 +1,6 @@
 //! Marks the pods of a namespace that has a worker process, so that runtimes need not know namespaces.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use naru_apimachinery::AnyObject;
 use naru_model::{ApiError, pod::PROCESS_ISOLATION};
 use naru_store::Key;
@@ -25,6 +25,13 @@ impl Plugin for ProcessIsolation {
             let message =
                 format!("the pods of this namespace must keep the annotation {}", PROCESS_ISOLATION.0);
             return Err(write.refuse(object, message));
+        }
+        // A misspelt value would look like isolation.
+        let (key, value) = PROCESS_ISOLATION;
+        let label =
+            object.get::<Namespace>().and_then(|namespace| namespace.metadata.labels.as_ref()?.get(key));
+        if label.is_some_and(|found| found != value) {
+            return Err(write.refuse(object, format!("the label {key} can only be {value:?}")));
         }
         Ok(())
     }

@@ -99,13 +99,13 @@ pub fn socket_pair() -> io::Result<(UnixStream, OwnedFd)> {
 
 impl Link {
     /// Starts a worker in the background. Messages wait for it.
-    pub fn start(launch: Launch, group: String) -> io::Result<Arc<Self>> {
+    pub fn start(launch: Launch) -> io::Result<Arc<Self>> {
         let ((control, its_control), (stderr, its_stderr)) = (socket_pair()?, socket_pair()?);
         let (sockets, its_sockets) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let (queue, queued) = mpsc::unbounded_channel();
         let link = Arc::new(Self {
-            group,
+            group: launch.settings.group.clone(),
             is_shared: launch.settings.is_shared,
             queue,
             sockets,

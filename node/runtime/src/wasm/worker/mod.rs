@@ -195,12 +195,11 @@ impl Workers {
         let cgroup = PathBuf::from(format!("/naru/workers/{:08x}-{number}", self.runtime_id));
         let launch = Launch {
             command,
-            settings: WorkerSettings { user, is_shared, max_instances },
+            settings: WorkerSettings { group: group.to_string(), user, is_shared, max_instances },
             // The shared worker stays within the limits that the host has set for the runtime.
             cgroup: user.filter(|_| !is_shared).map(|_| cgroup),
         };
-        let link = Link::start(launch, group.to_string())
-            .map_err(|error| format!("cannot start a worker process: {error}"))?;
+        let link = Link::start(launch).map_err(|error| format!("cannot start a worker process: {error}"))?;
         numbers.insert(number, link.clone());
         let (all, watched) = (self.numbers.clone(), link.clone());
         tokio::spawn(async move {

@@ -39,8 +39,10 @@ pub const MAX_CALLS: usize = 4096;
 pub type ContainerId = u64;
 
 /// The argument of the worker's process, as JSON.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct WorkerSettings {
+    /// The trust group, for those who read `ps`.
+    pub group: String,
     /// Its user and group. With one, it starts as root, and as the first process of its PID namespace.
     pub user: Option<u32>,
     pub is_shared: bool,

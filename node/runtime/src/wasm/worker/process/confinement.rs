@@ -71,7 +71,7 @@ const ALLOWED_HERE: &[libc::c_long] = calls!(
 const ALLOWED_HERE: &[libc::c_long] = &[];
 
 /// Confines this process, which must have one thread.
-pub fn enter(WorkerSettings { user, is_shared, .. }: WorkerSettings) -> io::Result<()> {
+pub fn enter(&WorkerSettings { user, is_shared, .. }: &WorkerSettings) -> io::Result<()> {
     let explained =
         |what: &'static str| move |error: io::Error| io::Error::other(format!("cannot {what}: {error}"));
     if !is_shared {

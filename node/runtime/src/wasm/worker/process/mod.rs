@@ -80,7 +80,7 @@ pub fn run_worker(settings: &str) -> io::Result<()> {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = if settings.is_shared { cpus } else { cpus.min(MAX_THREADS) };
     sockets::request_from(io::stdout().as_fd().try_clone_to_owned()?)?;
-    confinement::enter(settings).map_err(|error| {
+    confinement::enter(&settings).map_err(|error| {
         let advice = if settings.is_shared { "; --no-shared-worker runs guests without one" } else { "" };
         io::Error::other(format!("{error}{advice}"))
     })?;

@@ -189,6 +189,7 @@ pub async fn serve(
     shutdown: impl Future<Output = Shutdown> + Send + 'static,
 ) -> Result<(), RuntimeError> {
     process::raise_file_limit();
+    process::hide_inherited_descriptors();
     let images_dir = settings.data_dir.join("images");
     let private = naru_files::data_dir::create(&settings.data_dir);
     private.map_err(|source| RuntimeError::Io { path: settings.data_dir.clone(), source })?;

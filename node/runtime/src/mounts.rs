@@ -9,7 +9,7 @@ use std::{
     io::{self, Read as _},
     os::{
         fd::AsRawFd as _,
-        unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     },
     path::{Path, PathBuf},
 };
@@ -21,6 +21,9 @@ use rustix::{
     fs::{AtFlags, CWD, OFlags, linkat},
     io::Errno,
 };
+
+/// The bytes by which the copy of a file may be larger on disk than the file.
+const MAX_HOLES: u64 = 4 << 20;
 
 /// The annotation with the path of the termination message, as kubelet writes it.
 const MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
@@ -162,8 +165,17 @@ impl Mounted {
         Ok(text)
     }
 
+    /// Copies a file, without its setuid bit. Refuses one whose holes would take the disk.
     pub(super) fn copy_to(&self, place: &Path) -> io::Result<()> {
-        fs::copy(path_of(&self.file()?), place).map(drop)
+        let source = File::open(path_of(&self.file()?))?;
+        let metadata = source.metadata()?;
+        let most = metadata.blocks() * 512 + MAX_HOLES;
+        if metadata.len() > most {
+            return Err(io::Error::other("a sparse file cannot be mounted alone; mount its directory"));
+        }
+        let mut copy = File::create(place)?;
+        io::copy(&mut source.take(most), &mut copy)?;
+        copy.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o777))
     }
 
     /// Hard-links the file, so that writes through the link reach it. That is impossible across file systems (text from
@@ -201,5 +213,23 @@ impl Mounted {
         let path: PathBuf = host_path.into();
         let (container_path, is_file) = (container_path.into(), path.is_file());
         Self { container_path, read_only, is_file, source: Source::Path(path) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_neither_the_holes_of_a_sparse_file_nor_its_setuid_bit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, copy) = (dir.path().join("source"), dir.path().join("copy"));
+        let file = File::create(&source).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o4755)).unwrap();
+        let mounted = Mounted::at(source, "/file", true);
+        mounted.copy_to(&copy).unwrap();
+        assert_eq!(copy.metadata().unwrap().mode() & 0o7777, 0o755);
+        file.set_len(2 * MAX_HOLES).unwrap();
+        assert!(mounted.copy_to(&copy).unwrap_err().to_string().contains("sparse"));
     }
 }

@@ -130,6 +130,20 @@ fn wait_for_exit(process: &OwnedFd) -> io::Result<()> {
     }
 }
 
+/// Keeps the descriptors that this process has inherited from its children. One of a directory would lead a worker to all
+/// files of the host.
+#[allow(unsafe_code, reason = "nothing owns these descriptors")]
+pub(super) fn hide_inherited_descriptors() {
+    let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    for number in entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
+        .filter(|number| *number > 2)
+    {
+        // SAFETY: the call takes no pointers, and fails for a descriptor that is closed.
+        unsafe { nix::libc::fcntl(number, nix::libc::F_SETFD, nix::libc::FD_CLOEXEC) };
+    }
+}
+
 /// Raises the limit of open files as far as the system allows: each pod takes a socket or two.
 pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);

@@ -76,7 +76,9 @@ async fn a_worker_that_is_killed_takes_only_its_own_pods_along() {
 #[tokio::test]
 async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
     linux::leave_network();
-    let fixture = Fixture::start(&["spin5"]).await;
+    // Whatever starts Naru may leave descriptors open.
+    let wrapper = ["sh", "-c", r#"exec "$@" 9</"#, "sh"].map(String::from).to_vec();
+    let fixture = Fixture::start_with(Options { wrapper, ..Options::default() }, &["spin5"]).await;
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
     kubectl.run(&["create", "secret", "generic", "theirs", "--from-literal=password=secret"]).ok();
     let secret = json!({ "secret": { "secretName": "theirs" } });
@@ -153,6 +155,15 @@ async fn the_shared_worker_returns_with_its_pods_and_a_node_can_do_without_it() 
     let fixture = Fixture::start(&["spin5"]).await;
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
     fixture.run(Pod::new("shares", "spin5:v1")).await;
+    // The mount of an unread token would halve the number of pods that a node can have.
+    let open = std::fs::read_dir(format!("/proc/{}/fd", workers(cluster, true).pop_first().unwrap()));
+    assert!(
+        !open
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|descriptor| descriptor.path().is_dir() && descriptor.path().join("token").exists())
+    );
     let alone = fixture.run(isolated(Pod::new("alone", "spin5:v1"))).await;
     signal(workers(cluster, true).pop_first().unwrap(), Signal::KILL);
     kubectl.eventually_field("shares", ".status.containerStatuses[0].restartCount", "1").await;

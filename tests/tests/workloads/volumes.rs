@@ -178,7 +178,7 @@ async fn a_recycled_volume_is_empty_for_its_next_claim() {
     let path = cluster.temp_dir().join("disk");
     mount_disk(&path, "1m");
     let remount = |flags| {
-        mount(None::<&str>, &path, None::<&str>, MsFlags::MS_REMOUNT | flags, None::<&str>).expect("a disk")
+        mount(None::<&str>, &path, None::<&str>, MsFlags::MS_REMOUNT | flags, None::<&str>).expect("a disk");
     };
     std::fs::create_dir_all(path.join("old/files")).expect("the temp dir is writable");
     std::fs::write(path.join("old/files/secret"), "of the first claim").expect("a file");

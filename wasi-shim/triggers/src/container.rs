@@ -350,7 +350,15 @@ fn environments(
     let capabilities = engine.extensions().configure(context, &imports).map_err(|error| error.0)?;
     let configure = |ComponentSpec { module, program }| {
         let environment = Environment::new(context.clone(), capabilities.clone(), program, streams.clone());
-        environment.open_mounts()?;
+        // Only a path can be wrong, and a deferred mount must stay closed.
+        if environment
+            .program
+            .mounts
+            .iter()
+            .any(|mount| matches!(mount.dir, naru_wasm_engine::HostDir::At(_)))
+        {
+            environment.open_mounts()?;
+        }
         Ok((module, environment))
     };
     components.into_iter().map(configure).collect()

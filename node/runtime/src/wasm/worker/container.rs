@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fs, io,
     os::fd::OwnedFd,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, SystemTime},
 };
 
@@ -13,7 +13,7 @@ use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use naru_network::Traffic;
 use naru_records::{Period, RequestRecord, Timestamp, truncated};
-use naru_shares::Permit;
+use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
     Caller, ComponentSpec, ConnectionAccount, ContainerSpec, Engine, EngineKind, ExitReason, ExitStatus,
     HttpBody, Limits, LogStream, LogWriter, Module, Mount, NetworkError, NextTier, PodHost, PodNetwork as _,
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncWriteExt as _, BufReader},
     net::{TcpStream, UnixStream},
-    sync::watch,
+    sync::{OwnedSemaphorePermit, watch},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -45,6 +45,10 @@ use crate::{
 
 /// The most outgoing HTTP requests of a container at a time. Further ones wait in the worker.
 const MAX_OUTGOING: u32 = 1024;
+/// The bytes of the heads of outgoing requests that wait for their responses. Only an honest worker charges them to its guests.
+static HEADS: LazyLock<Pool> = LazyLock::new(|| Pool::new("headers of outgoing requests", 256 << 20));
+const TOO_MANY_HEADS: &str =
+    "the outgoing requests of the namespace have as many headers as they may; more are refused";
 /// The most Services that a container's requests are counted for.
 const MAX_SERVICES: usize = 1024;
 /// The time for a reply. A worker that has not stopped a container by then is killed.
@@ -79,6 +83,9 @@ pub struct RemoteContainer {
     counters: Mutex<Counters>,
     exited: watch::Sender<Option<ExitStatus>>,
 }
+
+/// A descriptor for a reply, with its [turn](Link::turn_for_descriptor).
+type Passed = (OwnedFd, OwnedSemaphorePermit);
 
 struct Running {
     worker: Arc<Worker>,
@@ -300,7 +307,7 @@ impl RemoteContainer {
     }
 
     /// The encoded reply to a query about a container, which may have exited, and its descriptor.
-    pub(super) async fn answer(container: Option<Arc<Self>>, query: Query) -> (Vec<u8>, Option<OwnedFd>) {
+    pub(super) async fn answer(container: Option<Arc<Self>>, query: Query) -> (Vec<u8>, Option<Passed>) {
         let answered = match container {
             Some(container) => container.try_answer(query).await,
             None => Err(exited()),
@@ -308,17 +315,20 @@ impl RemoteContainer {
         answered.unwrap_or_else(|error| (encode(&Err::<(), _>(WireError::from(error))), None))
     }
 
-    async fn try_answer(&self, query: Query) -> Result<(Vec<u8>, Option<OwnedFd>), NetworkError> {
+    async fn try_answer(&self, query: Query) -> Result<(Vec<u8>, Option<Passed>), NetworkError> {
         fn reply(value: impl serde::Serialize) -> Vec<u8> {
             encode(&Ok::<_, WireError>(value))
         }
         Ok(match query {
-            Query::Resolve(name) => (reply(self.network.resolve(truncated(&name, 1024)).await?), None),
+            Query::Resolve(name) => (reply(self.network.resolve(&name).await?), None),
             Query::Connect(protocol, address) => {
                 (reply(self.network.connect(protocol, address).await?), None)
             }
             Query::KeyValueAccess => (reply(self.key_value_access().await?), None),
-            Query::Bridge => (reply(()), Some(self.serve_outgoing()?)),
+            Query::Bridge => {
+                let turn = self.link.turn_for_descriptor().await;
+                (reply(()), Some((self.serve_outgoing()?, turn)))
+            }
             Query::NextTier(digest, tier) => {
                 let (engine, code) =
                     self.next_tier(&digest, tier).await.map_err(NetworkError::Other)?.unzip();
@@ -343,21 +353,25 @@ impl RemoteContainer {
     /// Returns the worker's end of a new bridge.
     fn serve_outgoing(&self) -> Result<OwnedFd, NetworkError> {
         let ((ours, theirs), network) = (socket_pair().map_err(bridge::broken)?, self.network.clone());
-        let task = AbortOnDropHandle::new(tokio::spawn(bridge::serve(
-            ours,
-            MAX_OUTGOING,
-            move |(): (), request| {
-                let network = network.clone();
-                async move { network.send(request).await }
-            },
-        )));
+        let share = HEADS.share(&self.namespace);
+        let handle = move |(): (), request: Request<HttpBody>| {
+            let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
+            let bytes =
+                fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+            let (permit, network) = (share.try_take(bytes as u64), network.clone());
+            async move {
+                let _permit = permit.map_err(|_| NetworkError::LimitReached(TOO_MANY_HEADS))?;
+                network.send(request).await
+            }
+        };
+        let task = AbortOnDropHandle::new(tokio::spawn(bridge::serve(ours, MAX_OUTGOING, handle)));
         let mut running = self.running.lock();
         let [latest, previous] = &mut running.as_mut().ok_or_else(exited)?.bridges;
         *previous = latest.replace(task);
         Ok(theirs)
     }
 
-    async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, OwnedFd)>, String> {
+    async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, Passed)>, String> {
         let component = self.components.iter().find(|component| component.module.digest() == digest);
         let Some(ComponentSpec { module, .. }) = component else { return Ok(None) };
         let loaded = self.engine.load_next_tier(module, tier, &self.namespace, || !self.has_exited()).await;
@@ -366,9 +380,9 @@ impl RemoteContainer {
             next_tiers.retain(|known| !Arc::ptr_eq(known, &module));
             next_tiers.push(module.clone());
         }
-        let code =
-            move || mounts::open_code(module.machine_code()).map(|file| (module.machine_code().engine, file));
-        blocking(code).await.map(Some)
+        let (engine, turn) = (module.machine_code().engine, self.link.turn_for_descriptor().await);
+        let code = blocking(move || mounts::open_code(module.machine_code())).await?;
+        Ok(Some((engine, (code, turn))))
     }
 
     async fn shortcut(&self, authority: &str) -> Option<Shortcut> {

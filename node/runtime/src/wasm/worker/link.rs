@@ -5,7 +5,7 @@ use std::{
     io,
     os::fd::OwnedFd,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, LazyLock, OnceLock, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
@@ -24,7 +24,7 @@ use tokio::{
         UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
     },
-    sync::{Semaphore, SetOnce, mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot},
     time::Instant,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -36,8 +36,11 @@ use super::{
     supervisor::{self, Launch, WorkerEnds},
 };
 
-/// The most connections that wait to be sent to a worker.
-const MAX_CONNECTIONS: u64 = 8192;
+/// The connections that wait to be sent to any worker.
+static CONNECTIONS: LazyLock<Pool> =
+    LazyLock::new(|| Pool::new("connections on their way to a worker", 8192));
+/// The most replies with a descriptor that wait to be sent to one worker.
+const MAX_QUEUED_DESCRIPTORS: usize = 4;
 /// The most lines of a worker's own messages that are logged in a minute, and the most bytes of each.
 const STDERR: (usize, u64) = (200, 1000);
 /// The time for a reply with the usage of containers. After it, the last known figures are used.
@@ -62,7 +65,7 @@ pub struct Link {
     state: Mutex<Option<LinkState>>,
     last_id: AtomicU64,
     calls_of_worker: Arc<Semaphore>,
-    connections: Pool,
+    replies_with_descriptors: Arc<Semaphore>,
     /// The last request for the usage of containers. Locked only briefly.
     stats: Mutex<Option<Arc<StatsRound>>>,
     /// As of that request.
@@ -113,7 +116,7 @@ impl Link {
             state: Mutex::new(Some(LinkState::default())),
             last_id: AtomicU64::new(0),
             calls_of_worker: Arc::new(Semaphore::new(MAX_CALLS)),
-            connections: Pool::new("connections on their way to a worker", MAX_CONNECTIONS),
+            replies_with_descriptors: Arc::new(Semaphore::new(MAX_QUEUED_DESCRIPTORS)),
             stats: Mutex::default(),
             descriptors: Mutex::default(),
             reason: OnceLock::new(),
@@ -220,11 +223,16 @@ impl Link {
         self.enqueue(message, Vec::new(), None);
     }
 
-    /// Hands a connection over. It is closed if the worker has too many of this namespace to take.
+    /// Hands a connection over. It is closed if too many of this namespace wait.
     pub fn send_connection(&self, message: &ToWorker, namespace: &str, connection: OwnedFd) -> bool {
-        let Ok(permit) = self.connections.share(namespace).try_take(1) else { return false };
+        let Ok(permit) = CONNECTIONS.share(namespace).try_take(1) else { return false };
         self.enqueue(message, vec![connection], Some(Box::new(permit)));
         true
+    }
+
+    /// Waits until a descriptor may be created for a reply. A worker that does not read could otherwise pile them up.
+    pub async fn turn_for_descriptor(&self) -> OwnedSemaphorePermit {
+        self.replies_with_descriptors.clone().acquire_owned().await.expect("it is never closed")
     }
 
     /// Updates the usage of all containers, unless it is recent. Waits only once for a worker that does not reply.
@@ -348,15 +356,18 @@ impl Link {
             }
             FromWorker::Call { call, container, query } => {
                 let permit = self.calls_of_worker.clone().try_acquire_owned();
-                let permit =
-                    permit.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "too many calls"))?;
+                let permit = permit.ok().filter(|_| !query.is_too_long());
+                let permit = permit.ok_or_else(|| {
+                    io::Error::new(io::ErrorKind::InvalidData, "too many or too long calls")
+                })?;
                 let (link, container) = (self.clone(), self.container(container));
                 tokio::spawn(async move {
-                    let (value, descriptor) = RemoteContainer::answer(container, query).await;
+                    let (value, passed) = RemoteContainer::answer(container, query).await;
+                    let (descriptor, turn) = passed.unzip();
                     link.enqueue(
                         &ToWorker::Reply { call, value },
                         Vec::from_iter(descriptor),
-                        Some(Box::new(permit)),
+                        Some(Box::new((permit, turn))),
                     );
                 });
             }

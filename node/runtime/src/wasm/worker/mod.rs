@@ -18,7 +18,8 @@ mod supervisor; // Starts a worker, gives it sockets, and reaps it.
 use std::{
     collections::{BTreeMap, HashMap},
     ffi::OsString,
-    fmt,
+    fmt, io,
+    os::fd::{AsRawFd as _, OwnedFd},
     path::PathBuf,
     sync::{Arc, Weak},
     time::Duration,
@@ -87,6 +88,8 @@ impl fmt::Display for TrustGroup {
 pub struct Workers {
     /// See [`RuntimeSettings::worker`].
     command: Option<Vec<OsString>>,
+    /// The command's program, if workers are confined. It is opened at once, since an upgrade deletes the file.
+    program: Option<io::Result<OwnedFd>>,
     has_shared: bool,
     max_instances: Option<u32>,
     /// Distinguishes the cgroups of this runtime from those of others on the host.
@@ -110,7 +113,9 @@ impl Drop for Worker {
 impl Workers {
     /// Starts the shared worker in the background.
     pub fn new(settings: &RuntimeSettings) -> Self {
+        let program = settings.worker.iter().flatten().next().filter(|_| mounts::obstacle().is_none());
         let workers = Self {
+            program: program.map(|path| mounts::open_program(path.as_ref())),
             command: settings.worker.clone(),
             has_shared: settings.shared_worker && settings.worker.is_some(),
             max_instances: settings.max_instances,
@@ -181,7 +186,12 @@ impl Workers {
         {
             return Ok(worker);
         }
-        let command = self.command.clone().ok_or("this runtime has no worker processes")?;
+        let mut command = self.command.clone().ok_or("this runtime has no worker processes")?;
+        if let Some(program) = &self.program {
+            let program =
+                program.as_ref().map_err(|error| format!("cannot open the program of workers: {error}"))?;
+            command[0] = format!("/proc/self/fd/{}", program.as_raw_fd()).into();
+        }
         let is_shared = group == TrustGroup::Shared;
         if let Some(reason) = obstacle_for_root().filter(|_| !is_shared) {
             return Err(format!("this node cannot confine a worker process: {reason}"));

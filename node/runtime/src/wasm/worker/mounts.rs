@@ -69,6 +69,11 @@ pub fn open(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
+/// Opens the workers' program. Started by its path, a worker could change its owner through `/proc/self/exe`.
+pub fn open_program(path: &Path) -> io::Result<OwnedFd> {
+    detached_mount(path, READ_ONLY)
+}
+
 /// Opens code so that a worker cannot change it. It could open a plain descriptor again, for writing. May block.
 pub fn open_code(code: &MachineCode) -> io::Result<OwnedFd> {
     if obstacle().is_some() {

@@ -29,6 +29,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 pub const HEADER: usize = 8;
 /// The longest message from a worker, in bytes.
 pub const MAX_MESSAGE: usize = 2 << 20;
+/// The most bytes of the text of a [`Query`], which the runtime holds until it has the answer.
+pub const MAX_QUERY: usize = 1024;
 /// The most bytes of output in one message.
 pub const MAX_OUTPUT: usize = 256 << 10;
 /// The most descriptors in one system call. Linux allows 253.
@@ -182,6 +184,12 @@ pub enum Query {
     NextTier(String, NextTier),
     /// For the authority of an `http` URL. `T` is `Option<Shortcut>`.
     Shortcut(String),
+}
+
+impl Query {
+    pub fn is_too_long(&self) -> bool {
+        matches!(self, Self::Resolve(text) | Self::NextTier(text, _) | Self::Shortcut(text) if text.len() > MAX_QUERY)
+    }
 }
 
 /// Where a container's next requests to one authority go, if all of them stay in its worker.

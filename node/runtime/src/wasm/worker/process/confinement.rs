@@ -54,7 +54,7 @@ const ALLOWED: &[libc::c_long] = calls!(
     SYS_getcwd SYS_getegid SYS_geteuid SYS_getgid SYS_getpid SYS_getrandom SYS_getrusage SYS_gettid SYS_getuid SYS_sysinfo SYS_uname
     SYS_close SYS_dup SYS_dup3 SYS_epoll_create1 SYS_epoll_ctl SYS_epoll_pwait SYS_eventfd2 SYS_fcntl SYS_pipe2 SYS_ppoll
     SYS_lseek SYS_pread64 SYS_preadv SYS_preadv2 SYS_pwrite64 SYS_pwritev SYS_pwritev2 SYS_read SYS_readv SYS_write SYS_writev
-    SYS_copy_file_range SYS_fadvise64 SYS_fallocate SYS_fdatasync SYS_flock SYS_fsync SYS_ftruncate
+    SYS_copy_file_range SYS_fadvise64 SYS_fdatasync SYS_flock SYS_fsync SYS_ftruncate
     SYS_faccessat SYS_faccessat2 SYS_fstat SYS_fstatfs SYS_getdents64 SYS_newfstatat SYS_readlinkat SYS_statx
     SYS_fchown SYS_fchownat SYS_linkat SYS_mkdirat SYS_openat SYS_openat2 SYS_renameat SYS_renameat2 SYS_symlinkat SYS_unlinkat SYS_utimensat
     SYS_accept4 SYS_bind SYS_connect SYS_getpeername SYS_getsockname SYS_getsockopt SYS_listen SYS_recvfrom SYS_recvmsg
@@ -74,6 +74,8 @@ const ALLOWED_HERE: &[libc::c_long] = &[];
 pub fn enter(&WorkerSettings { user, is_shared, .. }: &WorkerSettings) -> io::Result<()> {
     let explained =
         |what: &'static str| move |error: io::Error| io::Error::other(format!("cannot {what}: {error}"));
+    // The kernel names a process after its file, which is a descriptor here.
+    let _ = fs::write("/proc/self/comm", "naru-worker");
     if !is_shared {
         // The runtime's score is the lowest. If the host runs out of memory, the loss of one tenant's pods is smaller.
         let _ = fs::write("/proc/self/oom_score_adj", "900");

@@ -53,6 +53,7 @@ pub fn attempt_if_requested(components: &[ComponentSpec], log: &dyn LogWriter) {
         pid.parse().ok().and_then(Pid::from_raw).is_some_and(|pid| test_kill_process(pid).is_ok()),
     );
     tell("run a program", Command::new("/proc/self/exe").arg("--version").output().is_ok());
+    tell("change its program", std::os::unix::fs::chown("/proc/self/exe", None, None).is_ok());
     tell("become root", setuid(Uid::from_raw(0)).is_ok());
     tell("create namespaces", unshare(CloneFlags::CLONE_NEWNS).is_ok());
     let code = format!("/proc/self/fd/{}", module.machine_code().file.as_raw_fd());

@@ -23,7 +23,9 @@ use serde::de::DeserializeOwned;
 use super::{Running, WorkerState, outbox::Outbox, shortcuts::Shortcuts, sockets};
 use crate::wasm::worker::{
     bridge,
-    protocol::{self, ContainerId, Counter, FromWorker, MAX_OUTPUT, Query, Report, Start, WireError},
+    protocol::{
+        self, ContainerId, Counter, FromWorker, MAX_OUTPUT, MAX_QUERY, Query, Report, Start, WireError,
+    },
 };
 use crate::wasm::{blocking, outgoing};
 
@@ -142,7 +144,7 @@ impl PodNetwork for RemotePod {
     }
 
     async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
-        self.call(Query::Resolve(truncated(name, MAX_TEXT).to_owned())).await
+        self.call(Query::Resolve(truncated(name, MAX_QUERY).to_owned())).await
     }
 
     async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError> {

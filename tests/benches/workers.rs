@@ -62,9 +62,11 @@ fn workers(cluster: &Cluster) -> Vec<u32> {
 }
 
 /// Four pods of another namespace, whose clients keep them computing, allocating, and opening sockets and requests.
-async fn start_attack(cluster: &Cluster) -> Vec<Child> {
+async fn start_attack(cluster: &Cluster, labels: &str) -> Vec<Child> {
     let kubectl = cluster.kubectl();
-    kubectl.run(&["create", "namespace", "hostile"]).ok();
+    kubectl.apply(&format!(
+        "{{apiVersion: v1, kind: Namespace, metadata: {{name: hostile, labels: {labels}}}}}"
+    ));
     kubectl
         .run_with(&["-n", "hostile", "apply", "-f", "-"], &workload("hostile", "service02:v1", 4, ""))
         .ok();
@@ -98,24 +100,26 @@ async fn main() {
         table.row(&[&format!("requests/s through a {name}"), &cells[0], &cells[1], &cells[2], target]);
     }
 
-    let mut latencies = Vec::new();
-    for (cluster, [url, ..]) in &nodes {
-        // The usual load fills the cores, as the attack will.
-        let usual = wrk(url, None, 64, 2 * SECONDS)[2];
-        let attacks = start_attack(cluster).await;
-        latencies.push(format!("{:.1} ms (usual: {usual:.1} ms)", wrk(url, None, 64, 2 * SECONDS)[2]));
+    let [(cluster, [url, ..]), _] = &nodes;
+    // The usual load fills the cores, as the attack will.
+    let usual = wrk(url, None, 64, 2 * SECONDS)[2];
+    for (place, labels) in [("the same worker", "{}"), ("its own worker", "{naru.dev/isolation: process}")] {
+        let attacks = start_attack(cluster, labels).await;
+        let p99 = wrk(url, None, 64, 2 * SECONDS)[2];
         for mut attack in attacks {
             attack.kill().and_then(|()| attack.wait()).expect("it is our child");
         }
         cluster
             .kubectl()
-            .run(&["delete", "deployment", "hostile", "-n", "hostile", "--cascade=foreground"])
+            .run(&["delete", "deployments,pods", "--all", "-n", "hostile", "--grace-period=1"])
             .ok();
+        cluster.kubectl().run(&["delete", "namespace", "hostile"]).ok();
+        let cells = [format!("{p99:.1} ms; usually {usual:.1} ms"), format!("{:.1}", p99 / usual)];
+        table.row(&[&format!("p99 beside a hostile tenant in {place}"), &cells[0], "", &cells[1], "≤ 2"]);
     }
-    table.row(&["p99 beside a hostile tenant", &latencies[0], &latencies[1], "", "≤ 2 × usual"]);
 
-    let [(cluster, [url, ..]), _] = &nodes;
     let (kubectl, http, began) = (cluster.kubectl(), cluster.http(), Instant::now());
+    // The first is the shared one.
     signal(workers(cluster)[0], Signal::KILL);
     while !http.get(url).send().await.is_ok_and(|response| response.status().is_success()) {
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -39,6 +39,9 @@ use crate::{
 pub const FREE_TICKS: u64 = 1;
 /// The length of a guest's initial free slice, in nanoseconds of CPU time after its first check.
 const FREE_NANOS: u64 = 500_000;
+/// A request with this much CPU time in nanoseconds counts as long, too. One instruction, such as `memory.fill`, can take that
+/// between two checks.
+const LONG_NANOS: u64 = 2_000_000;
 /// The length of a time slice granted by the queue, in epoch ticks.
 const SLICE_TICKS: u64 = 3;
 /// The number of long requests in a row after which a container's next requests start on the guest threads.
@@ -438,7 +441,11 @@ impl GuestRun {
     /// Records that the guest has finished.
     fn end(&self) {
         let long_in_a_row = &self.account.long_in_a_row;
-        if !self.is_long.load(Relaxed) && long_in_a_row.load(Relaxed) > 0 {
+        if self.is_long.load(Relaxed) {
+            // It has been counted.
+        } else if self.since_last_request().as_nanos() >= LONG_NANOS.into() {
+            long_in_a_row.fetch_add(1, Relaxed);
+        } else if long_in_a_row.load(Relaxed) > 0 {
             long_in_a_row.store(0, Relaxed);
         }
     }
@@ -526,8 +533,9 @@ impl<F: Future + ?Sized> Future for Metered<F> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = &mut *self;
-        let _metered = MeteredPoll::begin(&this.run);
+        let metered = MeteredPoll::begin(&this.run);
         let result = this.guest.as_mut().poll(context);
+        drop(metered);
         if result.is_ready() {
             this.run.end();
         }
@@ -669,9 +677,11 @@ mod tests {
     #[test]
     fn after_only_long_requests_new_ones_start_on_the_guest_threads() {
         let account = account(&CpuScheduler::with_slots(1).unwrap());
-        for _ in 0..LONG_IN_A_ROW {
+        for count in 0..LONG_IN_A_ROW {
             assert!(!GuestRun::on_io_thread(account.clone()).take_detach_request());
-            run(&account, 2, 1_000_000);
+            // Every other one is never checked a second time.
+            let (samples, nanos) = if count % 2 == 0 { (2, 1_000_000) } else { (1, LONG_NANOS) };
+            run(&account, samples, nanos);
         }
         assert!(GuestRun::on_io_thread(account.clone()).take_detach_request());
         run(&account, 1, 10_000);

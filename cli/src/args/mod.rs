@@ -139,7 +139,7 @@ pub enum Command {
     #[command(hide = true)]
     ContainerMonitor { dir: PathBuf },
     /// Compile a WebAssembly file. Started by the runtime, once per file.
-    #[command(hide = true)]
+    #[command(hide = true, name = "wasm-compiler")]
     Compiler,
     /// Run the WebAssembly containers of one trust group. Started by the runtime.
     #[command(hide = true)]

@@ -41,6 +41,14 @@ impl HostState {
         Self { address, nodes: Mutex::default(), firewall: Mutex::default() }
     }
 
+    /// Removes the cluster's routes, tunnel and tables from the host. Another node of the cluster on this host restores them.
+    pub async fn release(&self) -> Result<(), NetworkError> {
+        let Some(cluster) = Block::of(self.address).filter(|block| block.is_on_host()) else { return Ok(()) };
+        let network = HostNetwork::open(self.address).await?;
+        network.disconnect_nodes(cluster).await?;
+        network.release(cluster.range()).await
+    }
+
     /// See [`HostNetwork::connect_nodes`].
     pub async fn connect_nodes(&self, own: NodeRange, nodes: Vec<NodeRange>) -> Result<(), NetworkError> {
         let mut known = self.nodes.lock().await;

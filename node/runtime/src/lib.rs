@@ -237,9 +237,13 @@ pub async fn serve(
     tracing::info!(socket = %settings.socket.display(), "the runtime serves");
 
     let mut server = std::pin::pin!(server);
+    let mut is_node_down = false;
     let keeps_linux = tokio::select! {
         result = &mut server => return Ok(result?),
-        shutdown = shutdown => shutdown == Shutdown::Process && settings.exit_with_parent.is_none(),
+        shutdown = shutdown => {
+            is_node_down = shutdown == Shutdown::Node;
+            !is_node_down && settings.exit_with_parent.is_none()
+        }
         () = parent_is_gone(settings.exit_with_parent) => {
             tracing::info!("the parent process is gone");
             true
@@ -255,6 +259,11 @@ pub async fn serve(
     let (ended, ()) =
         tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(LAST_GRACE, keeps_linux));
     wasm.workers.shut_down().await;
+    if let Some(host) = host.filter(|_| is_node_down)
+        && let Err(error) = host.release().await
+    {
+        tracing::warn!(%error, "the node leaves routes or rules behind");
+    }
     pods.network.telemetry().shut_down().await;
     let has_linux = pods.sandboxes().iter().any(|sandbox| sandbox.linux.initialized());
     if let Some(agent_dir) = settings.agent_dir.filter(|_| !has_linux) {

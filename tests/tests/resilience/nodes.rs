@@ -563,6 +563,8 @@ async fn nodes_take_the_network_mode_of_their_cluster_and_run_linux_containers()
     assert!(is_mounted());
     let down = Command::new(naru_binary()).args(["down", "--data-dir", text(&node_dir)]).output().unwrap();
     assert!(down.status.success() && !is_mounted(), "{down:?}");
+    let rules = linux::run("nft", &["list", "ruleset"]);
+    assert!(!rules.contains("naru"), "{rules}");
     cluster.start_node("amber");
     eventually("the node starts its pods again", responses).await;
 

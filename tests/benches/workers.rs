@@ -1,5 +1,5 @@
-//! What worker processes cost, beside a node with `--no-shared-worker` in the same run, and what a hostile tenant does to its
-//! neighbour.
+//! The cost of worker processes, beside a node with `--no-shared-worker` in the same run, and the latency of a hostile
+//! tenant's neighbour.
 
 use std::{
     process::{Child, Command, Stdio},

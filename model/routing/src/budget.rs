@@ -24,7 +24,7 @@ const BYTES_PER_MATCH: usize = 512;
 /// Bytes charged for each item of a list in addition to its text.
 pub(super) const ITEM_OVERHEAD: usize = 64;
 
-/// What the routes of each namespace have used of its budget.
+/// The part of each namespace's budget that its routes have used.
 #[derive(Debug, Clone, Default)]
 pub struct Budgets(BTreeMap<String, Usage>);
 

@@ -86,7 +86,7 @@ pub trait Cluster {
 pub struct Routing {
     pub table: Table,
     pub statuses: Statuses,
-    /// What the routes of the Gateway API cost.
+    /// The budgets, as used by the routes of the Gateway API.
     pub budgets: Budgets,
 }
 

@@ -104,7 +104,7 @@ pub struct Listener {
     pub options: Options,
 }
 
-/// Who may route the requests for a host.
+/// The namespaces that may route the requests for a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostOwner {
     /// A `*` matches one label. The most specific entry counts.

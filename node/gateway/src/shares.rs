@@ -39,7 +39,7 @@ pub struct NamespaceShares {
 #[derive(Default)]
 pub struct ConnectionPermits(Mutex<Vec<(Arc<str>, Weak<Permit>)>>);
 
-/// What a request or stream holds while it is in flight.
+/// The shares that a request or stream holds while it is in flight.
 pub struct RequestPermit {
     _request: Permit,
     _connection: Arc<Permit>,

@@ -171,7 +171,7 @@ pub enum RuntimeError {
     Server(#[from] tonic::transport::Error),
 }
 
-/// What a shutdown stops.
+/// The scope of a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
     /// This process. Another may follow it.

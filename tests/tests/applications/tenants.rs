@@ -1,4 +1,4 @@
-//! What a user with the role `edit` in one namespace cannot take from other namespaces, or from the host.
+//! Attempts of a user with the role `edit` in one namespace to take things from other namespaces, or from the host.
 
 use std::{
     net::TcpListener,
@@ -92,7 +92,7 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
     let port =
         eventually("Ingresses have a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
-    // Who gets a request.
+    // The namespace that receives a request.
     let receiver = async |host: &str, path: &str| {
         let before = (owner.requests(), neighbour.requests());
         let _ =

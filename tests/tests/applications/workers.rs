@@ -76,7 +76,7 @@ async fn a_worker_that_is_killed_takes_only_its_own_pods_along() {
 #[tokio::test]
 async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
     linux::leave_network();
-    // Whatever starts Naru may leave descriptors open.
+    // Naru's parent process may leave descriptors open.
     let wrapper = ["sh", "-c", r#"exec "$@" 9</"#, "sh"].map(String::from).to_vec();
     let fixture = Fixture::start_with(Options { wrapper, ..Options::default() }, &["spin5"]).await;
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());

@@ -78,7 +78,7 @@ pub struct GatewayFeed {
     ca_certs: SingleObjects<ConfigMap, String>,
     /// The routing table as last sent to the runtime.
     parts: BTreeMap<String, Part>,
-    /// What the routes cost, at most: earlier versions of HTTPRoutes count until all routes are recomputed.
+    /// An upper bound of the used budgets: earlier versions of HTTPRoutes count until all routes are recomputed.
     budgets: Budgets,
     runtime: RuntimeStream,
     port_events: PortEvents,

@@ -44,7 +44,7 @@ const MEMORY: (u64, u64, u64) = (256 * MIB, 16 * MIB, 96);
 /// A compiler's CPU time in seconds: for any file, and for each mebibyte. Real files take about one per mebibyte.
 const CPU_SECONDS: (u64, u64) = (30, 20);
 /// A compiler may run for this multiple of its CPU time, since it gives way to guests.
-const PATIENCE: u32 = 10;
+const TIMEOUT_FACTOR: u32 = 10;
 /// The size of the result in bytes: for any file, and for each byte of the file.
 const OUTPUT: (u64, u64) = (32 * MIB, 24);
 /// The bytes of compiled functions that are collected before they are written to their cache.
@@ -99,7 +99,7 @@ impl Compiler {
         let cannot_start = |error| LoadError::Compiler(format!("it cannot be started: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(cannot_start)?;
         let child = self.start(theirs).map_err(cannot_start)?;
-        let deadline = Instant::now() + Duration::from_secs(job.limits.cpu_seconds) * PATIENCE;
+        let deadline = Instant::now() + Duration::from_secs(job.limits.cpu_seconds) * TIMEOUT_FACTOR;
         let mut channel = Channel::new(ours, Some(deadline));
         match (self.exchange(&mut channel, &job, wasm), child) {
             (Ok(result), _) => result.map_err(LoadError::from),

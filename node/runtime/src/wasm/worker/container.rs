@@ -307,15 +307,15 @@ impl RemoteContainer {
     }
 
     /// The encoded reply to a query about a container, which may have exited, and its descriptor.
-    pub(super) async fn answer(container: Option<Arc<Self>>, query: Query) -> (Vec<u8>, Option<Passed>) {
-        let answered = match container {
-            Some(container) => container.try_answer(query).await,
+    pub(super) async fn serve_query(container: Option<Arc<Self>>, query: Query) -> (Vec<u8>, Option<Passed>) {
+        let served = match container {
+            Some(container) => container.try_serve_query(query).await,
             None => Err(exited()),
         };
-        answered.unwrap_or_else(|error| (encode(&Err::<(), _>(WireError::from(error))), None))
+        served.unwrap_or_else(|error| (encode(&Err::<(), _>(WireError::from(error))), None))
     }
 
-    async fn try_answer(&self, query: Query) -> Result<(Vec<u8>, Option<Passed>), NetworkError> {
+    async fn try_serve_query(&self, query: Query) -> Result<(Vec<u8>, Option<Passed>), NetworkError> {
         fn reply(value: impl serde::Serialize) -> Vec<u8> {
             encode(&Ok::<_, WireError>(value))
         }

@@ -362,7 +362,7 @@ impl Link {
                 })?;
                 let (link, container) = (self.clone(), self.container(container));
                 tokio::spawn(async move {
-                    let (value, passed) = RemoteContainer::answer(container, query).await;
+                    let (value, passed) = RemoteContainer::serve_query(container, query).await;
                     let (descriptor, turn) = passed.unzip();
                     link.enqueue(
                         &ToWorker::Reply { call, value },

@@ -29,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 pub const HEADER: usize = 8;
 /// The longest message from a worker, in bytes.
 pub const MAX_MESSAGE: usize = 2 << 20;
-/// The most bytes of the text of a [`Query`], which the runtime holds until it has the answer.
+/// The most bytes of the text of a [`Query`], which the runtime holds until it has the reply.
 pub const MAX_QUERY: usize = 1024;
 /// The most bytes of output in one message.
 pub const MAX_OUTPUT: usize = 256 << 10;
@@ -90,7 +90,7 @@ pub enum ToWorker {
     },
 }
 
-/// Each is answered with a `Result<T, String>`.
+/// The reply to each is a `Result<T, String>`.
 #[derive(Serialize, Deserialize)]
 pub enum Command {
     /// With descriptors, in this order: standard input, if there is one; the directories of SQLite and of blobs, if
@@ -172,7 +172,7 @@ pub enum FromWorker {
     },
 }
 
-/// Each is answered with a `Result<T, WireError>`, where `T` is as for the method of the same name.
+/// The reply to each is a `Result<T, WireError>`, where `T` is as for the method of the same name.
 #[derive(Serialize, Deserialize)]
 pub enum Query {
     Resolve(String),
@@ -229,7 +229,7 @@ pub enum Report {
     Exited(ExitStatus, Stats),
 }
 
-/// What a request counts for.
+/// The counter that a request is recorded in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Counter {
     Pod,

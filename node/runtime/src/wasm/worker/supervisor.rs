@@ -88,7 +88,7 @@ fn enter_cgroup(path: &Path, pid: u32) -> Option<Cgroup> {
     entered.inspect_err(|error| tracing::warn!(%error, "a worker has no cgroup of its own")).ok()
 }
 
-/// Answers [`SocketQuery`]s until the socket is closed.
+/// Serves [`SocketQuery`]s until the socket is closed.
 fn serve_sockets(link: &Link) -> io::Result<()> {
     let mut buffer = [0; 64];
     loop {

@@ -1,4 +1,4 @@
-//! What the shim needs of a pod, implemented by messages to the runtime.
+//! A pod's network, host and log for the shim, implemented by messages to the runtime.
 
 use std::{
     io,

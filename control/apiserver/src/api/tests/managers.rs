@@ -99,9 +99,13 @@ async fn managed_fields_are_maintained_and_clients_can_reset_them() {
     let mut plain = made.clone();
     plain["metadata"]["managedFields"] = json!([{ "manager": "broken" }]);
     plain["data"]["a"] = "2".into();
-    let managers = |object: &Value| -> Vec<String> {
-        let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
-        entries.iter().map(|entry| entry["manager"].as_str().unwrap_or_default().to_owned()).collect()
+    // Sorted by name, because the order of the entries depends on whether a second has passed between them.
+    let managers = |object: &Value| {
+        let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+        let mut names: Vec<_> =
+            entries.map(|entry| entry["manager"].as_str().unwrap_or_default().to_owned()).collect();
+        names.sort();
+        names
     };
     let changed = cluster.put(&format!("{tea}?fieldManager=editor"), &plain).await.expect(200);
     assert_eq!(managers(&changed), ["editor", "maker"]);

@@ -136,6 +136,7 @@ async fn the_sockets_of_a_guest_in_a_worker_belong_to_its_pods_network() {
     let task = |path: &str| linux::get(&format!("http://{address}:8080/{path}"));
     assert_eq!(task("connect/127.0.0.1:8080"), "Ok(())");
     assert_eq!(task("get/localhost:8080").trim(), "200 hello");
+    assert_eq!(task("loopback"), "as expected");
 }
 
 #[tokio::test]

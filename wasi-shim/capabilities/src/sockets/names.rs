@@ -34,7 +34,7 @@ pub struct Name {
 impl Name {
     /// Translates `real`, the socket's local or remote address, for the guest.
     pub fn told(self, pod: IpAddr, real: SocketAddr) -> SocketAddr {
-        let is_localhost = self.is_localhost && (real.ip() == pod || real.ip() == Ipv4Addr::LOCALHOST);
+        let is_localhost = real.ip() == Ipv4Addr::LOCALHOST || self.is_localhost && real.ip() == pod;
         let ip = match real.ip() {
             _ if is_localhost && self.is_ipv6 => Ipv6Addr::LOCALHOST.into(),
             _ if is_localhost => Ipv4Addr::LOCALHOST.into(),
@@ -81,6 +81,7 @@ mod tests {
         check(localhost, "127.5.0.8:80", "127.5.0.8:80");
         check(Name { is_ipv6: true, ..localhost }, "127.5.0.9:80", "[::1]:80");
         check(Name { is_ipv6: true, is_localhost: false }, "127.5.0.9:80", "[::ffff:127.5.0.9]:80");
+        check(Name { is_ipv6: true, is_localhost: false }, "127.0.0.1:80", "[::1]:80");
         check(Name::default(), "127.5.0.9:80", "127.5.0.9:80");
     }
 }

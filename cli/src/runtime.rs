@@ -36,7 +36,7 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.network_plugins = config_dir.map(|config_dir| Plugins::new(config_dir, args.cni.cni_bin_dir));
     settings.disk_threshold = args.eviction_hard.disk;
     settings.image_limits.stall = args.image_pull_progress_timeout;
-    settings.max_instances = args.max_instances;
+    settings.max_instances = args.guests.max_instances;
     settings.compiler = Some(vec!["/proc/self/exe".into(), "wasm-compiler".into()]);
     settings.worker = Some(vec!["/proc/self/exe".into(), "worker".into()]);
     settings.shared_worker = !args.guests.no_shared_worker;

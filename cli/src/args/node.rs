@@ -112,6 +112,10 @@ pub struct GuestArgs {
     /// are faster, but a guest that escapes from its sandbox has all that the runtime has.
     #[arg(long)]
     pub no_shared_worker: bool,
+    /// The maximum number of WebAssembly instances at a time [default: 12000, or fewer if vm.max_map_count
+    /// requires it].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub max_instances: Option<u32>,
     /// Let WebAssembly containers connect to link-local addresses, such as a cloud's metadata service. That hands out the
     /// host's credentials to every pod.
     #[arg(long)]
@@ -213,10 +217,6 @@ pub struct RuntimeArgs {
     /// The file for the runtime's own messages, which is rotated at 10 MiB [default: standard error].
     #[arg(long, value_name = "FILE")]
     pub log_file: Option<PathBuf>,
-    /// The maximum number of WebAssembly instances at a time [default: 12000, or fewer if vm.max_map_count
-    /// requires it].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub max_instances: Option<u32>,
     /// The disk space that nodes keep free, as in `naru node`. Unused images are removed before free space falls below
     /// it.
     #[arg(long, value_name = "THRESHOLD", default_value = "nodefs.available<10%")]

@@ -9,14 +9,14 @@
 
 use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
-use naru_wasm_engine::{Capability as _, Converter, Extensions};
 pub use naru_wasm_engine::{
-    CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind, EngineSettings,
-    FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream, LogWriter,
-    MachineCode, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError, NetworkNamespace,
-    NextTier, Origin, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver,
-    Reuse, create_socket, event_loops,
+    Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
+    EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
+    LogWriter, MachineCode, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
+    NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent,
+    RequestObserver, Reuse, create_socket, event_loops,
 };
+use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
 use naru_wasm_storage::{Blobstore, KeyValue};
 pub use naru_wasm_triggers::{

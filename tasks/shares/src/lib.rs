@@ -8,6 +8,8 @@
 //!
 //! Not here: what a unit is, and limits per container.
 
+mod per_namespace;
+
 use std::{
     collections::HashMap,
     sync::{
@@ -18,6 +20,8 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+pub use self::per_namespace::PerNamespace;
 
 /// A number of units that namespaces share. Clones are the same pool.
 #[derive(Clone)]

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use naru_wasm_engine::{
-    Capability, ContainerContext, Environment, Linkers, LogStream, RequestScope, SettingsError,
+    Capability, ContainerContext, Environment, Guest, Linkers, LogStream, RequestScope, SettingsError,
 };
-use wasmtime::component::{ComponentType, Lift, WasmStr};
+use wasmtime::{
+    StoreContextMut,
+    component::{ComponentType, Lift, WasmStr},
+};
 
 /// The most characters of a record's context, and of its message. The rest is dropped.
 const MAX_CHARS: usize = 16 << 10;
@@ -20,22 +23,8 @@ impl Capability for Logging {
 
     fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
         for name in ["wasi:logging/logging@0.1.0-draft", "wasi:logging/logging"] {
-            linkers.components.instance(name)?.func_wrap(
-                "log",
-                |mut store, (level, context, message): (Level, WasmStr, WasmStr)| {
-                    let span = RequestScope::of(&mut store).0.map(|request| request.context().span_id);
-                    let (context, message) = (context.to_str(&store)?, message.to_str(&store)?);
-                    let separator = if context.is_empty() { "" } else { ": " };
-                    let name = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "CRITICAL"][level as usize];
-                    let line = format!(
-                        "{name} {context:.MAX_CHARS$}{separator}{:.MAX_CHARS$}\n",
-                        message.trim_end()
-                    );
-                    let stream = if level >= Level::Warn { LogStream::Stderr } else { LogStream::Stdout };
-                    store.data().environment().log.write_for(span, stream, line.as_bytes());
-                    Ok(())
-                },
-            )?;
+            let mut logging = linkers.components.instance(name)?;
+            logging.func_wrap_async("log", |store, record| Box::new(log(store, record)))?;
         }
         Ok(())
     }
@@ -45,6 +34,21 @@ impl Capability for Logging {
     }
 
     fn instantiate(_: &Arc<()>, _: &Arc<Environment>) {}
+}
+
+async fn log(
+    mut store: StoreContextMut<'_, Guest>,
+    (level, context, message): (Level, WasmStr, WasmStr),
+) -> wasmtime::Result<()> {
+    let span = RequestScope::of(&mut store).0.map(|request| request.context().span_id);
+    let (context, message) = (context.to_str(&store)?, message.to_str(&store)?);
+    let separator = if context.is_empty() { "" } else { ": " };
+    let name = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "CRITICAL"][level as usize];
+    let line = format!("{name} {context:.MAX_CHARS$}{separator}{:.MAX_CHARS$}\n", message.trim_end());
+    let stream = if level >= Level::Warn { LogStream::Stderr } else { LogStream::Stdout };
+    let written = store.data().environment().write_log(span, stream, line.as_bytes());
+    written.await;
+    Ok(())
 }
 
 #[derive(Clone, Copy, PartialEq, PartialOrd, ComponentType, Lift)]

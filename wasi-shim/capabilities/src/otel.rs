@@ -40,7 +40,8 @@ impl Capability for OpenTelemetry {
         tracing.func_wrap("on-start", on_start)?;
         tracing.func_wrap("on-end", on_end)?;
         tracing.func_wrap("outer-span-context", |store, (): ()| Ok((outer_span_context(store),)))?;
-        linker.instance(&format!("wasi:otel/logs@{VERSION}"))?.func_wrap("on-emit", on_emit)?;
+        let mut logs = linker.instance(&format!("wasi:otel/logs@{VERSION}"))?;
+        logs.func_wrap_async("on-emit", |store, record| Box::new(on_emit(store, record)))?;
         // An error, where a missing import would trap.
         linker.instance(&format!("wasi:otel/metrics@{VERSION}"))?.func_new("export", |_, _, _, results| {
             let error = Val::String("this runtime does not export the metrics of guests".into());
@@ -105,7 +106,7 @@ fn outer_span_context(store: Store<'_>) -> SpanContext<String> {
 }
 
 /// Writes `SEVERITY body key=value …`.
-fn on_emit(mut store: Store<'_>, (record,): (LogRecord,)) -> Result<()> {
+async fn on_emit(mut store: Store<'_>, (record,): (LogRecord,)) -> Result<()> {
     let span = RequestScope::of(&mut store).0.map(|request| request.context().span_id);
     let mut words = Vec::new();
     if let Some(severity) = &record.severity_text {
@@ -117,7 +118,8 @@ fn on_emit(mut store: Store<'_>, (record,): (LogRecord,)) -> Result<()> {
     let attributes = attributes(&store, record.attributes.as_deref().unwrap_or_default())?;
     words.extend(attributes.iter().map(|(key, value)| format!("{key}={value}")));
     let stream = if record.severity_number >= Some(WARNING) { LogStream::Stderr } else { LogStream::Stdout };
-    store.data().environment().log.write_for(span, stream, (words.join(" ") + "\n").as_bytes());
+    let written = store.data().environment().write_log(span, stream, (words.join(" ") + "\n").as_bytes());
+    written.await;
     Ok(())
 }
 

@@ -42,7 +42,7 @@ impl Fixture {
             compiler: None,
         };
         let limits = Limits { memory_bytes: Some(MEMORY_LIMIT), ..Limits::default() };
-        let accounts = Engine::new(engine, Extensions::default()).unwrap().accounts(limits);
+        let accounts = Engine::new(engine, Extensions::default()).unwrap().accounts("default", limits);
         let context = ContainerContext::new(
             "test".into(),
             "shop".into(),

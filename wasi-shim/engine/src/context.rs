@@ -3,14 +3,15 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use http::{Request, Response};
-use naru_records::Recording;
+use naru_records::{Recording, SpanId};
 use naru_wasm_settings::ContainerSettings;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ConnectionAccount, CpuAccount, Egress, HttpBody, LogStream, LogWriter, MemoryAccount, NetworkError,
-    PodHost, PodNetwork, RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
+    ConnectionAccount, CpuAccount, Egress, FileThreads, HttpBody, LogStream, LogWriter, MemoryAccount,
+    NetworkError, PodHost, PodNetwork, RequestQueue, descriptors::OpenFiles, instance_pool::PoolShares,
+    output::until_writable,
 };
 
 #[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
@@ -48,6 +49,8 @@ pub struct ContainerContext {
     /// Set if the components can call each other.
     pub application: OnceLock<Weak<dyn Application>>,
     pub(crate) pool_shares: PoolShares,
+    /// Set by the first file operation, which most containers never have.
+    file_threads: OnceLock<Arc<FileThreads>>,
     /// The texts of [`ContainerContext::log_once`]. Locked only briefly.
     logged: Mutex<Vec<&'static str>>,
 }
@@ -93,8 +96,25 @@ impl ContainerContext {
             killed: CancellationToken::new(),
             application: OnceLock::new(),
             pool_shares: PoolShares::default(),
+            file_threads: OnceLock::new(),
             logged: Mutex::default(),
         })
+    }
+
+    pub fn file_threads(&self) -> Arc<FileThreads> {
+        self.file_threads.get_or_init(|| FileThreads::of(&self.namespace)).clone()
+    }
+
+    /// Writes to the container's log for a guest, which must then await the result.
+    pub fn write_log(
+        &self,
+        request: Option<SpanId>,
+        stream: LogStream,
+        bytes: &[u8],
+    ) -> impl Future<Output = ()> + Send + use<> {
+        self.log.write_for(request, stream, bytes);
+        let log = self.log.clone();
+        async move { until_writable(&*log).await }
     }
 
     /// See [`PodHost::warn`].

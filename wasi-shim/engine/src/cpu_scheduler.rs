@@ -6,7 +6,8 @@
 //!   guest computes there only while it holds a slot. There are as many slots as CPUs, and some more for short
 //!   requests. Guest threads have a slightly lower priority than those that do I/O, so long computations delay
 //!   neither first slices nor the node's own work.
-//! - If the last requests of a container were all long, its next ones start on the guest threads.
+//! - If the last requests of a container were all long, its next ones start on the guest threads. So do those of a
+//!   container with any recent long request, while its namespace has too many (see `long_requests`) and is not alone.
 //! - A container that exceeds its CPU limit waits for the next period. As in cgroups, it has a quota per 100 ms, and
 //!   what it used too much is deducted from the next periods.
 //!
@@ -26,13 +27,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use naru_shares::PerNamespace;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::{
     cpu_clock::{self, Moment},
     epoch_ticker::{EpochTicker, TICK},
+    event_loops,
     fair_queue::{FairQueue, Weight},
+    long_requests::{self, LongRequests},
 };
 
 /// Epoch ticks until a guest is first checked. The first tick may be short, because the clock is already running.
@@ -55,6 +59,7 @@ const NICENESS: i32 = 3;
 pub struct CpuScheduler {
     queue: Mutex<FairQueue<oneshot::Sender<Slot>>>,
     containers: AtomicU64,
+    long_requests: PerNamespace<LongRequests>,
     ticker: Arc<EpochTicker>,
     threads: Option<tokio::runtime::Runtime>,
 }
@@ -89,15 +94,13 @@ impl CpuScheduler {
             // Twice as many threads, because short requests may get an additional slot (see `fair_queue`).
             .worker_threads(2 * slots)
             .thread_name("naru-guest")
-            .on_thread_start(|| {
-                // Applies to this thread only. Has no effect if the system forbids it.
-                let _ = rustix::process::setpriority_process(None, NICENESS);
-            })
+            .on_thread_start(lower_priority)
             .enable_all()
             .build()?;
         Ok(Arc::new(Self {
             queue: Mutex::new(FairQueue::new(slots)),
             containers: AtomicU64::new(0),
+            long_requests: PerNamespace::new(),
             ticker: EpochTicker::start()?,
             threads: Some(threads),
         }))
@@ -129,6 +132,11 @@ impl CpuScheduler {
     }
 }
 
+/// Lowers the priority of this thread. Has no effect if the system forbids it.
+pub(crate) fn lower_priority() {
+    let _ = rustix::process::setpriority_process(None, NICENESS);
+}
+
 impl Drop for CpuScheduler {
     fn drop(&mut self) {
         self.ticker.stop();
@@ -148,6 +156,9 @@ pub struct CpuAccount {
     used_nanos: AtomicU64,
     /// The number of the container's latest consecutive requests that outlasted their free slice.
     long_in_a_row: AtomicU32,
+    /// The [`Moment`] until which the container's last long request is recent. 0 if it had none.
+    long_until: AtomicU64,
+    of_namespace: Arc<LongRequests>,
     throttle: Mutex<Throttle>,
 }
 
@@ -171,15 +182,17 @@ pub struct Throttled {
 }
 
 impl CpuAccount {
-    pub fn new(cpu: Arc<CpuScheduler>, shares: u64, limit_millis: Option<u64>) -> Self {
+    pub fn new(cpu: Arc<CpuScheduler>, namespace: &str, shares: u64, limit_millis: Option<u64>) -> Self {
         let now = Instant::now();
         let account = Self {
             id: cpu.containers.fetch_add(1, Relaxed),
+            of_namespace: cpu.long_requests.get_or_insert_with(namespace, LongRequests::default),
             cpu,
             shares: AtomicU64::new(shares),
             quota_nanos: AtomicU64::new(0),
             used_nanos: AtomicU64::new(0),
             long_in_a_row: AtomicU32::new(0),
+            long_until: AtomicU64::new(0),
             throttle: Mutex::new(Throttle {
                 period_start: now,
                 used: Duration::ZERO,
@@ -216,6 +229,26 @@ impl CpuAccount {
     pub fn throttled(&self) -> Throttled {
         let throttle = self.throttle.lock();
         Throttled { active_periods: throttle.active_periods, periods: throttle.periods, time: throttle.time }
+    }
+
+    fn record_long_request(&self) {
+        let now = Moment::now();
+        self.long_in_a_row.fetch_add(1, Relaxed);
+        self.long_until.store(now.0 + long_requests::MEMORY, Relaxed);
+        self.of_namespace.record(now, event_loops::count());
+    }
+
+    /// Whether the container's next request starts on the guest threads.
+    fn starts_detached(&self) -> bool {
+        let long_until = self.long_until.load(Relaxed);
+        if long_until == 0 {
+            return false;
+        }
+        let now = Moment::now();
+        self.long_in_a_row.load(Relaxed) >= LONG_IN_A_ROW
+            || now.0 < long_until
+                && self.of_namespace.is_over_rate(now)
+                && self.cpu.long_requests.has_several()
     }
 
     fn weight(&self) -> Weight {
@@ -353,7 +386,7 @@ impl GuestRun {
         self.recorded.store(0, Relaxed);
         self.first_check.store(NEVER, Relaxed);
         self.is_long.store(false, Relaxed);
-        self.must_detach.store(self.account.long_in_a_row.load(Relaxed) >= LONG_IN_A_ROW, Relaxed);
+        self.must_detach.store(self.account.starts_detached(), Relaxed);
         self.is_detached.store(false, Relaxed);
         self.is_waiting.store(false, Relaxed);
     }
@@ -434,7 +467,7 @@ impl GuestRun {
         }
         self.is_long.store(true, Relaxed);
         self.charged.store(computed, Relaxed);
-        self.account.long_in_a_row.fetch_add(1, Relaxed);
+        self.account.record_long_request();
         true
     }
 
@@ -444,7 +477,7 @@ impl GuestRun {
         if self.is_long.load(Relaxed) {
             // It has been counted.
         } else if self.since_last_request().as_nanos() >= LONG_NANOS.into() {
-            long_in_a_row.fetch_add(1, Relaxed);
+            self.account.record_long_request();
         } else if long_in_a_row.load(Relaxed) > 0 {
             long_in_a_row.store(0, Relaxed);
         }
@@ -633,7 +666,7 @@ mod tests {
     }
 
     fn account(cpu: &Arc<CpuScheduler>) -> Arc<CpuAccount> {
-        Arc::new(CpuAccount::new(cpu.clone(), 1024, None))
+        Arc::new(CpuAccount::new(cpu.clone(), "shop", 1024, None))
     }
 
     #[tokio::test]
@@ -686,5 +719,24 @@ mod tests {
         assert!(GuestRun::on_io_thread(account.clone()).take_detach_request());
         run(&account, 1, 10_000);
         assert!(!GuestRun::on_io_thread(account.clone()).take_detach_request());
+    }
+
+    #[test]
+    fn short_requests_between_many_long_ones_leave_the_event_loops_to_other_namespaces() {
+        let cpu = CpuScheduler::with_slots(1).unwrap();
+        let (mixed, sibling) = (account(&cpu), account(&cpu));
+        let starts_detached = |account| GuestRun::on_io_thread(Arc::clone(account)).take_detach_request();
+        let alternate = || {
+            for _ in 0..100 * event_loops::count() {
+                run(&mixed, 2, 1_000_000);
+                run(&mixed, 1, 10_000);
+            }
+        };
+        alternate();
+        assert!(!starts_detached(&mixed), "its namespace is alone");
+        let neighbour = Arc::new(CpuAccount::new(cpu, "blog", 1024, None));
+        run(&neighbour, 2, 1_000_000);
+        alternate();
+        assert_eq!([&mixed, &sibling, &neighbour].map(starts_detached), [true, false, false]);
     }
 }

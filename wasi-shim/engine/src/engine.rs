@@ -374,11 +374,11 @@ impl Engine {
     }
 
     /// The accounts of a new container.
-    pub fn accounts(&self, limits: Limits) -> (MemoryAccount, CpuAccount) {
+    pub fn accounts(&self, namespace: &str, limits: Limits) -> (MemoryAccount, CpuAccount) {
         (
             MemoryAccount::new(limits.memory_bytes.unwrap_or(self.0.default_memory_limit))
                 .guarded_by(self.0.memory_guard.clone(), limits.memory_request_bytes),
-            CpuAccount::new(self.0.cpu.clone(), limits.cpu_shares, limits.cpu_limit_millis),
+            CpuAccount::new(self.0.cpu.clone(), namespace, limits.cpu_shares, limits.cpu_limit_millis),
         )
     }
 

@@ -99,14 +99,22 @@ impl Lease {
         tokio::task::unconstrained(function.call_async(&mut self.store, parameters)).await
     }
 
-    /// Instantiates a core module, and returns its `_start`.
-    pub async fn start_function(&mut self) -> wasmtime::Result<wasmtime::TypedFunc<(), ()>> {
+    /// Instantiates a core module, and calls its `_start`.
+    ///
+    /// # Errors
+    /// The guest trapped or exited.
+    pub async fn run_core_module(&mut self) -> wasmtime::Result<()> {
         let LinkedCode::Core(module) = &self.tier.module.linked.code else {
             wasmtime::bail!("a component has no _start");
         };
         let store = Guest::preview1_store(self.store.engine(), self.store.data().environment(), self.run());
         self.store = store.map_err(wasmtime::Error::msg)?;
-        let instance = module.instantiate_async(&mut self.store).await?;
-        instance.get_typed_func(&mut self.store, ModuleKind::Preview1Command.function())
+        let threads = self.store.data().environment().file_threads();
+        let run = async {
+            let instance = module.instantiate_async(&mut self.store).await?;
+            let name = ModuleKind::Preview1Command.function();
+            instance.get_typed_func::<(), ()>(&mut self.store, name)?.call_async(&mut self.store, ()).await
+        };
+        threads.scope(run).await
     }
 }

@@ -27,6 +27,7 @@ mod epoch_ticker;
 pub mod event_loops;
 mod failure;
 mod fair_queue;
+mod file_threads;
 mod function_cache;
 mod guest;
 mod idle_instances;
@@ -36,6 +37,7 @@ mod instance_source;
 mod lease;
 mod linkers;
 mod load_error;
+mod long_requests;
 mod memory;
 mod memory_guard;
 mod missing_imports;
@@ -62,6 +64,7 @@ pub use engine::{Engine, EngineSettings, Reuse};
 pub use engine_kind::EngineKind;
 pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams, WeighHandle};
 pub use failure::{OutOfCpuTime, Termination, failure_of};
+pub use file_threads::FileThreads;
 pub use guest::Guest;
 pub use inspection::{FileFormat, Inspection, inspect};
 pub use instance_pool::NoInstance;
@@ -79,7 +82,7 @@ pub use network::{
     HttpBody, NetworkError, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver,
     create_socket, create_socket_and_wait, source_address,
 };
-pub use output::{LogStream, LogWriter};
+pub use output::{Backpressure, LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
 pub use request_queue::{RequestQueue, Turn};
 pub use request_scope::{BackendCall, InstanceRequests, RequestScope};

@@ -8,7 +8,7 @@
 use std::{
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
@@ -36,6 +36,20 @@ pub trait LogWriter: Send + Sync + 'static {
     fn write_for(&self, _request: Option<SpanId>, stream: LogStream, bytes: &[u8]) {
         self.write(stream, bytes);
     }
+
+    /// `Some` while guests should not write. The log may drop the output of those that do so anyway.
+    fn backpressure(&self) -> Option<Backpressure> {
+        None
+    }
+}
+
+/// Completes when a log may have capacity again.
+pub type Backpressure = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
+pub(crate) async fn until_writable(log: &dyn LogWriter) {
+    while let Some(backpressure) = log.backpressure() {
+        backpressure.await;
+    }
 }
 
 /// The maximum line length in bytes. Container runtimes usually split lines at this length.
@@ -43,9 +57,22 @@ const MAX_LINE: usize = 16 << 10;
 /// The most bytes that a guest can write in one call.
 const MAX_WRITE: usize = 64 << 10;
 
-/// An output stream of an instance. Clones share the incomplete line.
+/// The standard output or error of an instance. Its handles share the incomplete line.
 #[derive(Clone)]
 pub struct Output(Arc<Lines>);
+
+/// A handle of WASI 0.1 or 0.2.
+struct OutputHandle {
+    output: Output,
+    /// Whether the guest was told that the stream is ready, and has not written since.
+    is_ready: bool,
+}
+
+/// A stream of WASI 0.3.
+struct OutputWriter {
+    output: Output,
+    backpressure: Option<Backpressure>,
+}
 
 struct Lines {
     stream: LogStream,
@@ -116,22 +143,28 @@ impl IsTerminal for Output {
 
 impl StdoutStream for Output {
     fn p2_stream(&self) -> Box<dyn OutputStream> {
-        Box::new(self.clone())
+        Box::new(OutputHandle { output: self.clone(), is_ready: false })
     }
 
     fn async_stream(&self) -> Box<dyn AsyncWrite + Send + Sync> {
-        Box::new(self.clone())
+        Box::new(OutputWriter { output: self.clone(), backpressure: None })
     }
 }
 
 #[async_trait::async_trait]
-impl Pollable for Output {
-    async fn ready(&mut self) {}
+impl Pollable for OutputHandle {
+    async fn ready(&mut self) {
+        if !self.is_ready {
+            until_writable(&*self.output.0.log).await;
+            self.is_ready = true;
+        }
+    }
 }
 
-impl OutputStream for Output {
+impl OutputStream for OutputHandle {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        self.take(&bytes);
+        self.is_ready = false;
+        self.output.take(&bytes);
         Ok(())
     }
 
@@ -140,14 +173,23 @@ impl OutputStream for Output {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        Ok(MAX_WRITE)
+        self.is_ready = self.is_ready || self.output.0.log.backpressure().is_none();
+        Ok(if self.is_ready { MAX_WRITE } else { 0 })
     }
 }
 
-impl AsyncWrite for Output {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
+impl AsyncWrite for OutputWriter {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        while let Some(waiting) = self.backpressure.take().or_else(|| self.output.0.log.backpressure()) {
+            ready!(self.backpressure.insert(waiting).as_mut().poll(context));
+            self.backpressure = None;
+        }
         let accepted = bytes.len().min(MAX_WRITE);
-        self.take(&bytes[..accepted]);
+        self.output.take(&bytes[..accepted]);
         Poll::Ready(Ok(accepted))
     }
 
@@ -162,6 +204,10 @@ impl AsyncWrite for Output {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+    use tokio::io::AsyncWriteExt as _;
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
 
     #[derive(Default)]
@@ -196,6 +242,29 @@ mod tests {
     #[test]
     fn unfinished_lines_are_passed_on_if_the_log_has_one_writer() {
         check_with(false, &["name? ", "b\n"], &["name? ", "b\n"]);
+    }
+
+    struct FullUntil(CancellationToken);
+
+    impl LogWriter for FullUntil {
+        fn write(&self, _: LogStream, _: &[u8]) {}
+
+        fn backpressure(&self) -> Option<Backpressure> {
+            (!self.0.is_cancelled()).then(|| Box::pin(self.0.clone().cancelled_owned()) as _)
+        }
+    }
+
+    #[test]
+    fn guests_wait_while_the_log_is_full() {
+        let drained = CancellationToken::new();
+        let output =
+            Output::new(Arc::new(FullUntil(drained.clone())), true, LogStream::Stdout, Arc::default());
+        let (mut handle, mut writer) = (output.p2_stream(), Box::into_pin(output.async_stream()));
+        assert_eq!(handle.check_write().unwrap(), 0);
+        assert!(handle.ready().now_or_never().is_none() && writer.write(b"a").now_or_never().is_none());
+        drained.cancel();
+        assert!(handle.ready().now_or_never().is_some() && writer.write(b"a").now_or_never().is_some());
+        assert_eq!(handle.check_write().unwrap(), MAX_WRITE);
     }
 
     #[test]

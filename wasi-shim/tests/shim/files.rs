@@ -155,6 +155,54 @@ async fn unfinished_directory_reads_block_no_threads() {
     assert_eq!(get(&service, "/listings").await, (200, all.into()));
 }
 
+#[test]
+fn every_file_operation_blocks_on_the_threads_of_its_namespace() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        let node = Node::new();
+        let mounts = vec![mount(volume(&node), "/data", false)];
+        let guest_threads = node.engine.guest_threads();
+        let mut services = Vec::new();
+        for name in ["service02", "service03"] {
+            let module = node.guest(name).await;
+            services
+                .push(node.start(module, |spec| spec.components[0].program.mounts = mounts.clone()).await.0);
+        }
+        let command = node.wat(&OPENS_ANOTHER.replace("NAME", "fifo")).await;
+        mknodat(CWD, node.dir.path().join("volume/fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+
+        // Occupies all blocking threads that namespaces share, of which tokio has 512 by default.
+        let release = tokio_util::sync::CancellationToken::new();
+        let _released = release.clone().drop_guard();
+        let occupy = |runtime: &tokio::runtime::Handle| {
+            let (release, own) = (release.clone(), runtime.clone());
+            drop(runtime.spawn_blocking(move || own.block_on(release.cancelled())));
+        };
+        (0..512).for_each(|_| occupy(guest_threads));
+        let (command, _) = node.start(command, |spec| spec.components[0].program.mounts = mounts).await;
+        occupy(&tokio::runtime::Handle::current());
+
+        assert_eq!(within(command.wait()).await.code, 58);
+        for service in &services {
+            assert_eq!(get(service, "/file-calls").await, (200, "Ok(\"one two three\")".into()));
+        }
+    });
+}
+
+#[tokio::test]
+async fn a_stream_does_not_write_to_a_file_that_is_open_for_reading() {
+    let node = Node::new();
+    let (volume, module) = (volume(&node), node.guest("service03").await);
+    for (read_only, error) in [(true, "NotPermitted"), (false, "BadDescriptor")] {
+        let mounts = vec![mount(&volume, "/data", read_only)];
+        let (service, _) =
+            node.start(module.clone(), |spec| spec.components[0].program.mounts = mounts).await;
+        let (_, result) = get(&service, "/write/one").await;
+        assert!(result.contains(error), "{result}");
+    }
+    assert_eq!(fs::read_to_string(volume.join("one")).unwrap(), "one");
+}
+
 /// Opens `/data/one`, changes the timestamps of `/data/NAME`, opens that file, and exits with the resulting error code.
 /// `NAME` has four letters.
 const OPENS_ANOTHER: &str = r#"(module

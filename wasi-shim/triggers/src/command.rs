@@ -30,7 +30,7 @@ async fn run(container: Arc<Lifecycle>, kind: ModuleKind, lease: Lease) {
 /// the log when the container counts as exited.
 async fn call(kind: ModuleKind, mut lease: Lease) -> wasmtime::Result<i32> {
     if kind == ModuleKind::Preview1Command {
-        lease.start_function().await?.call_async(&mut lease.store, ()).await?;
+        lease.run_core_module().await?;
         return Ok(0);
     }
     let (result,): (Result<(), ()>,) = lease.call(kind, ()).await?;

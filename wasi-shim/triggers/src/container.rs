@@ -99,7 +99,7 @@ impl Container {
     pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
         let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
         let entry_points = entry_points(&components, triggers.as_ref())?;
-        let accounts = engine.accounts(limits);
+        let accounts = engine.accounts(&spec.namespace, limits);
         let context = ContainerContext::new(name, spec.namespace, settings, network, host, log, accounts);
         // Stops the tasks of capabilities if the start fails.
         let unless_started = context.killed.clone().drop_guard();

@@ -9,6 +9,8 @@
 //!   there, so none of them gets the path of a file to open.
 //! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
 //!   read count as memory of the guest.
+//! - Operations block on the namespace's [`FileThreads`](naru_wasm_engine::FileThreads). For that, every function of
+//!   0.2 and 0.3 that can block is defined here again. A core module is in their scope as a whole.
 
 /// Defines `how`, which translates a guest's open flags. Each WASI version has the same flag names, but distinct types.
 macro_rules! define_how {
@@ -31,10 +33,35 @@ macro_rules! define_how {
     };
 }
 
+/// Calls the macro `$forward` with the methods of `descriptor` that need only the file threads, in 0.2 and 0.3 alike.
+macro_rules! with_forwarded_methods {
+    ($forward:ident) => {
+        $forward!(
+            advise(file, offset, length, advice),
+            sync(file),
+            sync_data(file),
+            get_flags(file),
+            get_type(file),
+            set_size(file, size),
+            set_times(file, accessed, modified),
+            stat(file),
+            metadata_hash(file),
+            link_at(dir, flags, path, new_dir, new_path),
+            readlink_at(dir, path),
+            remove_directory_at(dir, path),
+            rename_at(dir, path, new_dir, new_path),
+            symlink_at(dir, target, path),
+            unlink_file_at(dir, path)
+        );
+    };
+}
+
 mod open;
 mod v01;
 mod v02;
+mod v02_streams;
 mod v03;
+mod v03_streams;
 
 use std::{collections::HashMap, io, sync::Arc};
 

@@ -65,7 +65,7 @@ impl OpenHow {
     }
 }
 
-/// Opens `path` relative to `dir`, and never leaves that directory.
+/// Opens `path` relative to `dir`, and never leaves that directory. To be called in the scope of the guest's file threads.
 ///
 /// # Errors
 /// [`Errno::NOTSUP`] if it is neither a regular file nor a directory.

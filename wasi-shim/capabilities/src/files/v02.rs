@@ -1,17 +1,18 @@
 //! wasi:filesystem 0.2. It has no error code for too many open files; [`ErrorCode::Quota`] is the closest.
 
+use futures::future::BoxFuture;
 use naru_wasm_engine::{Guest, WASI_02};
 use wasmtime::{
     StoreContextMut,
-    component::{Linker, LinkerInstance, Resource, ResourceType},
+    component::{ComponentNamedList, Lift, Linker, LinkerInstance, Lower, Resource, ResourceType},
 };
 use wasmtime_wasi::{
     filesystem::{Descriptor, WasiFilesystemView as _},
     p2::{
-        FsResult,
+        DynInputStream, DynOutputStream, FsResult,
         bindings::filesystem::types::{
-            DescriptorFlags, DescriptorStat, DirectoryEntryStream, ErrorCode, HostDescriptor,
-            HostDirectoryEntryStream, MetadataHashValue, NewTimestamp, OpenFlags, PathFlags,
+            DescriptorFlags, DirectoryEntryStream, ErrorCode, HostDescriptor, HostDirectoryEntryStream,
+            NewTimestamp, OpenFlags, PathFlags,
         },
     },
 };
@@ -19,10 +20,13 @@ use wasmtime_wasi::{
 use super::{
     Files, LISTING, handle_to, mounted_file,
     open::{OpenHow, open},
+    v02_streams::FileStream,
 };
 
 type Context<'a> = StoreContextMut<'a, Guest>;
 type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
+type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
+type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
 
 fn to_guest<T>(result: FsResult<T>) -> HostResult<T> {
     Ok((match result {
@@ -31,13 +35,95 @@ fn to_guest<T>(result: FsResult<T>) -> HostResult<T> {
     },))
 }
 
-type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
-
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     replace_file_functions(&mut linker.instance(&format!("wasi:filesystem/types@{WASI_02}"))?)
 }
 
-/// `wasi:filesystem/types#descriptor.open-at` of WASI 0.2.
+/// Replaces those of wasmtime's definitions of `wasi:filesystem/types` 0.2 that lack our checks and limits.
+pub fn replace_file_functions(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    macro_rules! forward {
+        ($($method:ident($($argument:ident),*)),*) => {$(
+            define(types, &stringify!($method).replace('_', "-"), |guest, ($($argument,)*)| {
+                Box::pin(async move { to_guest(HostDescriptor::$method(&mut guest.filesystem(), $($argument),*).await) })
+            })?;
+        )*};
+    }
+    with_forwarded_methods!(forward);
+    forward!(read(file, length, offset), write(file, bytes, offset));
+    define(types, "is-same-object", |guest, (one, other)| {
+        Box::pin(async move { Ok((guest.filesystem().is_same_object(one, other).await?,)) })
+    })?;
+    define(types, "stat-at", |guest, (dir, flags, path)| {
+        let path = mounted_file(guest, &dir, path);
+        Box::pin(async move { to_guest(guest.filesystem().stat_at(dir, flags, path).await) })
+    })?;
+    define(types, "metadata-hash-at", |guest, (dir, flags, path)| {
+        let path = mounted_file(guest, &dir, path);
+        Box::pin(async move { to_guest(guest.filesystem().metadata_hash_at(dir, flags, path).await) })
+    })?;
+    define(types, "open-at", |guest, arguments| Box::pin(open_at(guest, arguments)))?;
+    define(types, "create-directory-at", |guest, (dir, path)| {
+        Box::pin(create_directory_at(guest, dir, path))
+    })?;
+    define(types, "set-times-at", |guest, arguments| Box::pin(set_times_at(guest, arguments)))?;
+    define(types, "read-directory", |guest, (dir,)| Box::pin(read_directory(guest, dir)))?;
+    types.func_wrap("[method]descriptor.read-via-stream", |mut store: Context<'_>, (file, offset)| {
+        let stream = store.data_mut().filesystem().read_via_stream(file, offset);
+        wrap::<DynInputStream>(store.data_mut(), stream, |stream| Box::new(stream))
+    })?;
+    types.func_wrap("[method]descriptor.write-via-stream", |mut store: Context<'_>, (file, offset)| {
+        let stream = store.data_mut().filesystem().write_via_stream(file, offset);
+        wrap::<DynOutputStream>(store.data_mut(), stream, |stream| Box::new(stream))
+    })?;
+    types.func_wrap("[method]descriptor.append-via-stream", |mut store: Context<'_>, (file,)| {
+        let stream = store.data_mut().filesystem().append_via_stream(file);
+        wrap::<DynOutputStream>(store.data_mut(), stream, |stream| Box::new(stream))
+    })?;
+    types.resource(
+        "directory-entry-stream",
+        ResourceType::host::<DirectoryEntryStream>(),
+        |mut store, handle| {
+            let guest: &mut Guest = store.data_mut();
+            guest.state::<Files>().listings.remove(&handle);
+            HostDirectoryEntryStream::drop(&mut guest.filesystem(), Resource::new_own(handle))
+        },
+    )
+}
+
+/// Defines a method of `descriptor` that blocks on the guest's file threads.
+fn define<P, R>(
+    types: &mut LinkerInstance<'_, Guest>,
+    name: &str,
+    method: for<'a> fn(&'a mut Guest, P) -> BoxFuture<'a, wasmtime::Result<R>>,
+) -> wasmtime::Result<()>
+where
+    P: ComponentNamedList + Lift + Send + 'static,
+    R: ComponentNamedList + Lower + Send + 'static,
+{
+    types.func_wrap_async(
+        &format!("[method]descriptor.{name}"),
+        move |mut store: Context<'_>, arguments: P| {
+            let threads = store.data().environment().file_threads();
+            Box::new(async move { threads.scope(method(store.data_mut(), arguments)).await })
+        },
+    )
+}
+
+/// Puts a new stream into a [`FileStream`].
+fn wrap<S: Send + 'static>(
+    guest: &mut Guest,
+    handle: FsResult<Resource<S>>,
+    boxed: fn(FileStream<S>) -> S,
+) -> HostResult<Resource<S>> {
+    let threads = guest.environment().file_threads();
+    let table = guest.table();
+    to_guest(handle.and_then(|handle| {
+        let stream = table.delete(handle)?;
+        Ok(table.push(boxed(FileStream { stream, threads }))?)
+    }))
+}
+
+/// `wasi:filesystem/types#descriptor.open-at` of WASI 0.2. To be called in the scope of the guest's file threads.
 pub async fn open_at(
     guest: &mut Guest,
     (dir, path_flags, path, open_flags, flags): Open,
@@ -50,105 +136,49 @@ pub async fn open_at(
     handle_to::<ErrorCode>(guest, opened)
 }
 
-/// Replaces those of wasmtime's definitions of `wasi:filesystem/types` 0.2 that lack our checks and limits.
-pub fn replace_file_functions(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    types.func_wrap_async("[method]descriptor.open-at", |mut store: Context<'_>, arguments: Open| {
-        Box::new(async move { open_at(store.data_mut(), arguments).await })
-    })?;
-    types.func_wrap_async(
-        "[method]descriptor.create-directory-at",
-        |mut store: Context<'_>, (dir, path): (Resource<Descriptor>, String)| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                let parent = guest.table().get(&dir)?.clone();
-                let created: FsResult<()> = guest.filesystem().create_directory_at(dir, path.clone()).await;
-                if let Some(owner) = guest.environment().program.owner.filter(|_| created.is_ok()) {
-                    let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
-                }
-                to_guest(created)
-            })
-        },
-    )?;
-    type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
-    types.func_wrap_async(
-        "[method]descriptor.set-times-at",
-        |mut store: Context<'_>, (dir, path_flags, path, accessed, modified): Times| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                if !path_flags.contains(PathFlags::SYMLINK_FOLLOW) {
-                    let mut files = guest.filesystem();
-                    let set: HostResult<()> =
-                        to_guest(files.set_times_at(dir, path_flags, path, accessed, modified).await);
-                    return set;
-                }
-                // wasmtime would open the file.
-                let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
-                let dir = guest.table().get(&dir)?.clone();
-                let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
-                    Ok(opened) => guest.table().push(opened)?,
-                    Err(error) => return Ok((Err(error.into()),)),
-                };
-                let same = Resource::new_borrow(opened.rep());
-                let set = HostDescriptor::set_times(&mut guest.filesystem(), same, accessed, modified).await;
-                guest.table().delete(opened)?;
-                to_guest(set)
-            })
-        },
-    )?;
-    type At = (Resource<Descriptor>, PathFlags, String);
-    types.func_wrap_async(
-        "[method]descriptor.stat-at",
-        |mut store: Context<'_>, (dir, flags, path): At| {
-            Box::new(async move {
-                let path = mounted_file(store.data_mut(), &dir, path);
-                let stat: HostResult<DescriptorStat> =
-                    to_guest(store.data_mut().filesystem().stat_at(dir, flags, path).await);
-                stat
-            })
-        },
-    )?;
-    types.func_wrap_async(
-        "[method]descriptor.metadata-hash-at",
-        |mut store: Context<'_>, (dir, flags, path): At| {
-            Box::new(async move {
-                let path = mounted_file(store.data_mut(), &dir, path);
-                let hash: HostResult<MetadataHashValue> =
-                    to_guest(store.data_mut().filesystem().metadata_hash_at(dir, flags, path).await);
-                hash
-            })
-        },
-    )?;
-    types.func_wrap_async(
-        "[method]descriptor.read-directory",
-        |mut store: Context<'_>, (dir,): (Resource<Descriptor>,)| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                let same = Resource::new_borrow(dir.rep());
-                let size = match HostDescriptor::stat(&mut guest.filesystem(), same).await {
-                    Ok(stat) => stat.size.saturating_mul(LISTING),
-                    Err(error) => return to_guest(Err(error)),
-                };
-                let Some(held) = guest.environment().memory.hold(size) else {
-                    return Ok((Err(ErrorCode::InsufficientMemory),));
-                };
-                let listing: FsResult<Resource<DirectoryEntryStream>> =
-                    guest.filesystem().read_directory(dir).await;
-                if let Ok(listing) = &listing {
-                    guest.state::<Files>().listings.insert(listing.rep(), held);
-                }
-                to_guest(listing)
-            })
-        },
-    )?;
-    types.resource(
-        "directory-entry-stream",
-        ResourceType::host::<DirectoryEntryStream>(),
-        |mut store, handle| {
-            let guest: &mut Guest = store.data_mut();
-            guest.state::<Files>().listings.remove(&handle);
-            HostDirectoryEntryStream::drop(&mut guest.filesystem(), Resource::new_own(handle))
-        },
-    )
+async fn create_directory_at(guest: &mut Guest, dir: Resource<Descriptor>, path: String) -> HostResult<()> {
+    let parent = guest.table().get(&dir)?.clone();
+    let created = guest.filesystem().create_directory_at(dir, path.clone()).await;
+    if let Some(owner) = guest.environment().program.owner.filter(|_| created.is_ok()) {
+        let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
+    }
+    to_guest(created)
+}
+
+async fn set_times_at(guest: &mut Guest, (dir, flags, path, accessed, modified): Times) -> HostResult<()> {
+    if !flags.contains(PathFlags::SYMLINK_FOLLOW) {
+        return to_guest(guest.filesystem().set_times_at(dir, flags, path, accessed, modified).await);
+    }
+    // wasmtime would open the file.
+    let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
+    let dir = guest.table().get(&dir)?.clone();
+    let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
+        Ok(opened) => guest.table().push(opened)?,
+        Err(error) => return Ok((Err(error.into()),)),
+    };
+    let same = Resource::new_borrow(opened.rep());
+    let set = HostDescriptor::set_times(&mut guest.filesystem(), same, accessed, modified).await;
+    guest.table().delete(opened)?;
+    to_guest(set)
+}
+
+async fn read_directory(
+    guest: &mut Guest,
+    dir: Resource<Descriptor>,
+) -> HostResult<Resource<DirectoryEntryStream>> {
+    let same = Resource::new_borrow(dir.rep());
+    let size = match HostDescriptor::stat(&mut guest.filesystem(), same).await {
+        Ok(stat) => stat.size.saturating_mul(LISTING),
+        Err(error) => return to_guest(Err(error)),
+    };
+    let Some(held) = guest.environment().memory.hold(size) else {
+        return Ok((Err(ErrorCode::InsufficientMemory),));
+    };
+    let listing = guest.filesystem().read_directory(dir).await;
+    if let Ok(listing) = &listing {
+        guest.state::<Files>().listings.insert(listing.rep(), held);
+    }
+    to_guest(listing)
 }
 
 define_how!();

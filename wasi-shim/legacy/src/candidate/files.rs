@@ -40,9 +40,9 @@ pub fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     instance.func_wrap_async(
         "[method]descriptor.open-at",
         |mut store, (dir, path_flags, path, open_flags, flags, _): (_, _, _, _, _, Modes)| {
-            Box::new(
-                async move { open_at(store.data_mut(), (dir, path_flags, path, open_flags, flags)).await },
-            )
+            let threads = store.data().environment().file_threads();
+            let arguments = (dir, path_flags, path, open_flags, flags);
+            Box::new(async move { threads.scope(open_at(store.data_mut(), arguments)).await })
         },
     )?;
     type At<T> = (Resource<Descriptor>, PathFlags, String, T);

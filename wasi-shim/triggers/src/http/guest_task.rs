@@ -57,7 +57,7 @@ impl BodyWriter for GuestTask {
     fn poll(&mut self, context: &mut Context<'_>) {
         let GuestTaskState::Inline(guest) = &mut self.state else { return };
         if guest.run().take_detach_request() {
-            // The guest has not started: all recent requests of its container were long.
+            // The guest has not started: its container has had too many long requests.
             return self.detach();
         }
         if Pin::new(&mut *guest).poll(context).is_ready() {

@@ -335,6 +335,7 @@ impl RemoteContainer {
                 (reply(engine), code)
             }
             Query::Shortcut(authority) => (reply(self.shortcut(&authority).await), None),
+            Query::Barrier => (reply(()), None),
         })
     }
 

@@ -184,6 +184,8 @@ pub enum Query {
     NextTier(String, NextTier),
     /// For the authority of an `http` URL. `T` is `Option<Shortcut>`.
     Shortcut(String),
+    /// The reply has no meaning, except that all earlier reports are handled.
+    Barrier,
 }
 
 impl Query {

@@ -10,8 +10,8 @@ use wasip2::{
     http::{
         outgoing_handler,
         types::{
-            Fields, IncomingBody, IncomingRequest, OutgoingBody, OutgoingRequest, OutgoingResponse,
-            ResponseOutparam, Scheme,
+            Fields, FutureIncomingResponse, IncomingBody, IncomingRequest, OutgoingBody, OutgoingRequest,
+            OutgoingResponse, ResponseOutparam, Scheme,
         },
     },
     io::streams::{InputStream, OutputStream, StreamError},
@@ -95,6 +95,26 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
             }
             ("sockets", _) => respond(out, &many_sockets()),
             ("requests", _) => respond(out, &many_requests()),
+            ("flood", _) => loop {
+                print!("{}", "\n".repeat(1000));
+            },
+            ("hoard", "sockets") => {
+                println!("waits");
+                request.consume().unwrap().stream().unwrap().blocking_read(1).unwrap();
+                hoard("sockets", std::iter::from_fn(|| create_tcp_socket(IpAddressFamily::Ipv4).ok()));
+            }
+            ("hoard", "lookups") => loop {
+                let start = |_| resolve_addresses(&instance_network(), "outside.invalid").ok();
+                let lookups: Vec<_> = (0..16).filter_map(start).collect();
+                for lookup in &lookups {
+                    lookup.subscribe().block();
+                    let _ = lookup.resolve_next_address();
+                }
+            },
+            ("hoard", "requests") => hoard("requests", (0..400).map(|_| send_to_mute())),
+            ("hoard", _) => hoard("nothing", std::iter::empty::<()>()),
+            ("everything", _) => respond(out, &everything()),
+            ("file-calls", _) => respond(out, &format!("{:?}", file_calls())),
             ("files", _) => respond(out, &many_files()),
             _ => respond(out, "hello"),
         }
@@ -441,6 +461,44 @@ fn many_files() -> String {
     }
 }
 
+/// Calls each function of `wasi:filesystem` that can block, in `/data`. Returns what it has written and read back.
+fn file_calls() -> Result<String, wasip2::filesystem::types::ErrorCode> {
+    use wasip2::filesystem::types::{Advice, DescriptorFlags, OpenFlags};
+    let (data, _) = get_directories().into_iter().find(|(_, path)| path == "/data").unwrap();
+    let (plain, now) = (PathFlags::empty(), NewTimestamp::Now);
+    data.create_directory_at("dir")?;
+    let file = data.open_at(plain, "a", OpenFlags::CREATE, DescriptorFlags::READ | DescriptorFlags::WRITE)?;
+    file.write(b"one .", 0)?;
+    file.write_via_stream(4)?.blocking_write_and_flush(b"two...").unwrap();
+    file.set_size(7)?;
+    let end = file.append_via_stream()?;
+    end.check_write().and_then(|_| end.write(b" three")).and_then(|()| end.blocking_flush()).unwrap();
+    file.advise(0, 1, Advice::Normal).and(file.sync()).and(file.sync_data()).and(file.set_times(now, now))?;
+    file.get_flags().and(file.get_type()).and(file.stat()).and(file.metadata_hash())?;
+    data.link_at(plain, "a", &data, "b")
+        .and(data.rename_at("b", &data, "c"))
+        .and(data.symlink_at("c", "d"))?;
+    data.set_times_at(plain, "c", now, now)
+        .and(data.stat_at(plain, "c"))
+        .and(data.metadata_hash_at(plain, "c"))?;
+    assert!(data.readlink_at("d")? == "c" && !file.is_same_object(&data));
+    data.read_directory()?.read_directory_entry()?;
+    file.read_via_stream(0)?.read(1).unwrap();
+    file.read_via_stream(0)?.subscribe().block();
+    let text = [file.read(4, 0)?.0, file.read_via_stream(4)?.blocking_read(100).unwrap()].concat();
+    ["a", "c", "d"].into_iter().try_for_each(|name| data.unlink_file_at(name))?;
+    data.remove_directory_at("dir")?;
+    Ok(String::from_utf8(text).unwrap())
+}
+
+/// Needs a little of everything that guests share: a file, a name, a socket, an outgoing request and the log.
+fn everything() -> String {
+    let file = std::fs::read_to_string("/data/file");
+    let connected = lookup("web").and_then(|addresses| connect(&format!("{}:80", addresses[0])).map(drop));
+    println!("served");
+    format!("{file:?} {connected:?} {}", &get(Scheme::Http, "web", &[])[..3])
+}
+
 fn many_sockets() -> String {
     let mut open = Vec::new();
     loop {
@@ -455,19 +513,27 @@ fn many_sockets() -> String {
 fn many_requests() -> String {
     // The memory cannot grow later.
     drop(std::hint::black_box(vec![1_u8; 1 << 20]));
-    let value = vec![b'x'; 100 << 10];
-    let send = |_| {
-        let fields = Fields::new();
-        fields.append("x", &value).unwrap();
-        let request = OutgoingRequest::new(fields);
-        request.set_scheme(Some(&Scheme::Http)).unwrap();
-        request.set_authority(Some("mute")).unwrap();
-        request.set_path_with_query(Some("/")).unwrap();
-        outgoing_handler::handle(request, None).unwrap()
-    };
-    let pending: Vec<_> = (0..400).map(send).collect();
+    let pending: Vec<_> = (0..400).map(|_| send_to_mute()).collect();
     let pollables: Vec<_> = pending.iter().map(|response| response.subscribe()).collect();
     let ready = wasip2::io::poll::poll(&pollables.iter().collect::<Vec<_>>());
     let error = pending[ready[0] as usize].get().unwrap().unwrap().err();
     format!("{error:?}")
+}
+
+/// Sends a request with 100 KiB of headers.
+fn send_to_mute() -> FutureIncomingResponse {
+    let fields = Fields::new();
+    fields.append("x", &vec![b'x'; 100 << 10]).unwrap();
+    let request = OutgoingRequest::new(fields);
+    request.set_scheme(Some(&Scheme::Http)).unwrap();
+    request.set_authority(Some("mute")).unwrap();
+    request.set_path_with_query(Some("/")).unwrap();
+    outgoing_handler::handle(request, None).unwrap()
+}
+
+/// Keeps its instance and all `items` for an hour.
+fn hoard<T>(name: &str, items: impl Iterator<Item = T>) {
+    let items: Vec<_> = items.collect();
+    println!("{name}: {}", items.len());
+    wasip2::clocks::monotonic_clock::subscribe_duration(3_600_000_000_000).block();
 }

@@ -3,7 +3,9 @@
 use wasip3::{
     filesystem::{
         preopens::get_directories,
-        types::{Descriptor, DescriptorFlags, NewTimestamp, OpenFlags, PathFlags},
+        types::{
+            Advice, Descriptor, DescriptorFlags, ErrorCode as FileError, NewTimestamp, OpenFlags, PathFlags,
+        },
     },
     http::{
         client,
@@ -60,6 +62,15 @@ impl wasip3::exports::http::handler::Guest for Service {
             ("list", _) => text(list(&data()).await),
             ("mounted", _) => text(mounted().await),
             ("listings", _) => text(many_listings().await),
+            ("file-calls", _) => text(format!("{:?}", file_calls().await)),
+            ("write", name) => text(format!("{:?}", write(name).await)),
+            // Opens each of the files 0 to 14 forty times, all at once.
+            ("hoard", _) => {
+                for index in 0..600 {
+                    wit_bindgen::spawn_local(async move { drop(open(&(index / 40).to_string()).await) });
+                }
+                text(open("14").await)
+            }
             ("files", _) => text(many_files().await),
             _ => text("hello".into()),
         }
@@ -127,8 +138,7 @@ async fn list(dir: &Descriptor) -> String {
 async fn mounted() -> String {
     let (dir, _) = get_directories().into_iter().find(|(_, path)| path == "/data/one").unwrap();
     let size = dir.stat_at(PathFlags::empty(), ".".into()).await.unwrap().size;
-    let file =
-        dir.open_at(PathFlags::empty(), ".".into(), OpenFlags::empty(), DescriptorFlags::READ).await;
+    let file = dir.open_at(PathFlags::empty(), ".".into(), OpenFlags::empty(), DescriptorFlags::READ).await;
     let (bytes, _result) = file.unwrap().read_via_stream(0);
     format!("{size} {}", String::from_utf8_lossy(&bytes.collect().await))
 }
@@ -143,6 +153,55 @@ async fn many_listings() -> String {
         listings.push((entries, result));
     }
     list(&data).await
+}
+
+/// Writes at an offset, or appends.
+async fn write_stream(file: &Descriptor, bytes: &[u8], offset: Option<u64>) -> Result<(), FileError> {
+    let (mut writer, reader) = wit_stream::new();
+    let result = match offset {
+        Some(offset) => file.write_via_stream(reader, offset),
+        None => file.append_via_stream(reader),
+    };
+    let _left_over = writer.write_all(bytes.to_vec()).await;
+    drop(writer);
+    result.await
+}
+
+/// Writes to a file that is open only for reading.
+async fn write(name: &str) -> Result<(), FileError> {
+    let file =
+        data().open_at(PathFlags::empty(), name.into(), OpenFlags::empty(), DescriptorFlags::READ).await?;
+    write_stream(&file, b"changed", Some(0)).await
+}
+
+/// Calls each function of `wasi:filesystem` that can block, in `/data`. Returns what it has written and read back.
+async fn file_calls() -> Result<String, FileError> {
+    let (data, plain, now) = (data(), PathFlags::empty(), NewTimestamp::Now);
+    data.create_directory_at("dir".into()).await?;
+    let flags = DescriptorFlags::READ | DescriptorFlags::WRITE;
+    let file = data.open_at(plain, "a".into(), OpenFlags::CREATE, flags).await?;
+    let long: Vec<u8> = (0..100_000).map(|index| (index % 251) as u8).collect();
+    write_stream(&file, &long, Some(0)).await?;
+    assert!(file.read_via_stream(3).0.collect().await == long[3..]);
+    write_stream(&file, b"one ", Some(0)).await.and(write_stream(&file, b"two", Some(4)).await)?;
+    file.set_size(7).await.and(write_stream(&file, b" three", None).await)?;
+    file.advise(0, 1, Advice::Normal).await.and(file.sync().await).and(file.sync_data().await)?;
+    file.set_times(now, now).await.and(file.get_flags().await).and(file.get_type().await)?;
+    file.stat().await.and(file.metadata_hash().await)?;
+    data.link_at(plain, "a".into(), &data, "b".into()).await?;
+    data.rename_at("b".into(), &data, "c".into()).await.and(data.symlink_at("c".into(), "d".into()).await)?;
+    data.set_times_at(plain, "c".into(), now, now).await.and(data.stat_at(plain, "c".into()).await)?;
+    data.metadata_hash_at(plain, "c".into()).await?;
+    assert!(data.readlink_at("d".into()).await? == "c" && !file.is_same_object(&data).await);
+    assert!(matches!(data.read_via_stream(0).1.await, Err(FileError::IsDirectory)));
+    list(&data).await;
+    let (bytes, result) = file.read_via_stream(0);
+    let text = bytes.collect().await;
+    for name in ["a", "c", "d"] {
+        data.unlink_file_at(name.into()).await?;
+    }
+    data.remove_directory_at("dir".into()).await.and(result.await)?;
+    Ok(String::from_utf8(text).unwrap())
 }
 
 async fn many_files() -> String {

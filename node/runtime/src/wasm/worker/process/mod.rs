@@ -4,6 +4,7 @@ mod confinement;
 #[cfg(debug_assertions)]
 mod escape; // What an escaped guest would try, for tests.
 mod inbox; // Messages from the runtime.
+mod log_queue;
 mod outbox; // Messages to the runtime.
 mod pod; // The services of a pod, as calls to the runtime.
 mod shortcuts; // Calls within the worker.
@@ -23,6 +24,7 @@ use std::{
 
 use futures::StreamExt as _;
 use naru_records::Arrival;
+use naru_shares::PerNamespace;
 use naru_wasi_shim::{
     Caller, ComponentSpec, Container, ContainerSpec, Descriptors, Engine, EngineKind, EngineSettings,
     HostDir, LoadError, MachineCode, Module, Mount, PodHost as _, Program,
@@ -34,7 +36,7 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-use self::{outbox::Outbox, pod::RemotePod};
+use self::{log_queue::LogQueue, outbox::Outbox, pod::RemotePod};
 use super::{
     bridge,
     protocol::{
@@ -57,6 +59,7 @@ const EXITED: &str = "the container does not run any more";
 struct WorkerState {
     engine: Engine,
     outbox: Arc<Outbox>,
+    log_queues: PerNamespace<LogQueue>,
     /// `None` for a container that is starting.
     containers: Mutex<HashMap<ContainerId, Option<Arc<Running>>>>,
     /// Replicas share their code.
@@ -96,6 +99,7 @@ pub fn run_worker(settings: &str) -> io::Result<()> {
     let state = Arc::new(WorkerState {
         engine: naru_wasi_shim::engine(settings)?,
         outbox: Outbox::start(control.try_clone()?)?,
+        log_queues: PerNamespace::new(),
         containers: Mutex::default(),
         modules: Mutex::default(),
     });

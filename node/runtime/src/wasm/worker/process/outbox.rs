@@ -14,11 +14,11 @@ use naru_shares::{Permit, Pool};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use crate::wasm::worker::protocol::{self, ContainerId, FromWorker, MAX_CALLS, MAX_MESSAGE, Query, Report};
+use crate::wasm::worker::protocol::{self, ContainerId, FromWorker, MAX_CALLS, MAX_MESSAGE, Query};
 
-/// The bytes that may wait before output does, as it would for a slow log file.
-const MAX_FOR_OUTPUT: usize = 256 << 10;
-/// The same for all other messages, so that one guest's output holds up no requests of others.
+/// The bytes that are sent without waiting for more.
+const BATCH: usize = 128 << 10;
+/// The bytes that may be buffered before senders block. Output has its own flow control (see `log_queue`).
 const MAX_BUFFERED: usize = 8 << 20;
 /// How long a message that is not urgent waits for others. A request leaves several, and each write wakes the runtime.
 const DELAY: Duration = Duration::from_millis(2);
@@ -69,16 +69,14 @@ impl Outbox {
 
     pub fn send(&self, message: &FromWorker, is_urgent: bool) {
         let mut buffer = self.buffer.lock();
-        let is_output = matches!(message, FromWorker::Report { report: Report::Log { .. }, .. });
-        let limit = if is_output { MAX_FOR_OUTPUT } else { MAX_BUFFERED };
-        self.emptied.wait_while(&mut buffer, |buffer| buffer.frames.len() >= limit);
+        self.emptied.wait_while(&mut buffer, |buffer| buffer.frames.len() >= MAX_BUFFERED);
         let before = buffer.frames.len();
         buffer.frames = protocol::frame(mem::take(&mut buffer.frames), message, 0);
         // The runtime would kill this process for it, with the guests of others.
         if buffer.frames.len() - before > MAX_MESSAGE {
             return buffer.frames.truncate(before);
         }
-        buffer.is_urgent |= is_urgent || buffer.frames.len() >= MAX_FOR_OUTPUT / 2;
+        buffer.is_urgent |= is_urgent || buffer.frames.len() >= BATCH;
         if before == 0 || buffer.is_urgent {
             self.filled.notify_one();
         }
@@ -99,6 +97,12 @@ impl Outbox {
         };
         self.send(&FromWorker::Call { call, container, query }, true);
         reply.await.unwrap_or_default()
+    }
+
+    /// Waits until the runtime has handled all earlier reports.
+    pub async fn barrier(&self) {
+        // It has a share of its own, so that it does not wait behind a namespace's slow look-ups.
+        self.call(0, "", Query::Barrier).await;
     }
 
     /// Passes a reply to its caller.

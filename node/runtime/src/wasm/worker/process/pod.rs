@@ -14,18 +14,16 @@ use async_trait::async_trait;
 use http::{Request, Response, Uri, uri::Scheme};
 use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, truncated};
 use naru_wasi_shim::{
-    Caller, CodeSource, HttpBody, LoadError, LogStream, LogWriter, MachineCode, Module, NetworkError,
-    NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver,
+    Backpressure, Caller, CodeSource, HttpBody, LoadError, LogStream, LogWriter, MachineCode, Module,
+    NetworkError, NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver,
 };
 use naru_wasm_settings::KeyValueAccess;
 use serde::de::DeserializeOwned;
 
-use super::{Running, WorkerState, outbox::Outbox, shortcuts::Shortcuts, sockets};
+use super::{Running, WorkerState, log_queue::LogQueue, outbox::Outbox, shortcuts::Shortcuts, sockets};
 use crate::wasm::worker::{
     bridge,
-    protocol::{
-        self, ContainerId, Counter, FromWorker, MAX_OUTPUT, MAX_QUERY, Query, Report, Start, WireError,
-    },
+    protocol::{self, ContainerId, Counter, FromWorker, MAX_QUERY, Query, Report, Start, WireError},
 };
 use crate::wasm::{blocking, outgoing};
 
@@ -38,6 +36,7 @@ pub struct RemotePod {
     records: Arc<dyn RecordSink>,
     worker: Arc<WorkerState>,
     namespace: String,
+    log: Arc<LogQueue>,
     outgoing: bridge::Client,
     shortcuts: Shortcuts,
     address: IpAddr,
@@ -54,8 +53,7 @@ struct Reporter {
 
 impl Reporter {
     fn report(&self, report: Report) {
-        let is_urgent = matches!(report, Report::Exited(..));
-        self.outbox.send(&FromWorker::Report { container: self.container, report }, is_urgent);
+        self.outbox.send(&FromWorker::Report { container: self.container, report }, false);
     }
 }
 
@@ -65,6 +63,9 @@ impl RemotePod {
         Arc::new(Self {
             records: Arc::new(reporter.clone()),
             reporter,
+            log: worker
+                .log_queues
+                .get_or_insert_with(&start.namespace, || LogQueue::new(worker.outbox.clone())),
             worker,
             namespace: start.namespace.clone(),
             outgoing: bridge::Client::default(),
@@ -77,7 +78,7 @@ impl RemotePod {
 
     pub fn report_exit(&self, mut status: naru_wasi_shim::ExitStatus, stats: naru_wasi_shim::Stats) {
         status.message.truncate(truncated(&status.message, MAX_TEXT).len());
-        self.reporter.report(Report::Exited(status, stats));
+        self.log.finish(self.reporter.container, Report::Exited(status, stats));
     }
 
     pub fn join_namespace(&self) {
@@ -221,9 +222,11 @@ impl LogWriter for RemotePod {
     }
 
     fn write_for(&self, request: Option<SpanId>, stream: LogStream, bytes: &[u8]) {
-        for part in bytes.chunks(MAX_OUTPUT) {
-            self.reporter.report(Report::Log { request, stream, bytes: part.to_vec() });
-        }
+        self.log.write(self.reporter.container, request, stream, bytes);
+    }
+
+    fn backpressure(&self) -> Option<Backpressure> {
+        self.log.backpressure()
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use naru_tests::{
     Cluster, Options,
+    attack::{self, Attack},
     bench::{Samples, Table, children, private_mib, report, wrk},
     eventually, guest, signal, web,
 };
@@ -42,9 +43,8 @@ async fn responding(cluster: &Cluster, object: &str, field: &str) -> String {
 }
 
 /// A node, with the URLs of a Service, of a gateway, and of a guest that calls the Service.
-async fn node(args: &[&str]) -> (Cluster, [String; 3]) {
-    let args = args.iter().map(ToString::to_string).collect();
-    let cluster = Cluster::start_with(Options { args, ..Options::default() });
+async fn node(options: Options) -> (Cluster, [String; 3]) {
+    let cluster = Cluster::start_with(options);
     cluster.import_samples(&["hello"]);
     cluster.import(&guest("service02"), "service02:v1");
     cluster.kubectl().established("httproutes.gateway.networking.k8s.io");
@@ -86,7 +86,8 @@ async fn start_attack(cluster: &Cluster, labels: &str) -> Vec<Child> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let mut table = Table::new(&["what", "in a worker", "in the runtime", "ratio", "target"]);
-    let nodes = [node(&[]).await, node(&["--no-shared-worker"]).await];
+    let without_worker = Options { args: vec!["--no-shared-worker".into()], ..Options::default() };
+    let nodes = [node(Options::default()).await, node(without_worker).await];
     let paths = [("Service", "≥ 0.9"), ("gateway", "≥ 0.7"), ("guest that calls another", "")];
     for (index, (name, target)) in paths.into_iter().enumerate() {
         let mut rates = [Samples::default(), Samples::default()];
@@ -168,6 +169,21 @@ async fn main() {
         "",
         "",
         "< 10 MiB",
+    ]);
+    drop(nodes);
+
+    // Last, because it leaves the host's network.
+    let (cluster, [url, ..]) = node(attack::prepare_node()).await;
+    let usual = wrk(&url, None, 64, 2 * SECONDS)[2];
+    let _attack = Attack::start(&cluster, "{}").await;
+    let p99 = wrk(&url, None, 64, 2 * SECONDS)[2];
+    let cells = [format!("{p99:.1} ms; usually {usual:.1} ms"), format!("{:.1}", p99 / usual)];
+    table.row(&[
+        "p99 beside a tenant that exhausts all pools of the same worker",
+        &cells[0],
+        "",
+        &cells[1],
+        "≤ 2",
     ]);
     report("workers", "cargo bench -p naru-tests --bench workers", &table);
 }

@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod applications;
+pub mod attack;
 pub mod bench;
 mod cluster;
 pub mod collector;

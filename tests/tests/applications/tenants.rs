@@ -6,12 +6,13 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Echo, Kubectl, Options,
-    applications::{Fixture, Pod},
+    Cluster, DEADLINE, Echo, Kubectl, Options,
+    applications::{Fixture, Guest, Pod, assert_matches},
+    attack::{self, Attack, with_sparse_data},
     bench::children,
     eventually,
     https::tls_secret,
-    linux, sample, write_guest,
+    linux, web, write_guest,
 };
 use serde_json::{Value, json};
 
@@ -88,15 +89,11 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     apply_as(&kubectl, "b", &ingress("login", "shop.test", "/shop/login", false)).ok();
     apply_as(&kubectl, "b", &ingress("wildcard", "*.test", "/wild", false)).ok();
 
-    let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
-    let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
-    let port =
-        eventually("Ingresses have a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
+    let address = attack::ingress_address(&cluster).await;
     // The namespace that receives a request.
     let receiver = async |host: &str, path: &str| {
         let before = (owner.requests(), neighbour.requests());
-        let _ =
-            cluster.http().get(format!("http://127.0.0.1:{port}{path}")).header("host", host).send().await;
+        let _ = cluster.http().get(format!("http://{address}{path}")).header("host", host).send().await;
         match (owner.requests() > before.0, neighbour.requests() > before.1) {
             (true, _) => "a",
             (_, true) => "b",
@@ -142,11 +139,8 @@ async fn the_regular_expressions_of_a_namespace_have_a_budget() {
         kubectl.run_with(&["-n", tenant, "create", "-f", "-"], &object.to_string()).ok();
     }
 
-    let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
-    let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
-    let port =
-        eventually("Ingresses have a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
-    let url = format!("http://127.0.0.1:{port}/0{}", "x".repeat(18));
+    let address = attack::ingress_address(&cluster).await;
+    let url = format!("http://{address}/0{}", "x".repeat(18));
     let status = async |host: &str| {
         let response = cluster.http().get(&url).header("host", host).send().await;
         response.map_or(0, |response| response.status().as_u16())
@@ -259,14 +253,6 @@ async fn the_files_of_guests_belong_to_their_user() {
     assert_eq!(owner("theirs"), Some((0, 0)));
 }
 
-/// The sample `hello` with `count` unused modules, each with two bytes of data that are 16 MB apart.
-fn with_sparse_data(count: usize) -> Vec<u8> {
-    let module = r#"(module (memory 256) (data (i32.const 0) "x") (data (i32.const 16700000) "x"))"#;
-    let module = wat::parse_str(module).unwrap();
-    let section = [&[1, u8::try_from(module.len()).unwrap()][..], &module].concat();
-    [std::fs::read(sample("hello")).unwrap(), section.repeat(count)].concat()
-}
-
 /// A line of `/proc/PID/status`, without its name.
 fn status_of(pid: &str, name: &str) -> Option<String> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -314,4 +300,42 @@ async fn a_confined_process_compiles_and_ends_at_its_limits_instead_of_the_runti
     let user = user.try_recv().expect("a compiler with a seccomp filter");
     assert!(user.split_whitespace().all(|id| id != "0"), "{user}");
     watcher.join().unwrap();
+}
+
+#[tokio::test]
+async fn a_neighbour_has_no_error_while_one_tenant_takes_all_that_it_can() {
+    let fixture = Fixture::start_with(attack::prepare_node(), &["service02"]).await;
+    let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
+    cluster.import_samples(&["hello"]);
+    let command = wat::parse_str(r#"(module (func (export "_start")))"#).unwrap();
+    cluster.import(&write_guest(cluster.temp_dir(), "new.wasm", &command), "new:v1");
+    kubectl.apply(&[web(1), web(0).replace("web", "sleeps")].join("---\n"));
+    kubectl.run(&["annotate", "deployment", "sleeps", "autoscaling.naru.dev/idle-timeout=1h"]).ok();
+    kubectl.run(&["create", "ingress", "web", "--rule=web.test/*=web:80"]).ok();
+    kubectl.run(&["create", "configmap", "data", "--from-literal=file=text"]).ok();
+    let pod =
+        Pod::new("neighbour", "service02:v1").mount("/data", json!({ "configMap": { "name": "data" } }));
+    fixture.run(pod).await;
+    let service = |name: &str, port: u16| {
+        Guest::at(&format!("{}:{port}", kubectl.field(&format!("service/{name}"), ".spec.clusterIP")))
+    };
+    let calls = [
+        // The 404 is the response of `web`, which does not know the path.
+        (service("neighbour", 8080).path("/everything"), r#"Ok("text") Ok(()) 404"#),
+        (Guest::at(&attack::ingress_address(cluster).await).header("host", "web.test"), "*"),
+    ];
+    for (guest, expected) in &calls {
+        guest.eventually("", expected).await;
+    }
+
+    let _attack = Attack::start(cluster, "{}").await;
+    for (guest, expected) in calls.iter().cycle().take(40) {
+        // Without a share, some calls would not fail, but wait until the attack ends.
+        let response = tokio::time::timeout(DEADLINE / 2, guest.call("")).await.expect("a response");
+        assert_matches(&response, expected);
+    }
+    service("sleeps", 80).call("").await;
+    fixture.create(Pod::new("new", "new:v1").spec(json!({ "restartPolicy": "Never" }))).await;
+    kubectl.eventually_field("new", ".status.phase", "Succeeded").await;
+    fixture.logged("neighbour", &"served\n".repeat(21)).await;
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
     net::{TcpStream, UdpSocket},
     os::fd::AsRawFd as _,
 };
@@ -10,7 +10,7 @@ use std::{
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use crate::{Cluster, DEADLINE, Options, bench::descendants, eventually, guest, linux, sample, write_guest};
+use crate::{Cluster, Options, bench::descendants, eventually, guest, linux, sample, write_guest};
 
 const NAMESPACE: &str = "hostile";
 /// The node's limit of open files, on which several pools depend.
@@ -104,10 +104,11 @@ impl Attack {
         let services: Vec<_> = services.split(' ').skip(6).map(|address| format!("{address}:80")).collect();
         let first = attack.connections.len();
         (0..5).for_each(|number| attack.send(&ingress, &format!("/{number}"), 850));
-        attack.assert_share_is_reached(first);
+        attack.until_at_share(first, 4096 / 8 * 7).await;
         let first = attack.connections.len();
         attack.send(&services, "/", 900);
-        attack.assert_share_is_reached(first);
+        // The proxy has three quarters of the descriptors, and counts two for a connection.
+        attack.until_at_share(first, OPEN_FILES / 4 * 3 / 2 / 8 * 7).await;
         for number in 0..3 {
             let image = format!("sparse{number}:v1");
             cluster.import(
@@ -125,10 +126,14 @@ impl Attack {
         self.connections.extend(addresses.map(|address| send(address, &format!("GET {path}"), "")));
     }
 
-    /// Asserts that the connection at `first` waits for its response, and that the last one is refused.
-    #[track_caller]
-    fn assert_share_is_reached(&self, first: usize) {
-        assert!(self.connections.last().is_some_and(is_refused) && is_waiting(&self.connections[first]));
+    /// Waits until those of the connections from `first` on that exceed `share` are refused. The node picks them.
+    async fn until_at_share(&self, first: usize, share: usize) {
+        eventually(&format!("about {share} connections wait"), async || {
+            let waiting =
+                self.connections[first..].iter().filter(|connection| is_waiting(connection)).count();
+            if (share / 2..=share).contains(&waiting) { Ok(()) } else { Err(waiting) }
+        })
+        .await;
     }
 }
 
@@ -256,16 +261,6 @@ fn file_threads(cluster: &Cluster) -> usize {
         descendants(cluster.pid()).into_iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
     let names = threads.flatten().flatten().flat_map(|thread| fs::read_to_string(thread.path().join("comm")));
     names.filter(|name| name == "naru-files\n").count()
-}
-
-/// Waits for the end of the connection, or for the status 503.
-fn is_refused(mut connection: &TcpStream) -> bool {
-    let mut start = [0; 12];
-    connection.set_read_timeout(Some(DEADLINE)).expect("a socket");
-    match connection.read_exact(&mut start) {
-        Ok(()) => &start == b"HTTP/1.1 503",
-        Err(error) => error.kind() != io::ErrorKind::WouldBlock,
-    }
 }
 
 fn is_waiting(connection: &TcpStream) -> bool {

@@ -12,7 +12,7 @@ use naru_tests::{
     bench::children,
     eventually,
     https::tls_secret,
-    linux, web, write_guest,
+    is_soak, linux, web, write_guest,
 };
 use serde_json::{Value, json};
 
@@ -288,7 +288,9 @@ async fn a_confined_process_compiles_and_ends_at_its_limits_instead_of_the_runti
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
     });
-    for (name, count, limit) in [("many", 100, "MiB of memory"), ("some", 4, "MiB of output")] {
+    // With the allocator of a release build, even the smaller file reaches the limit of memory first.
+    let first_limit = if is_soak() { "MiB of memory" } else { "MiB of output" };
+    for (name, count, limit) in [("many", 100, "MiB of memory"), ("some", 4, first_limit)] {
         cluster.import(
             &write_guest(cluster.temp_dir(), "sparse.wasm", &with_sparse_data(count)),
             &format!("{name}:v1"),

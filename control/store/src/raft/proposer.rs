@@ -396,7 +396,10 @@ impl Batch {
             Err(_) => {
                 // The batch may already be in the log. If so, it is applied after a restart.
                 let fatal = self.raft.with_raft_state(|_| ()).await.err().unwrap_or(Fatal::Stopped);
-                tracing::error!(error = %fatal, "the store stops writing");
+                // A write that is in flight when the store is closed is no fault.
+                if !matches!(fatal, Fatal::Stopped) {
+                    tracing::error!(error = %fatal, "the store stops writing");
+                }
                 self.failure.set(&fatal);
             }
         }

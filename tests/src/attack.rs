@@ -15,7 +15,7 @@ use crate::{Cluster, Options, bench::descendants, eventually, guest, linux, samp
 const NAMESPACE: &str = "hostile";
 /// The node's limit of open files, on which several pools depend.
 const OPEN_FILES: usize = 12_288;
-/// So many pods have more descriptors and look-ups than the node, by the limits of their containers.
+/// The number of hoarding pods. Their containers' limits on descriptors and look-ups add up to more than the namespace's shares.
 const PODS: usize = 16;
 /// Name servers that never respond.
 const NAME_SERVERS: [&str; 3] = ["198.51.100.1", "198.51.100.2", "198.51.100.3"];
@@ -60,7 +60,7 @@ pub fn with_sparse_data(count: usize) -> Vec<u8> {
 
 impl Attack {
     /// Creates a namespace with `labels` on a node from [`prepare_node`]. Returns when the tenant has been seen at the limits
-    /// of its shares.
+    /// of its shares. Its regular expressions and files for the compiler are only submitted.
     pub async fn start(cluster: &Cluster, labels: &str) -> Self {
         let mut attack = Self {
             connections: Vec::new(),

@@ -91,6 +91,7 @@ impl LogQueue {
         window.enqueue(entry);
         let this = self.clone();
         self.runtime.spawn(async move {
+            // A deadline, not a wait for a state: the container's entries that are still queued then bypass the window.
             tokio::time::sleep(EXIT_DELAY).await;
             let window = &mut *this.window.lock();
             for _ in 0..window.queue.len() {

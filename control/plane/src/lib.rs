@@ -205,8 +205,12 @@ impl ControlPlane {
         let refused = |source| StartError::Listen { address: settings.listen, source };
         let listener = TcpListener::bind(settings.listen).await.map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
-        let pki = Arc::new(Pki::open(&settings.data_dir.join("pki"), &server_names(settings))?);
-        let issuer = TokenIssuer::open(&settings.data_dir.join("pki"), &settings.cluster.domain)?;
+        let pki_dir = settings.data_dir.join("pki");
+        if store.members().len() > 1 || (has_others(&settings.data_dir) && pki_dir.exists()) {
+            Pki::require_shared_keys(&pki_dir)?;
+        }
+        let pki = Arc::new(Pki::open(&pki_dir, &server_names(settings))?);
+        let issuer = TokenIssuer::open(&pki_dir, &settings.cluster.domain)?;
         let issuer = Arc::new(issuer);
         let authenticator = Authenticator::new(&settings.authentication, issuer.clone());
         let authenticator = authenticator.map_err(StartError::Authentication)?;

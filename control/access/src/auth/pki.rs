@@ -46,6 +46,8 @@ pub enum PkiError {
     File { path: PathBuf, source: io::Error },
     #[error("{} is not usable: {why}; restore it, or delete the directory to make a new CA", path.display())]
     Damaged { path: PathBuf, why: String },
+    #[error("{} is missing or empty, and all members must have the same; copy it from another member", path.display())]
+    Lost { path: PathBuf },
     #[error("cannot issue a certificate for {subject}: {source}")]
     Issue { subject: String, source: rcgen::Error },
     #[error("the new certificate for {subject} cannot be used for TLS: {why}")]
@@ -109,6 +111,14 @@ impl Pki {
             ca,
             ca_pem,
             proxy_ca,
+        })
+    }
+
+    /// Checks that `dir` has the keys that all members share. A member that made new ones would no longer reach the others.
+    pub fn require_shared_keys(dir: &Path) -> Result<(), PkiError> {
+        ["ca.crt", "ca.key", "service-account.key"].into_iter().try_for_each(|file| {
+            let path = dir.join(file);
+            read_file(&path)?.map(drop).ok_or(PkiError::Lost { path })
         })
     }
 

@@ -184,6 +184,21 @@ pub fn set_identity(dir: &Path, identity: Identity) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Gives the complete store `draft` the name `dir`, and the store there the name `old`. All three are siblings.
+///
+/// The stores are exchanged in one step, since a server that finds none after a loss of power would begin an empty one.
+pub fn replace(dir: &Path, draft: &Path, old: &Path) -> io::Result<()> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+    match renameat_with(CWD, draft, CWD, dir, RenameFlags::EXCHANGE) {
+        Ok(()) => fs::rename(draft, old)?,
+        // NFS, and ZFS before 2.2, cannot exchange names.
+        Err(rustix::io::Errno::INVAL) => fs::rename(dir, old).and_then(|()| fs::rename(draft, dir))?,
+        Err(error) => return Err(error.into()),
+    }
+    File::open(dir.join(".."))?.sync_all()
+}
+
 /// The file with the address of the member through which this member joined: its only known peer until it receives
 /// data.
 const INTRODUCER_FILE: &str = "introducer";

@@ -504,7 +504,7 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     // Clients may know revisions of writes that only the others had.
     view.revision = beyond_all_known(view.revision)?;
     create(&draft, &view, encryptor)?;
-    fs::rename(dir, &old).and_then(|()| fs::rename(&draft, dir)).map_err(failed)?;
+    directory::replace(dir, &draft, &old).map_err(failed)?;
     Ok(Some(old))
 }
 

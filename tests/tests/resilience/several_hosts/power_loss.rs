@@ -143,6 +143,29 @@ async fn check_acknowledged_steps(loss: Loss) {
     birch.join_as_member(&amber.url(), &amber.token("member")).await;
     power_cycle_server(&mut birch, loss).await;
     Api::with(&birch.kubeconfig()).await.get(&format!("{CONFIG_MAPS}/early")).await.expect(200);
+
+    check_last_member(&mut birch, amber, loss).await;
+}
+
+/// `host` and `other` are the members of a control plane.
+async fn check_last_member(host: &mut Host, other: Host, loss: Loss) {
+    const KEY: &str = "server/server/pki/ca.key";
+    host.kill("server");
+    fs::write(host.dir().join(KEY), "").expect("it is ours");
+    let refusal = host.naru(&host.server_arguments(&[])).refused();
+    assert!(refusal.contains("copy it from another member"), "{refusal}");
+    fs::copy(other.dir().join(KEY), host.dir().join(KEY)).expect("it is ours");
+    fs::File::open(host.dir().join(KEY)).and_then(|key| key.sync_all()).expect("it is flushed");
+
+    drop(other);
+    host.start(&host.server_arguments(&["--force-new-cluster"]));
+    host.server_is_ready().await;
+    power_cycle(host, loss, &SERVER_FILES);
+    host.start(&host.server_arguments(&[]));
+    host.server_is_ready().await;
+    let api = Api::with(&host.kubeconfig()).await;
+    api.get(&format!("{CONFIG_MAPS}/early")).await.expect(200);
+    create(&api, "alone").await.expect("it is written");
 }
 
 #[tokio::test]

@@ -231,13 +231,23 @@ impl Host {
         self.start(&self.node_arguments(url, token));
     }
 
+    /// As [`Host::join_as_node`], with the default thresholds for evictions.
+    pub fn join_as_default_node(&mut self, url: &str, token: &str) {
+        prepared::restore_modules(&self.dir().join("node"));
+        self.start(&self.default_node_arguments(url, token));
+    }
+
     /// The arguments of `naru` for a node on this host.
     pub fn node_arguments(&self, url: &str, token: &str) -> Vec<String> {
+        [self.default_node_arguments(url, token), owned(&ANY_DISK)].concat()
+    }
+
+    fn default_node_arguments(&self, url: &str, token: &str) -> Vec<String> {
         let [data, kubelet] = ["node", "kubelet"].map(|name| self.path(name));
         let plugins = self.network_plugins().display().to_string();
         let join = ["node", "--join", url, "--token", token, "--name", &self.name];
         let dirs = ["--data-dir", &data, "--kubelet-dir", &kubelet, "--cni-conf-dir", &plugins];
-        owned(&[&join[..], &dirs, &ANY_DISK].concat())
+        owned(&[&join[..], &dirs].concat())
     }
 
     /// The directory with the configuration of network plugins, which does not exist at first.
@@ -327,6 +337,27 @@ impl Host {
 
     pub fn resume(&mut self, program: &str) {
         signal(self.process(program).id(), Signal::CONT);
+    }
+
+    /// The host's processes: the pid of each as the test sees it, and its command line.
+    pub fn processes(&self) -> Vec<(u32, Vec<String>)> {
+        let namespace = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+        let Some(own) = self.init.as_ref().and_then(|init| namespace(init.id())) else { return Vec::new() };
+        let parent = |pid: u32| {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+        };
+        // A worker is the first process of a PID namespace of its own.
+        let is_here = |pid: &u32| {
+            [Some(*pid), parent(*pid)].into_iter().flatten().filter_map(namespace).any(|of| of == own)
+        };
+        let entries = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let arguments = |pid: u32| {
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+            Some((pid, line.split_terminator('\0').map(str::to_owned).collect()))
+        };
+        pids.filter(is_here).filter_map(arguments).collect()
     }
 
     /// The end of a program's log.

@@ -22,6 +22,7 @@ pub mod kubelet;
 pub mod linux;
 pub mod load_client;
 pub mod members;
+pub mod memory_cgroup;
 mod namespace;
 pub mod prepared;
 pub mod raw_client;

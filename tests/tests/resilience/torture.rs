@@ -6,6 +6,7 @@
 //! The test runs for `NARU_TORTURE_SECONDS`, in rounds, so that a violation is reported soon. `NARU_TORTURE_SEED`
 //! repeats the choice of faults and requests of an earlier run.
 
+mod applications;
 mod counter;
 
 use std::{

@@ -1,8 +1,8 @@
 //! Nodes that run out of memory. A cgroup with a limit stands for a small host.
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
-use naru_tests::{Cluster, DEADLINE, Kubectl, Options, guest};
+use naru_tests::{Cluster, DEADLINE, Kubectl, Options, guest, memory_cgroup::MemoryCgroup};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
@@ -12,27 +12,17 @@ use tokio::{
 const HOST_MIB: u64 = 1024;
 
 /// A cgroup with a memory limit of [`HOST_MIB`]. It must be dropped after its cluster.
-struct SmallHost(PathBuf);
+struct SmallHost(MemoryCgroup);
 
 impl SmallHost {
     fn new() -> Self {
-        naru_test_needs::root();
-        let (root, file) = if fs::exists("/sys/fs/cgroup/memory").expect("cgroups") {
-            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-        } else {
-            ("/sys/fs/cgroup", "memory.max")
-        };
-        let dir = PathBuf::from(format!("{root}/test-host-{}", rand::random::<u32>()));
-        if fs::create_dir(&dir).and_then(|()| fs::write(dir.join(file), format!("{HOST_MIB}M"))).is_err() {
-            naru_test_needs::skip("a cgroup with a memory limit");
-        }
-        Self(dir)
+        Self(MemoryCgroup::new(HOST_MIB))
     }
 
     /// Waits until processes use less than this. The memory of a killed guest is freed after its container has exited.
     async fn uses_less_than(&self, mebibytes: u64) {
         naru_tests::eventually("memory is freed", async || {
-            let stat = fs::read_to_string(self.0.join("memory.stat")).expect("the cgroup exists");
+            let stat = fs::read_to_string(self.0.path().join("memory.stat")).expect("the cgroup exists");
             let bytes =
                 stat.lines().find_map(|line| line.strip_prefix("rss ").or(line.strip_prefix("anon ")));
             let used = bytes.and_then(|bytes| bytes.parse::<u64>().ok()).expect("a number") >> 20;
@@ -43,7 +33,7 @@ impl SmallHost {
 
     /// Starts a cluster on this host, with a Guaranteed pod `till`.
     fn cluster(&self, args: &[&str]) -> Cluster {
-        let enter = format!(r#"echo $$ >{}/cgroup.procs && exec "$@""#, self.0.display());
+        let enter = format!(r#"echo $$ >{}/cgroup.procs && exec "$@""#, self.0.path().display());
         let wrapper = ["sh", "-c", &enter, "sh"].map(String::from).into();
         let args = args.iter().map(ToString::to_string).collect();
         let cluster = Cluster::start_with(Options { wrapper, args, ..Options::default() });
@@ -51,12 +41,6 @@ impl SmallHost {
         let resources = json!({"limits": {"cpu": "500m", "memory": "32Mi"}});
         start(&cluster.kubectl(), "till", &json!({}), &json!({"resources": resources}));
         cluster
-    }
-}
-
-impl Drop for SmallHost {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
     }
 }
 

@@ -1,0 +1,321 @@
+//! Sends requests to all gateways at a fixed rate, whether or not earlier ones have their responses, and evaluates them.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use naru_tests::REQUEST_TIMEOUT;
+use parking_lot::Mutex;
+use tokio::{task::JoinSet, time::MissedTickBehavior};
+
+/// The applications that get no request before a fault. With two replicas each, they are on most hosts.
+pub const IDLE_APPLICATIONS: [&str; 2] = ["rare", "seldom"];
+/// The time between two requests of one stream to one gateway.
+const INTERVAL: Duration = Duration::from_millis(330);
+/// The successes in a row that show a stream to be served. A failing replica would get some of them.
+const RUN: usize = 8;
+
+/// One kind of request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stream {
+    /// A GET that touches no state.
+    Stateless,
+    /// A GET of a guest that calls the Service of the stateless application.
+    Call,
+    /// A POST that increments a counter in the key-value store.
+    Counter,
+    /// A GET of this idle application.
+    Idle(&'static str),
+}
+
+const STREAMS: [Stream; 5] = [
+    Stream::Stateless,
+    Stream::Call,
+    Stream::Counter,
+    Stream::Idle(IDLE_APPLICATIONS[0]),
+    Stream::Idle(IDLE_APPLICATIONS[1]),
+];
+
+/// Some of the streams at some of the gateways.
+#[derive(Clone)]
+pub struct Selection {
+    /// Indexes into the addresses of [`Traffic::start`].
+    gateways: Vec<usize>,
+    streams: Vec<Stream>,
+}
+
+impl Selection {
+    pub fn all(gateways: &[SocketAddr]) -> Self {
+        Self { gateways: (0..gateways.len()).collect(), streams: STREAMS.into() }
+    }
+
+    pub fn only(&self, is_kept: impl Fn(Stream) -> bool) -> Self {
+        Self {
+            streams: self.streams.iter().copied().filter(|stream| is_kept(*stream)).collect(),
+            ..self.clone()
+        }
+    }
+
+    pub fn only_gateway(&self, gateway: usize) -> Self {
+        Self { gateways: vec![gateway], ..self.clone() }
+    }
+
+    pub fn without_gateway(&self, gateway: usize) -> Self {
+        Self {
+            gateways: self.gateways.iter().copied().filter(|other| *other != gateway).collect(),
+            ..self.clone()
+        }
+    }
+
+    fn contains(&self, sample: &Sample) -> bool {
+        self.gateways.contains(&sample.gateway) && self.streams.contains(&sample.stream)
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Outcome {
+    InFlight,
+    /// With the body of the response.
+    Succeeded(String),
+    Failed(String),
+    /// The client gave up after [`REQUEST_TIMEOUT`].
+    TimedOut,
+}
+
+#[derive(Debug, Clone)]
+struct Sample {
+    gateway: usize,
+    stream: Stream,
+    began: Instant,
+    duration: Duration,
+    outcome: Outcome,
+}
+
+impl Sample {
+    fn has_succeeded(&self) -> bool {
+        matches!(self.outcome, Outcome::Succeeded(_))
+    }
+
+    fn describe(&self, zero: Instant) -> String {
+        let Self { gateway, stream, began, duration, outcome } = self;
+        let at = seconds_since(zero, *began);
+        let outcome = match outcome {
+            Outcome::InFlight => "no response yet",
+            Outcome::TimedOut => "no response",
+            Outcome::Succeeded(text) | Outcome::Failed(text) => text,
+        };
+        format!("{stream:?} at gateway {gateway}, sent at {at:.1} s, after {duration:.1?}: {outcome}")
+    }
+}
+
+fn seconds_since(zero: Instant, time: Instant) -> f64 {
+    (time - zero).as_secs_f64() - (zero - time).as_secs_f64()
+}
+
+#[derive(Default)]
+struct TrafficState {
+    /// In the order in which they began.
+    samples: Mutex<Vec<Sample>>,
+    includes_idle: AtomicBool,
+    is_stopped: AtomicBool,
+}
+
+/// The requests come from a thread of their own, since the injection of a fault blocks.
+pub struct Traffic {
+    state: Arc<TrafficState>,
+    thread: thread::JoinHandle<()>,
+}
+
+impl Traffic {
+    pub fn start(gateways: Vec<SocketAddr>) -> Self {
+        let state = Arc::<TrafficState>::default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let sending = send_all(state.clone(), gateways);
+        Self { state, thread: thread::spawn(move || runtime.block_on(sending)) }
+    }
+
+    /// From now on, the idle applications get requests, too.
+    pub fn include_idle(&self) {
+        self.state.includes_idle.store(true, Relaxed);
+    }
+
+    /// Waits until each selected stream has had a run of successes that began after `since`, for at most `limit`.
+    pub async fn serves(&self, selection: &Selection, since: Instant, limit: Duration) -> Result<(), String> {
+        loop {
+            let unserved = self.first_unserved(selection, since);
+            match unserved {
+                None => return Ok(()),
+                Some(reason) if since.elapsed() > limit => {
+                    return Err(format!("not served within {limit:?}: {reason}"));
+                }
+                Some(_) => tokio::time::sleep(INTERVAL).await,
+            }
+        }
+    }
+
+    fn first_unserved(&self, selection: &Selection, since: Instant) -> Option<String> {
+        let samples = self.state.samples.lock();
+        let mut pairs = selection
+            .gateways
+            .iter()
+            .flat_map(|gateway| selection.streams.iter().map(move |stream| (*gateway, *stream)));
+        pairs.find_map(|pair| {
+            let is_relevant =
+                |sample: &&Sample| (sample.gateway, sample.stream) == pair && sample.began >= since;
+            let relevant: Vec<_> = samples.iter().filter(is_relevant).collect();
+            if relevant.windows(RUN).any(|run| run.iter().all(|sample| sample.has_succeeded())) {
+                return None;
+            }
+            let failed = relevant.iter().rev().find(|sample| matches!(sample.outcome, Outcome::Failed(_)));
+            let example = failed.or_else(|| relevant.iter().find(|sample| !sample.has_succeeded()));
+            Some(
+                example.map_or_else(
+                    || format!("{pair:?} has too few requests"),
+                    |sample| sample.describe(since),
+                ),
+            )
+        })
+    }
+
+    /// Waits for the requests in flight.
+    pub fn stop(self) -> Samples {
+        self.state.is_stopped.store(true, Relaxed);
+        self.thread.join().expect("the requests are sent");
+        Samples(std::mem::take(&mut *self.state.samples.lock()))
+    }
+}
+
+async fn send_all(state: Arc<TrafficState>, gateways: Vec<SocketAddr>) {
+    // Loading the host's root certificates is slow.
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(REQUEST_TIMEOUT);
+    let client = client.build().expect("an HTTP client");
+    let mut ticks = tokio::time::interval(INTERVAL / (STREAMS.len() * gateways.len()) as u32);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut requests = JoinSet::new();
+    while !state.is_stopped.load(Relaxed) {
+        for (stream, gateway) in
+            STREAMS.into_iter().flat_map(|stream| (0..gateways.len()).map(move |gateway| (stream, gateway)))
+        {
+            ticks.tick().await;
+            if matches!(stream, Stream::Idle(_)) && !state.includes_idle.load(Relaxed) {
+                continue;
+            }
+            let began = Instant::now();
+            let index = {
+                let mut samples = state.samples.lock();
+                samples.push(Sample {
+                    gateway,
+                    stream,
+                    began,
+                    duration: Duration::ZERO,
+                    outcome: Outcome::InFlight,
+                });
+                samples.len() - 1
+            };
+            let (state, sent) = (state.clone(), send(client.clone(), gateways[gateway], stream));
+            requests.spawn(async move {
+                let outcome = sent.await;
+                let sample = &mut state.samples.lock()[index];
+                (sample.outcome, sample.duration) = (outcome, began.elapsed());
+            });
+        }
+    }
+    requests.join_all().await;
+}
+
+async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> Outcome {
+    let (application, request) = match stream {
+        Stream::Stateless => ("hello", client.get(format!("http://{gateway}/"))),
+        Stream::Call => ("caller", client.get(format!("http://{gateway}/get/hello"))),
+        Stream::Counter => ("counter", client.post(format!("http://{gateway}/"))),
+        Stream::Idle(name) => (name, client.get(format!("http://{gateway}/"))),
+    };
+    let exchange = async {
+        let response = request.header("host", format!("{application}.localhost")).send().await?;
+        reqwest::Result::Ok((response.status(), response.text().await?))
+    };
+    match exchange.await {
+        // The caller responds with the status that it got.
+        Ok((status, body)) if status == 200 && (stream != Stream::Call || body.starts_with("200 ")) => {
+            Outcome::Succeeded(body)
+        }
+        Ok((status, body)) => Outcome::Failed(format!("{status} {}", body.trim_end())),
+        Err(error) if error.is_timeout() => Outcome::TimedOut,
+        Err(error) => Outcome::Failed(format!("{:#}", anyhow::Error::from(error.without_url()))),
+    }
+}
+
+/// The requests of one fault. In each method, `zero` is the time of the fault.
+pub struct Samples(Vec<Sample>);
+
+impl Samples {
+    fn selected<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = &'a Sample> + Clone {
+        self.0.iter().filter(|sample| selection.contains(sample))
+    }
+
+    /// Prints a line for each stream.
+    pub fn print(&self, title: &str, selection: &Selection, zero: Instant) {
+        for stream in &selection.streams {
+            let selection = selection.only(|other| other == *stream);
+            let samples = self.selected(&selection);
+            let (succeeded, failed): (Vec<_>, Vec<_>) =
+                samples.clone().partition(|sample| sample.has_succeeded());
+            let slowest = succeeded.iter().map(|sample| sample.duration).max().unwrap_or_default();
+            let gap = selection
+                .gateways
+                .iter()
+                .map(|gateway| self.longest_gap(&selection.only_gateway(*gateway), zero))
+                .max();
+            let last = failed.last().map(|sample| format!("; the last: {:.240}", sample.describe(zero)));
+            println!(
+                "  {title} {:14} {:3} of {:4} failed, longest gap {:5.1} s, slowest success {:4.1} s{}",
+                format!("{stream:?}"),
+                failed.len(),
+                samples.count(),
+                gap.unwrap_or_default().as_secs_f64(),
+                slowest.as_secs_f64(),
+                last.unwrap_or_default()
+            );
+        }
+    }
+
+    /// The longest time without a successful response. It is never much below [`INTERVAL`].
+    fn longest_gap(&self, selection: &Selection, zero: Instant) -> Duration {
+        let samples = self.selected(selection);
+        let begin = samples.clone().find(|sample| sample.began >= zero).map(|sample| sample.began);
+        let end = samples.clone().last().map(|sample| sample.began);
+        let successes =
+            samples.filter(|sample| sample.has_succeeded()).map(|sample| sample.began + sample.duration);
+        let mut times: Vec<_> = successes.filter(|time| *time >= zero).chain(begin).chain(end).collect();
+        times.sort_unstable();
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+    }
+
+    pub fn first_failure(&self, selection: &Selection, zero: Instant) -> Option<String> {
+        let failed = self.selected(selection).find(|sample| sample.began >= zero && !sample.has_succeeded());
+        failed.map(|sample| format!("a request failed: {}", sample.describe(zero)))
+    }
+
+    pub fn first_without_response(&self, selection: &Selection, zero: Instant) -> Option<String> {
+        let hung = self.selected(selection).find(|sample| matches!(sample.outcome, Outcome::TimedOut));
+        hung.map(|sample| format!("a request hung: {}", sample.describe(zero)))
+    }
+
+    /// The number of increments that were sent, and the values that the acknowledged ones have produced.
+    pub fn increments(&self) -> (u64, Vec<u64>) {
+        let increments = self.0.iter().filter(|sample| sample.stream == Stream::Counter);
+        let value = |sample: &Sample| {
+            let Outcome::Succeeded(body) = &sample.outcome else { return None };
+            let number =
+                body.strip_prefix("Visit number ").and_then(|rest| rest.split(',').next()?.parse().ok());
+            Some(number.unwrap_or_else(|| panic!("no number in {body:?}")))
+        };
+        (increments.clone().count() as u64, increments.filter_map(value).collect())
+    }
+}

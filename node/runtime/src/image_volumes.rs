@@ -55,7 +55,8 @@ pub(super) fn lease_again(images: &ImageStore, mounts: &[cri::Mount]) -> Vec<Lea
 fn host_path(dir: &Path, sub_path: &str) -> io::Result<String> {
     let inside = cap_primitives::fs::canonicalize(&File::open(dir)?, sub_path.as_ref())?;
     let inside: PathBuf = inside.components().filter(|part| *part != Component::CurDir).collect();
-    Ok(format!("{}{ROOT_ENDS}{}", dir.canonicalize()?.display(), inside.display()))
+    let inside = inside.to_str().ok_or_else(|| io::Error::other("it leads to a name that is not UTF-8"))?;
+    Ok(format!("{}{ROOT_ENDS}{inside}", dir.canonicalize()?.display()))
 }
 
 #[cfg(test)]

@@ -94,7 +94,9 @@ pub(super) fn is_whole_volume(mount: &cri::Mount) -> bool {
 }
 
 pub(super) fn is_message_file(config: &cri::ContainerConfig, mount: &cri::Mount) -> bool {
+    // A pod can mount a volume at this path, too. Its host path may lead through links that the pod has chosen.
     config.annotations.get(MESSAGE_PATH) == Some(&mount.container_path)
+        && !mount.host_path.contains(ROOT_ENDS)
 }
 
 /// If `mount` is the container's termination message file, creates it empty and world-writable.
@@ -181,6 +183,8 @@ impl Mounted {
     }
 
     /// Copies a file, without its setuid bit. Refuses one whose holes would take the disk.
+    ///
+    /// `place` must not exist: it could be a hard link to a file of another mount, such as one of a shared image.
     pub(super) fn copy_to(&self, place: &Path) -> io::Result<()> {
         let source = File::open(path_of(&self.file()?))?;
         let metadata = source.metadata()?;
@@ -188,7 +192,7 @@ impl Mounted {
         if metadata.len() > most {
             return Err(io::Error::other("a sparse file cannot be mounted alone; mount its directory"));
         }
-        let mut copy = File::create(place)?;
+        let mut copy = File::create_new(place)?;
         io::copy(&mut source.take(most), &mut copy)?;
         copy.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o777))
     }
@@ -246,5 +250,30 @@ mod tests {
         assert_eq!(copy.metadata().unwrap().mode() & 0o7777, 0o755);
         file.set_len(2 * MAX_HOLES).unwrap();
         assert!(mounted.copy_to(&copy).unwrap_err().to_string().contains("sparse"));
+    }
+
+    #[test]
+    fn a_second_file_at_one_place_does_not_overwrite_the_source_of_the_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let linked = ["image", "own"].map(|name| {
+            fs::write(dir.path().join(name), name).unwrap();
+            Mounted::at(dir.path().join(name), "/a", true).link_to(&dir.path().join("link")).is_ok()
+        });
+        assert_eq!(linked, [true, false]);
+        assert_eq!(fs::read_to_string(dir.path().join("image")).unwrap(), "image");
+    }
+
+    #[test]
+    fn no_message_file_is_created_through_the_links_of_a_volume() {
+        let [volume, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::os::unix::fs::symlink(outside.path(), volume.path().join("link")).unwrap();
+        let mount = cri::Mount {
+            container_path: "/m".into(),
+            host_path: format!("{}/./link/new/file", volume.path().display()),
+            ..cri::Mount::default()
+        };
+        let annotations = [(MESSAGE_PATH.into(), "/m".into())].into();
+        make_message_file(&cri::ContainerConfig { annotations, ..Default::default() }, &mount).unwrap();
+        assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 }

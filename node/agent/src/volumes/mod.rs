@@ -605,7 +605,10 @@ fn host_path_of(
         Some(sub_path) => {
             let root = path.canonicalize().map_err(failed)?;
             let inside = guest_files::make_below(&root, sub_path.as_ref()).map_err(failed)?;
-            Ok(format!("{}/./{}", root.display(), inside.display()))
+            let inside = inside
+                .to_str()
+                .ok_or_else(|| failed(std::io::Error::other("it leads to a name that is not UTF-8")))?;
+            Ok(format!("{}/./{inside}", root.display()))
         }
         // Only privileged containers may do this. They also get the node's mounts, which a directory that is opened
         // once would lack.

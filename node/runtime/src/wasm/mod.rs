@@ -642,7 +642,9 @@ fn mounts(config: &ContainerConfig, is_http: bool) -> Result<(Vec<Mounted>, Vec<
     let (mut mounts, mut hosts) = (Vec::new(), Vec::new());
     for (index, mount) in config.mounts.iter().enumerate() {
         let path = mount.container_path.as_str();
-        let is_covered = config.mounts[index + 1..].iter().any(|later| later.container_path == path);
+        let is_covered = config.mounts[index + 1..]
+            .iter()
+            .any(|later| Path::new(&later.container_path) == Path::new(path));
         if is_covered || backends::is_for_backends(mount) {
             // Guests do not see it.
         } else if path == HOSTS && !is_http {

@@ -80,16 +80,23 @@ impl<'a> PaxRecords<'a> {
     }
 }
 
-/// Calls `each` for all entries of an archive, compressed or not. Returns the digest of the uncompressed archive.
+/// An uncompressed archive that has been read to its end.
+pub(crate) struct ArchiveSummary {
+    pub digest: String,
+    /// Its size, or that of its files if holes make that larger.
+    pub bytes: u64,
+}
+
+/// Calls `each` for all entries of an archive, compressed or not.
 pub(crate) fn read_entries(
     archive: impl Read + 'static,
     limits: &Limits,
     mut each: impl FnMut(&mut Entry<'_, &Metered>, &PaxRecords<'_>) -> io::Result<()>,
-) -> io::Result<String> {
+) -> io::Result<ArchiveSummary> {
     let source = Metered::new(decompressed(archive)?, limits.unpacked_bytes);
     let mut archive = Archive::new(&source);
     let mut entries = archive.entries()?;
-    let mut count = 0;
+    let (mut count, mut file_bytes) = (0, 0_u64);
     loop {
         let padding = (source.read.get().next_multiple_of(BLOCK as u64) - source.read.get()) as usize;
         source.allow(MAX_HEADER);
@@ -103,6 +110,11 @@ pub(crate) fn read_entries(
         if count > limits.entries {
             return Err(invalid(format!("it has more than {} entries", limits.entries)));
         }
+        // The holes of sparse files take no bytes of the archive, but are read as zeros.
+        file_bytes = file_bytes.saturating_add(entry.size());
+        if file_bytes > limits.unpacked_bytes {
+            return Err(invalid(format!("its files have more than {} bytes", limits.unpacked_bytes)));
+        }
         let records = headers.get(padding..).and_then(PaxRecords::find);
         let records = records.ok_or_else(|| invalid("an entry's PAX header is damaged"))?;
         if !records.agree_with(&mut entry)? {
@@ -113,7 +125,7 @@ pub(crate) fn read_entries(
         io::copy(&mut entry, &mut io::sink())?;
     }
     io::copy(&mut &source, &mut io::sink())?;
-    Ok(source.digest())
+    Ok(ArchiveSummary { digest: source.digest(), bytes: source.read.get().max(file_bytes) })
 }
 
 pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {

@@ -11,15 +11,18 @@ use rustix::fs::ResolveFlags;
 
 use crate::{
     FileEntry, FileTree, ImageStore, Limits, ProgramFile, PullError, WasmLayout,
+    entries::invalid,
     images::copy,
     manifest::{Descriptor, RunConfig},
     pending_file::{MAGIC, VerifiedFile},
     program::resolve,
-    unpack::{describe, open_in},
+    unpack::{SPACE_CHECK, check_space, describe, open_in},
 };
 
 /// The maximum size in bytes of a Wasm file, and of an archive that has one.
 pub(crate) const MAX_WASM: u64 = 512 << 20;
+/// The maximum size in bytes of all archives of a Wasm image. An image may name one archive many times.
+const MAX_ARCHIVES: u64 = 2 << 30;
 const SPIN_MANIFEST: &str = "spin.toml";
 
 /// The archives of an image that is being added.
@@ -74,7 +77,12 @@ impl Archives<'_> {
         let mut pending = self.store.receive()?;
         self.merge(|number, mut file| {
             if number.to_string() == program.content {
-                copy(&mut file, |bytes| pending.write(bytes))?;
+                copy(&mut file, |bytes| {
+                    if pending.size() / SPACE_CHECK != (pending.size() + bytes.len() as u64) / SPACE_CHECK {
+                        check_space(pending.path(), &self.store.settings().limits)?;
+                    }
+                    pending.write(bytes)
+                })?;
             }
             Ok(String::new())
         })?;
@@ -87,7 +95,7 @@ impl Archives<'_> {
         mut name_content: impl FnMut(u64, &mut dyn Read) -> io::Result<String>,
     ) -> Result<FileTree, PullError> {
         let limits = Limits { unpacked_bytes: MAX_WASM, ..self.store.settings().limits.clone() };
-        let (mut root, mut number) = (FileTree::default(), 0);
+        let (mut root, mut number, mut total) = (FileTree::default(), 0, 0);
         for layer in &self.layers {
             let archive = self.store.dirs().open(&layer.digest)?;
             let applied = root.apply_archive(
@@ -99,7 +107,13 @@ impl Archives<'_> {
                     name_content(number, file)
                 },
             );
-            applied.map_err(|error| describe(self.name, &layer.digest, error))?;
+            let failed = |error| describe(self.name, &layer.digest, error);
+            total += applied.map_err(failed)?;
+            if total > MAX_ARCHIVES {
+                return Err(failed(invalid(format!(
+                    "with it, the layers have more than {MAX_ARCHIVES} bytes"
+                ))));
+            }
         }
         Ok(root)
     }

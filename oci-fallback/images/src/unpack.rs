@@ -34,7 +34,7 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 const AUFS: &[u8] = b".wh..wh.";
 pub(crate) const OVERLAY_OPAQUE: &str = "trusted.overlay.opaque";
 /// Bytes written between checks of the disk's free space.
-const SPACE_CHECK: u64 = 16 << 20;
+pub(crate) const SPACE_CHECK: u64 = 16 << 20;
 /// The space that a directory takes on most disks.
 const DIR_BYTES: u64 = 4096;
 /// The maximum number of symlinks that the kernel follows in one path.
@@ -60,22 +60,21 @@ pub(crate) fn unpack(
         dirs: 0,
         steps: 0,
         longest_link: 0,
-        written: 0,
         next_space_check: 0,
         buffer: vec![0; 128 * 1024],
     };
     set_mode(&layer.root, 0o755)?;
-    let digest = read_entries(archive, limits, |entry, records| {
+    let read = read_entries(archive, limits, |entry, records| {
         layer.add(entry, records).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
     })?;
-    compare(&digest, diff_id)?;
+    compare(&read.digest, diff_id)?;
     layer.set_dir_times()?;
     Ok(rustix::fs::syncfs(&layer.root)?)
 }
 
 /// Checks a layer's content against its `diff_id` without unpacking it.
 pub(crate) fn check(archive: impl Read + 'static, diff_id: &str, limits: &Limits) -> io::Result<()> {
-    compare(&read_entries(archive, limits, |_, _| Ok(()))?, diff_id)
+    compare(&read_entries(archive, limits, |_, _| Ok(()))?.digest, diff_id)
 }
 
 fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
@@ -132,7 +131,6 @@ struct Layer<'a> {
     steps: u64,
     /// The most directories that a link of this layer traverses.
     longest_link: u64,
-    written: u64,
     next_space_check: u64,
     buffer: Vec<u8>,
 }
@@ -238,13 +236,6 @@ impl Layer<'_> {
             return Err(invalid("it is stored as a sparse file in a way that isn't supported"));
         }
         let size = entry.size();
-        if size > self.limits.unpacked_bytes - self.written {
-            return Err(invalid(format!(
-                "the layer's files have more than {} bytes",
-                self.limits.unpacked_bytes
-            )));
-        }
-        self.written += size;
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
         self.write(entry, &mut file)?;

@@ -164,7 +164,7 @@ async fn unusable_images_and_registries_are_reported_as_in_kubernetes() {
     let devices = pod("devices", &image("devices"), ", command: [sh, -c, 'ls /disk /memory; echo done']");
     kubectl.apply(&(names.map(|name| pod(name, &image(name), "")).concat() + &devices));
     waits(&kubectl, "escape", &NOT_PULLED, "leads out of the layer").await;
-    waits(&kubectl, "bomb", &NOT_PULLED, "the layer's files have more than").await;
+    waits(&kubectl, "bomb", &NOT_PULLED, "its files have more than").await;
     waits(&kubectl, "damaged", &NOT_PULLED, "digest").await;
     waits(&kubectl, "foreign", &NOT_PULLED, "linux/s390x").await;
     waits(&kubectl, "idle", &["CreateContainerError"], "no command specified").await;

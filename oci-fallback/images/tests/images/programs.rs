@@ -57,6 +57,17 @@ fn the_own_program_is_found_in_the_merged_layers() {
 }
 
 #[test]
+fn the_holes_of_a_sparse_program_count_for_its_size() {
+    let mut item = Item::new(tar::EntryType::GNUSparse, "app.wasm", "", b"");
+    let header = item.header.as_gnu_mut().unwrap();
+    header.set_real_size(1 << 60);
+    header.sparse[0].set_offset(1 << 60);
+    header.sparse[0].set_length(0);
+    let found = import("wasi/wasm", json!({"Cmd": ["/app.wasm"]}), &[&[item]]);
+    assert!(found.contains("its files have more than"), "{found}");
+}
+
+#[test]
 fn an_image_for_linux_is_webassembly_only_by_its_own_command_line_or_spin_manifest() {
     let base = [file("usr/bin/sh", ELF), file("usr/bin/app", WASM), symlink("bin", "/usr/bin")];
     let spin = [file("spin.toml", b""), file("app.wasm", WASM)];

@@ -8,7 +8,7 @@
 //! | `…/NAME/log?cursor=C&limit=N` | a [`Page`] of [`LogLine`] |
 //! | `…/NAME/imports` | a [`Page`] of [`ComponentImports`] |
 //!
-//! `NAME` is [`workload_name`]. A workload of which no node has a record is in no list, and its pages are empty.
+//! `NAME` is [`workload_name`]. A workload without records and idle pods is in no list, and its pages are empty.
 //! Each node responds to a [`TelemetryQuery`] with its share, and the API server merges the shares.
 
 use std::collections::BTreeMap;
@@ -49,6 +49,8 @@ pub struct Workload {
     pub routes: Vec<Call>,
     /// When a node last recorded a request or a log line.
     pub last_active_at: Timestamp,
+    /// The number of its pods that idle in place now.
+    pub idle_pods: u32,
 }
 
 /// The requests that completed within [`INTERVAL_SECONDS`].
@@ -60,7 +62,7 @@ pub struct Interval {
     pub requests: u64,
     /// Requests with a status from 500 on, or with a [`RequestFailure`].
     pub errors: u64,
-    /// Wake-ups from zero replicas.
+    /// Wake-ups from zero replicas, and of idle pods.
     pub cold_starts: u64,
     /// Requests in each bucket of [`DURATION_BOUNDS`], not cumulative. Zeros at the end are left out.
     pub durations: Vec<u64>,

@@ -177,6 +177,7 @@ impl Traffic {
             active,
             response_micros,
             idle_millis: self.idle_millis(),
+            is_idle: self.recorder.get().is_some_and(|pod| pod.is_idle()),
         }
     }
 

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const WASM_OPTIONS: &str = "naru.dev/wasm-options";
 /// The prefix of the annotations that users write.
 const PREFIX: &str = "wasm.naru.dev/";
+/// With a shorter idle timeout, a pod could keep its node busy with loading and unloading.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -22,6 +24,8 @@ pub struct WasmOptions {
     /// Further stores of the cluster, which guests open by their names.
     pub key_value_stores: Vec<String>,
     pub requests: RequestLimits,
+    /// The time without requests after which the node unloads a service. `None` keeps it loaded.
+    pub idle_timeout: Option<Duration>,
 }
 
 impl WasmOptions {
@@ -78,6 +82,11 @@ impl WasmOptions {
             "request-memory-limit" => self.requests.memory_bytes = Some(bytes(text)?),
             "request-cpu-limit" => self.requests.cpu_time = Some(duration(text)?),
             "request-timeout" => self.requests.timeout = Some(duration(text)?),
+            "idle-timeout" => {
+                let timeout = duration(text).ok().filter(|timeout| *timeout >= MIN_IDLE_TIMEOUT);
+                let invalid = || format!("\"{text}\" is not a duration of at least 1s, such as 30s or 5m");
+                self.idle_timeout = Some(timeout.ok_or_else(invalid)?);
+            }
             "allowed-outbound-hosts" => {
                 self.allowed_outbound_hosts =
                     Some(AllowedHosts::parse(items(text)).map_err(|error| error.to_string())?);
@@ -89,8 +98,8 @@ impl WasmOptions {
             _ => {
                 return Err(
                     "it is none of max-requests-per-instance, max-concurrent-requests(-per-instance), \
-                     request-memory-limit, request-cpu-limit, request-timeout, allowed-outbound-hosts and \
-                     key-value-store(s)"
+                     request-memory-limit, request-cpu-limit, request-timeout, idle-timeout, \
+                     allowed-outbound-hosts and key-value-store(s)"
                         .into(),
                 );
             }
@@ -162,6 +171,18 @@ mod tests {
             for value in ["0", "-1", "-1s", "much"] {
                 assert!(parse(option, value).unwrap_err().contains("above zero"), "{option}: {value}");
             }
+        }
+    }
+
+    #[test]
+    fn an_idle_timeout_is_at_least_a_second() {
+        let parse = |value: &str| {
+            let annotations = HashMap::from([(format!("{PREFIX}idle-timeout"), value.to_owned())]);
+            WasmOptions::from_annotations(&annotations, "web").map(|options| options.idle_timeout)
+        };
+        assert_eq!(parse("1m30s"), Ok(Some(Duration::from_secs(90))));
+        for value in ["0", "999ms", "-1s", "60"] {
+            assert!(parse(value).unwrap_err().contains("at least 1s"), "{value}");
         }
     }
 

@@ -1,6 +1,9 @@
 //! Converts records into the types of the telemetry API.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use naru_model::telemetry::{self as api, EntryRange, TelemetryQuery};
 use naru_records::{Span, Timestamp, Trigger};
@@ -67,15 +70,22 @@ fn array(items: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
 }
 
 fn workload(workload: &Arc<Workload>, now: Timestamp, seconds: i64) -> Option<api::Workload> {
-    let locked = workload.records.lock();
-    let records = locked.as_ref()?;
-    Some(api::Workload {
+    let without_records = api::Workload {
         namespace: workload.namespace.clone(),
         name: workload.name.clone(),
+        idle_pods: workload.idle_pods.load(Relaxed),
+        ..api::Workload::default()
+    };
+    let locked = workload.records.lock();
+    let Some(records) = locked.as_ref() else {
+        return (without_records.idle_pods > 0).then_some(without_records);
+    };
+    Some(api::Workload {
         intervals: records.intervals.report(now, seconds),
         calls: records.calls.report(now),
         routes: records.routes.report(now),
         last_active_at: time(records.last_active_at),
+        ..without_records
     })
 }
 

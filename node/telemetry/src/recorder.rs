@@ -1,6 +1,13 @@
 //! The handles through which pods and containers add to the records of their workload.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use naru_model::telemetry::{ComponentImports, PeerKind};
 use naru_records::{Backend, Period, RecordSink, RequestRecord, Sampler, SpanId, Timestamp, truncated};
@@ -22,6 +29,7 @@ pub struct PodRecorder {
     name: String,
     /// When the pod reached the runtime, when its last container was created, and when that one had started.
     milestones: Mutex<[Timestamp; 3]>,
+    is_idle: AtomicBool,
 }
 
 pub struct ContainerRecorder {
@@ -40,7 +48,8 @@ impl fmt::Debug for PodRecorder {
 
 impl PodRecorder {
     pub(crate) fn new(store: Arc<Store>, workload: Arc<Workload>, name: &str) -> Self {
-        Self { store, workload, name: name.to_owned(), milestones: Mutex::new([Timestamp::now(); 3]) }
+        let milestones = Mutex::new([Timestamp::now(); 3]);
+        Self { store, workload, name: name.to_owned(), milestones, is_idle: AtomicBool::new(false) }
     }
 
     pub fn container(self: &Arc<Self>, name: &str, tracer: Option<Tracer>) -> ContainerRecorder {
@@ -71,6 +80,19 @@ impl PodRecorder {
     pub fn record_wake_up(&self, wake_up: Period) {
         let milestones = *self.milestones.lock();
         self.update(wake_up.end, |records| records.count_cold_start(wake_up, milestones));
+    }
+
+    /// Records whether the node has unloaded all of the pod's containers. Calls for one pod must not overlap.
+    pub fn set_idle(&self, is_idle: bool) {
+        match (self.is_idle.swap(is_idle, Relaxed), is_idle) {
+            (false, true) => _ = self.workload.idle_pods.fetch_add(1, Relaxed),
+            (true, false) => _ = self.workload.idle_pods.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.is_idle.load(Relaxed)
     }
 
     /// Counts a request that the data plane has forwarded to a container that keeps no records.

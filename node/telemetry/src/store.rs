@@ -63,7 +63,8 @@ impl Store {
             self.sweep(&mut workloads, Timestamp::now());
         }
         let new = |(namespace, name): &(String, String)| {
-            Arc::new(Workload { namespace: namespace.clone(), name: name.clone(), records: Mutex::default() })
+            let (records, idle_pods) = Default::default();
+            Arc::new(Workload { namespace: namespace.clone(), name: name.clone(), records, idle_pods })
         };
         workloads.by_name.entry((namespace.to_owned(), name.to_owned())).or_insert_with_key(new).clone()
     }

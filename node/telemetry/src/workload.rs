@@ -1,6 +1,9 @@
 //! All that a node has recorded of one workload.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicU32},
+    time::Duration,
+};
 
 use naru_model::telemetry::{ComponentImports, PeerKind};
 use naru_records::{Period, RequestRecord, SpanId, Timestamp, Trigger};
@@ -26,6 +29,8 @@ pub struct Workload {
     pub name: String,
     /// `None` until something is recorded. Locked briefly, and never while another lock is taken.
     pub records: Mutex<Option<Box<Records>>>,
+    /// The number of its pods on this node that idle in place.
+    pub idle_pods: AtomicU32,
 }
 
 #[derive(Default)]

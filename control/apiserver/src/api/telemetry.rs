@@ -84,7 +84,8 @@ async fn get(
     })
 }
 
-fn object(Workload { namespace, name, intervals, calls, routes, last_active_at }: Workload) -> Value {
+fn object(workload: Workload) -> Value {
+    let Workload { namespace, name, intervals, calls, routes, last_active_at, idle_pods } = workload;
     json!({
         "apiVersion": format!("{GROUP}/{VERSION}"),
         "kind": "Workload",
@@ -93,5 +94,6 @@ fn object(Workload { namespace, name, intervals, calls, routes, last_active_at }
         "calls": calls,
         "routes": routes,
         "lastActiveAt": last_active_at,
+        "idlePods": idle_pods,
     })
 }

@@ -12,11 +12,16 @@ pub struct Workloads(BTreeMap<(String, String), Workload>);
 impl Workloads {
     /// Adds one node's share of a workload, without what precedes `since`.
     pub fn add(&mut self, mut share: Workload, since: Timestamp) {
-        if share.last_active_at < since {
+        let has_records = share.last_active_at >= since;
+        if !has_records && share.idle_pods == 0 {
+            return;
+        }
+        let sum = self.0.entry((share.namespace, share.name)).or_default();
+        sum.idle_pods = sum.idle_pods.saturating_add(share.idle_pods);
+        if !has_records {
             return;
         }
         share.intervals.retain(|interval| interval.start > since.as_second() - INTERVAL_SECONDS);
-        let sum = self.0.entry((share.namespace, share.name)).or_default();
         sum.last_active_at = sum.last_active_at.max(share.last_active_at);
         merge(&mut sum.intervals, share.intervals, |a, b| a.start.cmp(&b.start), add_interval);
         for (sum, share) in [(&mut sum.calls, share.calls), (&mut sum.routes, share.routes)] {
@@ -150,6 +155,7 @@ mod tests {
             calls: peers.iter().map(call).collect(),
             routes: Vec::new(),
             last_active_at: at(last_active),
+            idle_pods: 0,
         }
     }
 
@@ -159,8 +165,9 @@ mod tests {
         workloads.add(share(111, &[(95, &[9]), (100, &[1]), (110, &[2])], &["b:80"]), at(102));
         workloads.add(share(108, &[(100, &[1, 3]), (105, &[4])], &["b:80", "a:80"]), at(102));
         workloads.add(share(101, &[(100, &[7])], &["old:80"]), at(102));
+        workloads.add(Workload { idle_pods: 2, ..share(101, &[(100, &[7])], &["old:80"]) }, at(102));
         let mut sum = share(111, &[(100, &[2, 3]), (105, &[4]), (110, &[2])], &["a:80", "b:80"]);
-        sum.calls[1].requests = 2;
+        (sum.calls[1].requests, sum.idle_pods) = (2, 2);
         assert_eq!(workloads.into_sorted(), [sum]);
     }
 

@@ -33,6 +33,7 @@ pub(super) async fn requests(context: &NodeContext) -> Response<Body> {
             "active": pod.active,
             "responseMicros": pod.response_micros,
             "idleMillis": pod.idle_millis,
+            "isIdle": pod.is_idle,
         })
     });
     json_body(&pods.collect())

@@ -10,8 +10,14 @@
 mod test_panics; // Panics on request, for tests.
 
 mod backoff;
+mod hang; // Tells a process that hangs from a slow one.
+mod staggered; // Fail-over between servers.
+mod ticks; // Timeouts that outlast a pause of the host.
 
 pub use backoff::BackoffSchedule;
+pub use hang::{Hang, HangDetector, until_hung};
+pub use staggered::first_success;
+pub use ticks::{TICK, timeout_in_ticks};
 
 use std::{any::Any, collections::BTreeMap, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 

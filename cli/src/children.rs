@@ -1,11 +1,13 @@
 //! Starts container runtimes as child processes, which run the binary at this program's path.
+//!
+//! A runtime that exits is started again. So to replace one, as when it hangs, it is enough to make it exit.
 
 use std::{
     ffi::OsStr,
     net::Ipv4Addr,
-    os::unix::ffi::OsStrExt as _,
+    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     sync::LazyLock,
     time::{Duration, Instant},
 };
@@ -16,6 +18,7 @@ use naru_cni::Plugins;
 use naru_model::EvictionThresholds;
 use naru_runtime::until_exit;
 use naru_tasks::{BackoffSchedule, Supervisor};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::{
     net::UnixStream,
     process::{Child, Command},
@@ -28,7 +31,7 @@ const START_DEADLINE: Duration = Duration::from_secs(20);
 /// The delay before a runtime that exited is restarted. It doubles each time the runtime exits soon after starting.
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A runtime that ran longer than this is restarted with the shortest delay.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The path by which this program was started, with its links unresolved: an upgrade replaces the file, or a link on the way to
 /// it. `main` reads it at once, while it still leads to this program.
@@ -62,14 +65,26 @@ impl Runtime {
         ready.with_context(|| format!("see {}", self.spec.log().display()))
     }
 
-    /// Restarts the runtime whenever it exits, until this future is dropped. Its WebAssembly containers are lost, and
+    /// Waits until the runtime has exited, and kills it if it hangs.
+    async fn supervise(&mut self) -> std::io::Result<ExitStatus> {
+        if let Some(pid) = self.child.id() {
+            tokio::select! {
+                status = self.child.wait() => return status,
+                () = until_hung(pid, &self.spec) => {}
+            }
+            self.child.start_kill()?;
+        }
+        self.child.wait().await
+    }
+
+    /// Restarts the runtime whenever it exits or hangs, until this future is dropped. Its WebAssembly containers are lost, and
     /// the agent starts them again. Linux containers keep running.
     pub async fn keep_running(&mut self, node: &str, supervisor: &Supervisor) {
         let mut delay = BACKOFF.initial;
         let mut started = Instant::now();
         loop {
             let status =
-                self.child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+                self.supervise().await.map_or_else(|error| error.to_string(), |status| status.to_string());
             if started.elapsed() > STABLE_AFTER {
                 delay = BACKOFF.initial;
             }
@@ -102,10 +117,10 @@ impl Runtime {
     /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`.
     pub async fn stop(&mut self, grace: Duration) {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
-        let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else {
+        let Some(pid) = pid.and_then(Pid::from_raw) else {
             return; // The process has already exited.
         };
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        let _ = rustix::process::kill_process(pid, Signal::TERM);
         if tokio::time::timeout(grace, self.child.wait()).await.is_err() {
             let _ = self.child.kill().await;
         }
@@ -120,14 +135,23 @@ pub async fn ensure_runtime(spec: &RuntimeSpec) -> anyhow::Result<()> {
     Runtime::start(spec.clone())?.wait_for_socket().await
 }
 
-/// Registers a task that starts a runtime whenever none is running. The runtime outlives this process.
+/// Registers a task that starts a runtime whenever none is running, and replaces one that hangs. The runtime outlives this
+/// process.
 pub fn keep_runtime(spec: RuntimeSpec, supervisor: &Supervisor) {
+    let failures = supervisor.clone();
     supervisor.keep_endless(TASK, move || {
-        let spec = spec.clone();
+        let (spec, failures) = (spec.clone(), failures.clone());
         async move {
-            match until_exited(&spec).await {
-                Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime exited unexpectedly"),
-                Err(error) => tracing::error!("{error:#}"),
+            loop {
+                let started = Instant::now();
+                match until_exited(&spec).await {
+                    Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime exited unexpectedly"),
+                    Err(error) => tracing::error!("{error:#}"),
+                }
+                if started.elapsed() < STABLE_AFTER {
+                    return; // The supervisor backs off.
+                }
+                failures.count(TASK);
             }
         }
     });
@@ -139,14 +163,56 @@ async fn until_exited(spec: &RuntimeSpec) -> anyhow::Result<()> {
     let Ok(connection) = UnixStream::connect(&spec.socket).await else {
         let mut runtime = Runtime::start(spec.clone())?;
         runtime.wait_for_socket().await?;
-        return runtime.child.wait().await.map(drop).context("the runtime cannot be watched");
+        return runtime.supervise().await.map(drop).context("the runtime cannot be watched");
     };
-    let server = connection.peer_cred()?.pid();
-    drop(connection);
-    let own = std::fs::read_to_string(spec.data_dir().join("runtime.pid")).unwrap_or_default();
-    let pid = server.filter(|pid| own.trim() == pid.to_string());
-    let Some(pid) = pid else { return std::future::pending().await };
-    until_exit(pid).await.context("the runtime cannot be watched")
+    let Some(runtime) = RuntimeProcess::behind(connection, spec)? else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        exited = runtime.exited() => exited,
+        () = until_hung(runtime.pid, spec) => runtime.stop(Duration::ZERO).await,
+    }
+}
+
+/// Pings the runtime with the process id `pid` until it hangs.
+async fn until_hung(pid: u32, spec: &RuntimeSpec) {
+    let socket = spec.socket.as_path();
+    // Any call will do. Each has a new connection, so it also shows that the runtime accepts them.
+    let ping = move || async move { naru_runtime::linux_obstacle(socket).await.is_ok() };
+    let reason = naru_tasks::until_hung(pid, ping).await;
+    tracing::error!(pid, %reason, log = %spec.log().display(), "the runtime hangs, and is killed");
+}
+
+/// A runtime that this or an earlier `naru` has started. Signals never reach a later process with the same id.
+pub struct RuntimeProcess {
+    pid: u32,
+    handle: OwnedFd,
+}
+
+impl RuntimeProcess {
+    /// The process at the other end of a `connection` to the socket of `spec`. `None` if `naru` did not start it.
+    pub fn behind(connection: UnixStream, spec: &RuntimeSpec) -> anyhow::Result<Option<Self>> {
+        let own = std::fs::read_to_string(spec.data_dir().join("runtime.pid")).unwrap_or_default();
+        let pid = connection.peer_cred()?.pid().filter(|pid| own.trim() == pid.to_string());
+        let Some(pid) = pid.and_then(Pid::from_raw) else { return Ok(None) };
+        let handle = pidfd_open(pid, PidfdFlags::empty()).context("the runtime cannot be watched")?;
+        Ok(Some(Self { pid: pid.as_raw_nonzero().get().unsigned_abs(), handle }))
+    }
+
+    async fn exited(&self) -> anyhow::Result<()> {
+        until_exit(self.pid.cast_signed()).await.context("the runtime cannot be watched")
+    }
+
+    /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`. [`keep_runtime`] starts the next one.
+    pub async fn stop(&self, grace: Duration) -> anyhow::Result<()> {
+        // Signals fail only if the process has exited.
+        let _ = pidfd_send_signal(&self.handle, Signal::TERM);
+        if let Ok(exited) = tokio::time::timeout(grace, self.exited()).await {
+            return exited;
+        }
+        let _ = pidfd_send_signal(&self.handle, Signal::KILL);
+        self.exited().await
+    }
 }
 
 /// The settings of a runtime process.

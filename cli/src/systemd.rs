@@ -8,18 +8,53 @@ use std::{
             net::{SocketAddr, UnixDatagram},
         },
     },
+    sync::{Once, mpsc},
+    thread,
     time::Duration,
 };
 
-use tokio::process::Command;
+use naru_tasks::{HangDetector, TICK};
+use tokio::{process::Command, runtime::Handle};
 
 /// The variable with systemd's socket. Children must not inherit it: `runc` would wait for each container to be ready.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time between two messages to the watchdog.
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Lets units start that are ordered after this one.
+/// Lets units start that are ordered after this one. From now on, systemd's watchdog replaces this process if it hangs.
 pub fn ready() {
+    static WATCHDOG: Once = Once::new();
     notify("READY=1\nSTATUS=");
+    let limit = std::env::var("WATCHDOG_USEC").ok().and_then(|micros| micros.parse().ok());
+    let Some(limit) = limit.map(Duration::from_micros) else { return };
+    WATCHDOG.call_once(|| {
+        let (tasks, interval) = (Handle::current(), WATCHDOG_INTERVAL.min(limit / 4));
+        let started =
+            thread::Builder::new().name("watchdog".into()).spawn(move || feed_watchdog(&tasks, interval));
+        if let Err(error) = started {
+            tracing::error!(%error, "cannot start the thread for systemd's watchdog");
+        }
+    });
+}
+
+/// Notifies the watchdog until `tasks` hang. It has a thread of its own, because tasks also wait on a busy host or for a slow disk,
+/// and systemd only has a clock.
+fn feed_watchdog(tasks: &Handle, interval: Duration) {
+    loop {
+        let (sender, response) = mpsc::channel();
+        tasks.spawn(async move { sender.send(()) });
+        let mut detector = HangDetector::new(std::process::id());
+        notify("WATCHDOG=1");
+        while response.recv_timeout(TICK) == Err(mpsc::RecvTimeoutError::Timeout) {
+            if let Some(reason) = detector.tick() {
+                tracing::error!(%reason, "this process hangs, so systemd replaces it");
+                return notify("WATCHDOG=trigger");
+            }
+            notify("WATCHDOG=1");
+        }
+        thread::sleep(interval);
+    }
 }
 
 /// Sets the line that `systemctl status` shows.

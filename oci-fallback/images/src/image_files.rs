@@ -133,6 +133,12 @@ impl DiskBudget<'_> {
     }
 }
 
+/// The names of the extracted files in an image's directory, if that exists.
+pub(crate) fn extracted_digests(dir: &Path) -> impl Iterator<Item = String> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_digest(name))
+}
+
 fn store_by_digest(content: &mut impl Read, dir: &Path) -> io::Result<String> {
     let unnamed = dir.join("unnamed");
     let (mut file, mut hash) = (File::create(&unnamed)?, Sha256::new());

@@ -5,6 +5,7 @@
 //! here: talking to registries ([`crate::registry`]), and compiled modules (the shim's cache).
 
 mod removal; // Deletes what no image needs.
+mod verification; // Finds damaged content.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,10 +19,10 @@ use std::{
 use naru_files::durable;
 use parking_lot::{Mutex, MutexGuard};
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
-use sha2::{Digest, Sha256};
 
 use crate::{
     Image, ImageKind, PendingFile, Progress, PullAuth, PullError, Settings, archive,
+    image_files::extracted_digests,
     manifest::Layer,
     pending_file::VerifiedFile,
     pull, push,
@@ -55,8 +56,12 @@ struct Index {
     records: BTreeMap<String, Record>,
     names: HashMap<String, String>,
     sequence: u64,
-    /// Digests whose content was verified since this process started.
+    /// The images whose content was verified since this process started.
     verified: HashSet<String>,
+    /// Images that lack content, and stay only because they are leased. They are not found, and share nothing.
+    damaged: HashSet<String>,
+    /// The number of images removed since this process started.
+    removals: u64,
     /// How many leases there are for an image, a file or an unpacked layer.
     leased: HashMap<String, usize>,
     /// The last use of each image that was added or used since this process started.
@@ -186,37 +191,6 @@ impl ImageStore {
         Ok(PendingFile::new(self.clone(), Arc::clone(&self.shared.dirs))?)
     }
 
-    /// Compares an image's content with its digest, once per process, because disks can damage it. A damaged
-    /// image is removed, so that the next pull or import replaces it.
-    pub fn verify(&self, image: &Image) -> Result<(), PullError> {
-        if self.is_verified(image) {
-            return Ok(());
-        }
-        let mut hash = Sha256::new();
-        let mut file = File::open(self.shared.dirs.blob(&image.content_digest))?;
-        copy(&mut file, |bytes| {
-            hash.update(bytes);
-            Ok(())
-        })?;
-        let digest = format!("sha256:{}", hex::encode(hash.finalize()));
-        if digest == image.content_digest {
-            self.index().verified.insert(digest);
-            return Ok(());
-        }
-        let reason = format!("its content on this node is damaged (digest {digest}); it was removed");
-        tracing::warn!(image = image.digest, reason);
-        self.forget(&image.digest)?;
-        let name = image.names.first().unwrap_or(&image.digest).clone();
-        Err(PullError::Invalid { image: name, reason })
-    }
-
-    /// Whether the image was already verified, so that [`Self::verify`] returns at once.
-    pub fn is_verified(&self, image: &Image) -> bool {
-        let mut index = self.index();
-        index.touch(&image.digest);
-        index.verified.contains(&image.content_digest)
-    }
-
     /// Why Linux images can't be unpacked here; `None` where they can. They can be pulled, saved and pushed
     /// all the same.
     pub fn unpack_obstacle(&self) -> Option<&str> {
@@ -295,6 +269,29 @@ impl ImageStore {
         Ok(removed)
     }
 
+    /// The number of images removed since the store was opened.
+    pub fn removals(&self) -> u64 {
+        self.index().removals
+    }
+
+    /// The digests of all files of Wasm images, each with whether one of its images is leased. Blocks.
+    pub fn wasm_files(&self) -> HashMap<String, bool> {
+        let (mut files, mut images) = (HashMap::new(), Vec::new());
+        let mut add =
+            |digest: &str, is_leased: bool| *files.entry(digest.to_owned()).or_default() |= is_leased;
+        let index = self.index();
+        for record in index.records.values().filter(|record| record.linux.is_none()) {
+            let is_leased = index.leased.contains_key(&record.digest);
+            record.content().for_each(|(digest, _)| add(digest, is_leased));
+            images.push((self.shared.dirs.files(&record.digest), is_leased));
+        }
+        drop(index);
+        for (dir, is_leased) in images {
+            extracted_digests(&dir).for_each(|digest| add(&digest, is_leased));
+        }
+        files
+    }
+
     pub(crate) fn settings(&self) -> &Settings {
         &self.shared.settings
     }
@@ -306,7 +303,7 @@ impl ImageStore {
     /// The size in bytes of a file that belongs to some image.
     pub(crate) fn content_size(&self, digest: &str) -> Option<u64> {
         let index = self.index();
-        let mut content = index.records.values().flat_map(Record::content);
+        let mut content = index.sound_records().flat_map(Record::content);
         content.find(|(has, _)| *has == digest).map(|(_, size)| size)
     }
 
@@ -323,7 +320,7 @@ impl ImageStore {
         let size_in =
             |record: &Record| record.content().find(|(has, _)| *has == digest).map(|(_, size)| size);
         let index = self.index();
-        index.records.values().filter(|record| size_in(record).is_some()).find(is_shared).and_then(size_in)
+        index.sound_records().filter(|record| size_in(record).is_some()).find(is_shared).and_then(size_in)
     }
 
     /// Removes the leftovers of failed pulls.
@@ -436,6 +433,7 @@ impl ImageStore {
             record.write(dirs)?;
             let image = record.image(dirs);
             index.touch(&image.digest);
+            index.damaged.remove(&image.digest);
             for digest in index.insert(record) {
                 save_or_remove(dirs, index, &digest)?;
             }
@@ -485,7 +483,8 @@ impl Drop for Lease {
                 _ => _ = index.leased.remove(digest),
             }
             // An image that lost its names meanwhile is removed now.
-            if index.records.get(digest).is_some_and(|record| record.names.is_empty())
+            if !index.leased.contains_key(digest)
+                && index.records.get(digest).is_some_and(|record| record.names.is_empty())
                 && let Err(error) = save_or_remove(&self.shared.dirs, &mut index, digest)
             {
                 tracing::warn!(image = digest, %error, "cannot remove an image that nobody uses");
@@ -516,7 +515,12 @@ impl Index {
             .get(&digest)
             .into_iter()
             .chain(self.records.values().filter(is_listed))
+            .filter(|record| !self.damaged.contains(&record.digest))
             .find(is_in_repository)
+    }
+
+    fn sound_records(&self) -> impl Iterator<Item = &Record> {
+        self.records.values().filter(|record| !self.damaged.contains(&record.digest))
     }
 
     /// Adds an image. Returns the digests of the images whose names it took over.
@@ -726,6 +730,39 @@ mod tests {
         store.verify(&image).unwrap();
         fs::write(store.shared.dirs.blob(&image.digest), b"\0asm").unwrap();
         assert!(files.store().get("hello").is_none());
+    }
+
+    #[test]
+    fn an_image_that_is_damaged_while_in_use_is_hidden_until_it_is_imported_again() {
+        let files = Files::new();
+        let store = files.store();
+        let image = files.import(&store, "hello", "abc");
+        let _lease = store.lease(&image);
+        store.verify(&image).unwrap();
+        fs::write(store.shared.dirs.blob(&image.digest), wasm("abd")).unwrap();
+        store.verify_again(&image).unwrap_err();
+        assert!(store.get(&image.digest).is_none() && store.content_size(&image.digest).is_none());
+        files.import(&store, "hello", "abc");
+        store.verify(&store.get(&image.digest).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn damaged_extracted_files_are_discarded_and_their_image_stays() {
+        let files = Files::new();
+        let store = files.store();
+        let image = files.import(&store, "hello", "abc");
+        let (dir, digest) = (store.shared.dirs.files(&image.digest), crate::content_digest(b"page"));
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join(&digest), "page").unwrap();
+        store.verify(&image).unwrap();
+        assert_eq!(
+            store.wasm_files(),
+            HashMap::from([(image.digest.clone(), false), (digest.clone(), false)])
+        );
+        fs::write(dir.join(&digest), "pale").unwrap();
+        let _lease = store.lease(&image);
+        store.verify_again(&image).unwrap();
+        assert_eq!(store.wasm_files(), HashMap::from([(image.digest, true)]));
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl Record {
         dirs.write(&dirs.record(&self.digest), &serde_json::to_vec(self)?)
     }
 
-    /// Reads all valid entries, the oldest first. Damaged ones are logged and renamed.
+    /// Reads all valid entries, the oldest first. Damaged ones are logged and deleted.
     pub(crate) fn read_all(dirs: &StoreDirs) -> io::Result<Vec<Self>> {
         let mut records = Vec::new();
         for entry in fs::read_dir(&dirs.records)? {
@@ -111,8 +111,8 @@ impl Record {
             match Self::read(&path, dirs) {
                 Ok(record) => records.push(record),
                 Err(reason) => {
-                    tracing::warn!(entry = %path.display(), reason, "an image's entry is damaged; renamed it");
-                    fs::rename(&path, path.with_extension("damaged"))?;
+                    tracing::warn!(entry = %path.display(), reason, "an image's entry is damaged; deleted it");
+                    fs::remove_file(&path)?;
                 }
             }
         }

@@ -23,12 +23,14 @@ pub(super) fn save_or_remove(dirs: &StoreDirs, index: &mut Index, digest: &str) 
     remove_file(&dirs.record(digest))?;
     let Some(record) = index.records.remove(digest) else { return Ok(()) };
     index.used.remove(digest);
+    index.verified.remove(digest);
+    index.damaged.remove(digest);
+    index.removals += 1;
     let needed = index.needed();
     let files: Vec<_> =
         record.content().map(|(file, _)| file).filter(|file| !needed.contains(file)).collect();
     let layers: Vec<_> = record.diff_ids().filter(|layer| !needed.contains(layer)).collect();
     for file in files {
-        index.verified.remove(file);
         remove_file(&dirs.blob(file))?;
     }
     for layer in layers {
@@ -133,7 +135,7 @@ pub(super) fn delete(trash: Vec<PathBuf>) {
     }
 }
 
-fn remove_file(path: &Path) -> std::io::Result<()> {
+pub(super) fn remove_file(path: &Path) -> std::io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

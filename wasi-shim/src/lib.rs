@@ -28,7 +28,7 @@ pub use naru_wasm_engine::{
     EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
     LogWriter, MachineCode, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
     NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent,
-    RequestObserver, Reuse, event_loops,
+    RequestObserver, Reuse, SpaceRequest, WasmFiles, event_loops,
 };
 use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};

@@ -33,8 +33,8 @@ pub(super) struct Container {
     pub image_ref: String,
     pub image_id: String,
     pub mounts: Vec<Mount>,
-    /// Keeps the images of its image volumes on disk.
-    _volume_leases: Vec<Lease>,
+    /// Keeps its image, with the compiled code, and those of its image volumes on disk.
+    _leases: Vec<Lease>,
     /// Whether the container's program has a standard input.
     pub stdin: bool,
     /// Empty if the output is dropped.
@@ -83,7 +83,7 @@ pub(super) struct NewContainer {
     pub config: cri::ContainerConfig,
     pub image_ref: String,
     pub image_id: String,
-    pub volume_leases: Vec<Lease>,
+    pub leases: Vec<Lease>,
     pub log_path: PathBuf,
     pub backend: Arc<dyn Backend>,
     pub created: Box<dyn CreatedContainer>,
@@ -91,17 +91,8 @@ pub(super) struct NewContainer {
 
 impl Container {
     pub(super) fn new(new: NewContainer) -> Self {
-        let NewContainer {
-            id,
-            sandbox,
-            config,
-            image_ref,
-            image_id,
-            volume_leases,
-            log_path,
-            backend,
-            created,
-        } = new;
+        let NewContainer { id, sandbox, config, image_ref, image_id, leases, log_path, backend, created } =
+            new;
         Self {
             id,
             sandbox,
@@ -112,7 +103,7 @@ impl Container {
             image_ref,
             image_id,
             mounts: config.mounts,
-            _volume_leases: volume_leases,
+            _leases: leases,
             stdin: config.stdin,
             log_path,
             log_position: Mutex::default(),
@@ -130,7 +121,7 @@ impl Container {
     /// Restores a container from the status that an earlier runtime process recorded.
     pub(super) fn adopted(
         status: cri::ContainerStatus,
-        volume_leases: Vec<Lease>,
+        leases: Vec<Lease>,
         sandbox: Arc<Sandbox>,
         backend: Arc<dyn Backend>,
         stdin: bool,
@@ -146,7 +137,7 @@ impl Container {
             image_ref: status.image_ref,
             image_id: status.image_id,
             mounts: status.mounts,
-            _volume_leases: volume_leases,
+            _leases: leases,
             stdin,
             log_path: status.log_path.into(),
             log_position: Mutex::default(),

@@ -1,7 +1,8 @@
-//! Removes images that no container uses when the disk fills up: by the kubelet's default thresholds, or earlier if the agent would
-//! evict pods before that.
+//! Removes the compiled code of images that are gone. When the disk fills up, also removes the code and then the images that no
+//! container uses: by the kubelet's default thresholds, or earlier if the agent would evict pods before that.
 //!
-//! The agent fetches an image again when a pod needs it, also one that was imported into the cluster's store.
+//! **Invariant:** the image and the code of a container stay, since it has a lease. The agent fetches other images again when a
+//! pod needs them, also one that was imported into the cluster's store.
 
 use std::{
     convert::Infallible,
@@ -13,45 +14,80 @@ use std::{
 
 use naru_model::Threshold;
 use naru_oci_fallback::PullError;
+use naru_wasi_shim::{Engine, SpaceRequest};
 
 use super::pods::Pods;
 
-/// The interval between image garbage collections while the disk stays too full.
+/// The longest interval between clean-ups.
 const PERIOD: Duration = Duration::from_mins(5);
 /// The interval between disk checks. Also between clean-ups while the disk is so full that the agent evicts pods, which
 /// it does only if the clean-up was not enough.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
+/// The interval between verifications of all compiled code. Code is also verified whenever it is loaded from the cache.
+const VERIFY_PERIOD: Duration = Duration::from_hours(24);
 /// The minimum free disk space, in percent. The agent's threshold may be higher.
 const LEAST_FREE: u64 = 10;
 /// A margin above the minimum free space, in percent of the disk. Images are removed when less than this margin is
 /// free, until twice as much is.
 const MARGIN: u64 = 5;
-/// The minimum age of an image to remove: a pod may be about to use one that has just arrived.
+/// The minimum age of an image or of code to remove: a pod may be about to use one that has just arrived.
 const LEAST_AGE: Duration = Duration::from_mins(2);
 
 /// Keeps free space on the disk that has the directory `images`. With less free space than `threshold`, the agent
 /// evicts pods.
-pub(super) async fn run(pods: &Arc<Pods>, images: &Path, threshold: Threshold) -> Infallible {
-    let is_full =
-        || disk_space(images).is_ok_and(|(size, free)| wanted_free(size, free, threshold).is_some());
-    let is_urgent = || disk_space(images).is_ok_and(|(size, free)| free <= least_free(size, threshold));
-    // A disk that is too full from the start waits: the agent may not have made the containers of its pods again yet.
-    let mut next = Instant::now() + if is_full() { PERIOD } else { Duration::ZERO };
+pub(super) async fn run(
+    pods: &Arc<Pods>,
+    engine: &Engine,
+    images: &Path,
+    threshold: Threshold,
+) -> Infallible {
+    tokio::select! {
+        never = keep_clean(pods, engine, images, threshold) => never,
+        never = keep_verified(engine) => never,
+    }
+}
+
+async fn keep_clean(pods: &Arc<Pods>, engine: &Engine, images: &Path, threshold: Threshold) -> Infallible {
+    let started_at = Instant::now();
+    let (mut next, mut removals, mut was_full) = (started_at + PERIOD, 0, false);
     loop {
         tokio::time::sleep(URGENT_PERIOD).await;
-        if !is_full() {
-            next = Instant::now();
+        // Leases do not outlive a process, and the agent may not have made the containers of its pods again yet.
+        let is_settled = started_at.elapsed() >= LEAST_AGE;
+        let disk = disk_space(images).ok().filter(|_| is_settled);
+        let wanted = disk.and_then(|(size, free)| wanted_free(size, free, threshold));
+        let is_urgent = wanted.is_some()
+            && (!was_full || disk.is_some_and(|(size, free)| free <= least_free(size, threshold)));
+        was_full = wanted.is_some();
+        if !is_urgent && Instant::now() < next && pods.images.removals() == removals {
             continue;
         }
-        if Instant::now() < next && !is_urgent() {
-            continue;
-        }
-        next = Instant::now() + PERIOD;
-        let (pods, images) = (Arc::clone(pods), images.to_owned());
-        match tokio::task::spawn_blocking(move || clean(&pods, &images, threshold)).await {
+        (next, removals) = (Instant::now() + PERIOD, pods.images.removals());
+        let missing = wanted.zip(disk).map_or(0, |(wanted, (_, free))| wanted.saturating_sub(free));
+        let (pods, engine) = (Arc::clone(pods), engine.clone());
+        let clean = move || {
+            // Code goes first: it is larger, and can be made again without the network.
+            engine.prune_cache(
+                || pods.images.wasm_files(),
+                SpaceRequest { bytes: missing, least_age: LEAST_AGE },
+            );
+            if is_settled { remove_images(&pods, wanted.unwrap_or_default()) } else { Ok(()) }
+        };
+        match tokio::task::spawn_blocking(clean).await {
             Ok(Err(error)) => tracing::warn!(%error, "unused images cannot be removed"),
             Ok(Ok(())) => {}
             Err(error) => tracing::error!(%error, "removing unused images failed"),
+        }
+    }
+}
+
+async fn keep_verified(engine: &Engine) -> Infallible {
+    loop {
+        tokio::time::sleep(VERIFY_PERIOD).await;
+        // A process waits for tokio's blocking threads when it exits, but not for this one.
+        let engine = engine.clone();
+        if let Err(error) = std::thread::Builder::new().spawn(move || engine.verify_cache()) {
+            tracing::warn!(%error, "cannot verify the compiled code");
         }
     }
 }
@@ -62,12 +98,10 @@ fn disk_space(dir: &Path) -> io::Result<(u64, u64)> {
     Ok((disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize))
 }
 
-fn clean(pods: &Pods, dir: &Path, threshold: Threshold) -> Result<(), PullError> {
-    let (size, free) = disk_space(dir)?;
-    let Some(wanted) = wanted_free(size, free, threshold) else { return Ok(()) };
-    let containers = pods.containers();
-    let in_use = containers.iter().map(|container| container.image_id.as_str());
-    for image in pods.images.remove_unused(in_use, wanted, LEAST_AGE)? {
+/// Removes the unused images that have no name, and others until `wanted` bytes are free.
+fn remove_images(pods: &Pods, wanted: u64) -> Result<(), PullError> {
+    let in_use = pods.images_in_use();
+    for image in pods.images.remove_unused(in_use.iter().map(String::as_str), wanted, LEAST_AGE)? {
         let name = image.names.first().unwrap_or(&image.digest);
         tracing::info!(name, bytes = image.size, "removed an unused image, because the disk is almost full");
     }

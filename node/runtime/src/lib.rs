@@ -32,7 +32,7 @@ mod data_plane; // The data plane's gRPC service, for the agent.
 mod error; // Errors and their gRPC codes.
 mod events; // CRI's GetContainerEvents.
 mod host_state; // Repairs the host's rules and routes.
-mod image_cleanup; // Removes unused images from a full disk.
+mod image_cleanup; // Removes unused images and compiled code.
 mod image_volumes; // Mounts whose source is an image.
 mod key_value; // Pods' credentials for the cluster's key-value store.
 mod linux; // Linux containers.
@@ -178,7 +178,7 @@ pub async fn serve(
             tracing::info!("the parent process is gone");
             true
         }
-        never = image_cleanup::run(&pods, &images_dir, settings.disk_threshold) => match never {},
+        never = image_cleanup::run(&pods, &wasm.engine, &images_dir, settings.disk_threshold) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         Some(never) = async { Some(scanner?.run().await) } => match never {},

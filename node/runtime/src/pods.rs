@@ -536,6 +536,15 @@ impl Pods {
         self.tables().containers.values().cloned().collect()
     }
 
+    /// The images of all containers, and of those that ready pods are yet to create.
+    pub(super) fn images_in_use(&self) -> Vec<String> {
+        let tables = self.tables();
+        let ready = tables.sandboxes.values().filter(|sandbox| sandbox.is_ready());
+        let listed = ready.filter_map(|sandbox| sandbox.config.annotations.get(IMAGES));
+        let of_containers = tables.containers.values().map(|container| container.image_id.as_str());
+        listed.flat_map(|images| images.split_whitespace()).chain(of_containers).map(str::to_owned).collect()
+    }
+
     /// The containers of a sandbox, in order of their creation.
     pub(super) fn members(&self, sandbox: &str) -> Vec<Arc<Container>> {
         let tables = self.tables();
@@ -591,7 +600,8 @@ impl Pods {
             self.open_linux(sandbox).await?;
             self.end_shortcuts(sandbox);
         }
-        let volume_leases = image_volumes::resolve(&self.images, &mut config.mounts).await?;
+        let mut leases = vec![self.images.lease(&image)];
+        leases.extend(image_volumes::resolve(&self.images, &mut config.mounts).await?);
         let log_path = log_path(&sandbox.config.log_directory, &config.log_path);
         let log = log_path.as_deref();
         let request = CreateRequest { id, image: &image, config: &config, sandbox, log_path: log };
@@ -603,7 +613,7 @@ impl Pods {
             config,
             image_ref: messages::image_ref(&image),
             image_id: image.digest,
-            volume_leases,
+            leases,
             log_path: log_path.unwrap_or_default(),
             backend: Arc::clone(backend),
             created,

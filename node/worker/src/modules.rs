@@ -23,8 +23,11 @@ impl Modules {
     /// A user-facing message.
     pub async fn load(&self, digest: String, code: MachineCode) -> Result<Arc<Module>, String> {
         let key = (digest.clone(), code.engine);
-        if let Some(module) = self.loaded.lock().get(&key).and_then(Weak::upgrade) {
-            return Ok(module);
+        let known = self.loaded.lock().get(&key).and_then(Weak::upgrade);
+        match known {
+            Some(module) if module.machine_code().is_intact() => return Ok(module),
+            Some(_) => _ = self.loaded.lock().remove(&key),
+            None => {}
         }
         let engine = self.engine.clone();
         let module = tokio::task::spawn_blocking(move || engine.load_machine_code(code, digest)).await;

@@ -4,6 +4,7 @@ use std::{
     collections::VecDeque,
     ffi::OsString,
     fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
@@ -15,12 +16,13 @@ use naru_host_memory::HostMemory;
 use naru_shares::Pool;
 use naru_tasks::Supervisor;
 use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 
 use crate::{
     compile::{
         BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, Module, ModuleKind,
-        NextTier, Origin, PooledEngine, Reuse, module_cache,
+        NextTier, Origin, PooledEngine, Reuse, SpaceRequest, WasmFiles, module_cache,
     },
     instance::Limits,
     limits::{CpuAccount, CpuScheduler, EventLoops, MemoryAccount, MemoryGuard},
@@ -259,6 +261,37 @@ impl Engine {
         optimized.map(Some)
     }
 
+    /// Deletes the compiled code of files other than `wasm_files`, and as much unused code as `request` needs. The code of
+    /// files that containers use always stays. Blocks.
+    pub fn prune_cache(&self, wasm_files: impl FnOnce() -> WasmFiles, request: SpaceRequest) {
+        let (dir, mut has_files) = (&self.0.settings.cache_dir, true);
+        if dir.is_symlink() {
+            return; // Other runtimes share it.
+        }
+        let wasm_files = || {
+            let files = wasm_files();
+            has_files = !files.is_empty();
+            files
+        };
+        let freed = module_cache::prune(dir, wasm_files, request);
+        // A deleted file takes space for as long as it is open.
+        let is_on_disk =
+            |module: &Arc<Module>| module.machine_code.file.metadata().is_ok_and(|file| file.nlink() > 0);
+        self.0.kept.lock().retain(is_on_disk);
+        self.forget_unused();
+        let functions = self.0.compiler.functions();
+        if has_files {
+            functions.free_space(SpaceRequest { bytes: request.bytes.saturating_sub(freed), ..request });
+        } else {
+            functions.clear();
+        }
+    }
+
+    /// Reads all compiled code. What is damaged is deleted, and no longer [intact](MachineCode::is_intact). Blocks.
+    pub fn verify_cache(&self) {
+        module_cache::verify_all(&self.0.settings.cache_dir);
+    }
+
     fn key(&self, digest: &str, reuse: Reuse, origin: Origin) -> ModuleKey {
         let is_per_request = !matches!(reuse, Reuse::Instances { .. }) && !self.0.settings.harden;
         ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false, origin }
@@ -295,7 +328,7 @@ impl Engine {
 
     async fn load_for(&self, path: &Path, key: ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
         let loading = self.lock_modules().entry(key.clone()).or_default().clone();
-        if let Some(module) = loading.try_lock().ok().and_then(|module| module.upgrade()) {
+        if let Some(module) = loading.try_lock().ok().and_then(|module| intact(&module)) {
             return Ok(module);
         }
         // A separate task continues if the caller gives up, so that a second call waits for it instead of compiling
@@ -304,11 +337,11 @@ impl Engine {
         let task = tokio::spawn(async move {
             // Nobody waits for a permit with the lock, which other namespaces need for the same file, or the other way round.
             let (mut loaded, _permit) = loop {
-                if let Some(module) = loading.lock().await.upgrade() {
+                if let Some(module) = intact(&*loading.lock().await) {
                     return Ok(module);
                 }
                 let permit = engine.0.loads.share(&namespace).take(1).await;
-                if let Some(loaded) = loading.try_lock().ok().filter(|loaded| loaded.strong_count() == 0) {
+                if let Some(loaded) = loading.try_lock().ok().filter(|loaded| intact(loaded).is_none()) {
                     break (loaded, permit);
                 }
             };
@@ -397,15 +430,20 @@ impl EngineInner {
     /// Whether a large file is a service that is not in the cache. Commands are excluded, because
     /// they would run the slower code until they exit.
     fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
-        let Ok(binary) = self.read(path, namespace) else { return false };
+        let Ok(binary) = self.read(path, &key.digest, namespace) else { return false };
         let engine = self.pooled_engine(EngineKind::of(binary.wasm(), key.is_per_request));
         let kind = ModuleKind::among(binary.exports().unwrap_or_default()).next();
         kind.is_some_and(|(kind, _)| !kind.is_command())
             && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest, key.origin))
     }
 
-    fn read(&self, path: &Path, namespace: &str) -> Result<Binary, LoadError> {
+    fn read(&self, path: &Path, digest: &str, namespace: &str) -> Result<Binary, LoadError> {
         let wasm = fs::read(path).map_err(|source| LoadError::Io { path: path.to_owned(), source })?;
+        // The code of a damaged file would be cached under the digest of the sound one.
+        let expected = digest.strip_prefix("sha256:").filter(|expected| expected.len() == 64);
+        if expected.is_some_and(|expected| expected != hex::encode(Sha256::digest(&wasm))) {
+            return Err(LoadError::DamagedCopy(path.to_owned()));
+        }
         self.extensions.binary(wasm, |module| self.compiler.convert(module, namespace))
     }
 
@@ -436,7 +474,7 @@ impl EngineInner {
 
     fn load(&self, path: &Path, key: &ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
         let io = |source| LoadError::Io { path: path.to_owned(), source };
-        let binary = self.read(path, namespace)?;
+        let binary = self.read(path, &key.digest, namespace)?;
         let kind = if key.is_baseline {
             EngineKind::Baseline
         } else {
@@ -487,6 +525,11 @@ impl EngineInner {
         *made = Some(engine.clone());
         Ok(engine)
     }
+}
+
+/// The module, unless it was dropped or its code is damaged.
+fn intact(module: &Weak<Module>) -> Option<Arc<Module>> {
+    module.upgrade().filter(|module| module.machine_code.is_intact())
 }
 
 /// Runs `work`, which may take minutes, on its own thread. Tokio's blocking threads are needed for the files of

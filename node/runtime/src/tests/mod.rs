@@ -203,6 +203,60 @@ async fn an_imported_file_is_compiled_before_a_container_needs_it() {
     node.stop().await;
 }
 
+/// The files with this extension in the node's cache of compiled modules.
+fn cached(node: &Node, extension: &str) -> Vec<std::path::PathBuf> {
+    let files = fs::read_dir(node.dir.path().join("data/modules")).unwrap().map(|file| file.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|end| end == extension)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compiled_code_goes_with_its_image_and_a_container_keeps_both() {
+    let node = Node::start().await;
+    let mut sandboxes = Vec::new();
+    // Each import takes the name from the one before.
+    for version in ["one", "two", "three"] {
+        node.import("hello", &guests::says(version, 0)).await;
+        sandboxes.push(node.run(version, "hello").await.0);
+    }
+    node.remove_sandbox(&sandboxes[1]).await;
+    let deadline = Instant::now() + Duration::from_mins(2);
+    while cached(&node, "cwasm").len() > 2 {
+        assert!(Instant::now() < deadline, "{:?}", cached(&node, "cwasm"));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let images = node.images.clone().list_images(cri::ListImagesRequest::default()).await.unwrap();
+    assert_eq!((images.into_inner().images.len(), cached(&node, "cwasm").len()), (2, 2));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_are_damaged_while_the_runtime_runs_are_replaced() {
+    let node = Node::start().await;
+    let wasm = guests::says("sound", 7);
+    let digest = node.import("hello", &wasm).await;
+    let exit_code = async |pod: &str| node.wait_exited(&node.run(pod, "hello").await.1).await.exit_code;
+    // In place, since the runtime has the code mapped.
+    let damage = |path: &std::path::Path, at: u64| {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, b"damage", at).unwrap();
+    };
+    assert_eq!(exit_code("first").await, 7);
+    let code = cached(&node, "cwasm").remove(0);
+    damage(&code, 4096);
+    assert_eq!(exit_code("second").await, 7);
+    assert_ne!(fs::read(&code).unwrap()[4096..4102], *b"damage");
+
+    damage(&code, 4096);
+    damage(&node.dir.path().join("data/images/blobs").join(digest.replace(':', "/")), 20);
+    let sandbox = node.run_sandbox("third").await;
+    let error = node.create(&sandbox, "main", "hello").await.unwrap_err();
+    assert!(error.message().contains("on this node is damaged"), "{error}");
+    assert_eq!(node.create(&sandbox, "main", &digest).await.unwrap_err().code(), Code::NotFound);
+    node.import("hello", &wasm).await;
+    assert_eq!(exit_code("fourth").await, 7);
+    node.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn images_are_listed_pulled_and_removed() {
     let node = Node::start().await;

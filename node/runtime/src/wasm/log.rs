@@ -206,10 +206,10 @@ impl LogFile {
             state.size = 0;
         }
         if let Some(file) = &mut state.file {
-            file.write_all(lines)?;
+            append_whole(file, lines)?;
         } else {
             let mut file = self.open(path)?;
-            file.write_all(lines)?;
+            append_whole(&mut file, lines)?;
             if OPEN.fetch_add(1, Ordering::Relaxed) < MAX_OPEN {
                 state.file = Some(file);
             } else {
@@ -279,6 +279,14 @@ impl LogState {
             OPEN.fetch_sub(1, Ordering::Relaxed);
         }
     }
+}
+
+/// Appends all of `lines` or nothing. On a full disk, a part of a line would corrupt the next one.
+fn append_whole(file: &mut File, lines: &[u8]) -> io::Result<()> {
+    let written = file.write(lines)?;
+    file.write_all(&lines[written..]).inspect_err(|_| {
+        let _ = file.metadata().and_then(|now| file.set_len(now.len().saturating_sub(written as u64)));
+    })
 }
 
 /// The size of the file that an earlier runtime has left, or 0.

@@ -67,7 +67,6 @@ use super::{
     error::PodError,
     key_value::KeyValueBroker,
     mounts::{DEFAULT_MESSAGE_PATH, Mounted, TOKEN_DIR, is_message_file, make_message_file},
-    sandbox::Sandbox,
     warnings::Warnings,
 };
 
@@ -85,7 +84,7 @@ const NOT_FOR_SERVICES: &str = DEFAULT_MESSAGE_PATH;
 /// Runs WebAssembly containers.
 pub struct Wasm {
     /// Has modules compiled, and checks them. It runs none.
-    engine: Engine,
+    pub engine: Engine,
     pub workers: Arc<Workers>,
     images: ImageStore,
     network: Network,
@@ -119,7 +118,7 @@ impl Wasm {
 
     /// The HTTP client of a container without proxies or CAs of its own.
     #[cfg(test)]
-    pub fn client(&self, sandbox: &Sandbox) -> Outgoing {
+    pub fn client(&self, sandbox: &super::sandbox::Sandbox) -> Outgoing {
         let network = PodNet::new(self.network.clone(), sandbox);
         Outgoing::new(
             network,
@@ -148,10 +147,18 @@ impl Wasm {
         file: &Path,
         digest: &str,
         reuse: Reuse,
-        sandbox: &Sandbox,
+        request: CreateRequest<'_>,
     ) -> Result<Arc<Module>, naru_wasi_shim::LoadError> {
-        let namespace = sandbox.metadata().namespace;
-        self.engine.load_from(TrustGroup::of(sandbox).origin(), file, digest, reuse, &namespace).await
+        let (origin, namespace) =
+            (TrustGroup::of(request.sandbox).origin(), request.sandbox.metadata().namespace);
+        let module = self.engine.load_from(origin, file, digest, reuse, &namespace).await;
+        if let Err(naru_wasi_shim::LoadError::DamagedCopy(_) | naru_wasi_shim::LoadError::Io { .. }) = module
+        {
+            // This discards what is damaged, so that the next attempt fetches or extracts it again.
+            let (images, image) = (self.images.clone(), request.image.clone());
+            let _ = blocking(move || images.verify_again(&image)).await;
+        }
+        module
     }
 
     /// Compiles the components of a container's image, and gives them their files.
@@ -181,7 +188,7 @@ impl Wasm {
                 };
             let _loading = (digest != image.content_digest).then(|| self.mark_loading(image));
             let module = self
-                .module(&file, &digest, reuse, request.sandbox)
+                .module(&file, &digest, reuse, request)
                 .await
                 .map_err(|error| failed(error.to_string()))?;
             // An image with nothing but its program has no files to give.
@@ -197,7 +204,7 @@ impl Wasm {
         let _loading = self.mark_loading(image);
         let mut components = Vec::new();
         for SpinComponent { file, digest, mut program } in application.components {
-            let module = self.module(&file, &digest, reuse, request.sandbox).await;
+            let module = self.module(&file, &digest, reuse, request).await;
             let module =
                 module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
             if application.triggers.is_none() {

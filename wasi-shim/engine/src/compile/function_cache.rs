@@ -3,7 +3,8 @@
 //! - All functions are in one database file beside the compiled modules. Each has a checksum over key and code.
 //!   Entries that do not match are ignored.
 //! - One process at a time uses the file. Others compile without it.
-//! - A damaged file is deleted, and the next process creates a new one.
+//! - A file that is damaged or cannot be written is deleted, and the next save creates a new one.
+//! - Functions have no owner, so they are only deleted all at once.
 
 use std::{
     borrow::Cow,
@@ -18,10 +19,12 @@ use std::{
 };
 
 use ahash::AHashMap;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, StorageError, TableDefinition};
 use sha2::{Digest, Sha256};
 use wasmtime::CacheStore;
+
+use super::module_cache::SpaceRequest;
 
 const FUNCTIONS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("functions");
 /// A single-row table with the number of bytes added to [`FUNCTIONS`].
@@ -41,8 +44,8 @@ const MAX_LOOK_UP_MICROS: u64 = 20_000;
 pub struct FunctionCache {
     path: PathBuf,
     max_size: u64,
-    /// Opened for the first compilation. `None` if that fails.
-    database: OnceLock<Option<Database>>,
+    /// Opened for the first compilation. `None` if that fails. Locked for writing only to close it.
+    database: RwLock<OnceLock<Option<Database>>>,
     is_damaged: AtomicBool,
     look_ups: AtomicU64,
     /// The duration of the look-ups of the current sample.
@@ -56,7 +59,7 @@ impl FunctionCache {
         Self {
             path,
             max_size: MAX_SIZE,
-            database: OnceLock::new(),
+            database: RwLock::default(),
             is_damaged: AtomicBool::new(false),
             look_ups: AtomicU64::new(0),
             look_up_micros: AtomicU64::new(0),
@@ -68,25 +71,57 @@ impl FunctionCache {
     pub fn save(&self) {
         let new = std::mem::take(&mut *self.lock());
         let size: u64 = new.iter().map(|(key, code)| (key.len() + SEAL + code.len()) as u64).sum();
-        if (1..=self.max_size).contains(&size) {
-            self.with_database(|database| add(database, &new, size, self.max_size));
+        if !(1..=self.max_size).contains(&size) {
+            return;
         }
+        let has_failed = matches!(self.database.read().get(), Some(None));
+        if has_failed || self.is_damaged.load(Relaxed) {
+            self.close();
+        }
+        self.with_database(|database| add(database, &new, size, self.max_size));
+    }
+
+    /// Deletes all functions.
+    pub fn clear(&self) {
+        if fs::remove_file(&self.path).is_ok() {
+            self.close();
+        }
+    }
+
+    /// Deletes all functions if that frees at least a hundredth of what `request` needs.
+    pub fn free_space(&self, request: SpaceRequest) {
+        let helps = |file: fs::Metadata| {
+            file.len() >= request.bytes / 100 && file.modified().is_ok_and(|time| request.is_old(time))
+        };
+        if request.bytes > 0 && self.path.metadata().is_ok_and(helps) {
+            self.clear();
+        }
+    }
+
+    /// Closes the file. The next use opens it again.
+    fn close(&self) {
+        let mut database = self.database.write();
+        let closed = database.take();
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(closed)));
+        self.is_damaged.store(false, Relaxed);
     }
 
     /// Returns `None` if there is no database, or if `work` fails.
     fn with_database<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Option<T> {
-        let database = self.database.get_or_init(|| self.open()).as_ref();
+        let database = self.database.read();
+        let database = database.get_or_init(|| self.open()).as_ref();
         let database = database.filter(|_| !self.is_damaged.load(Relaxed))?;
         // redb may panic when it reads damaged pages.
         match catch_unwind(AssertUnwindSafe(|| work(database))) {
             Ok(Ok(done)) => return Some(done),
-            Ok(Err(redb::Error::Corrupted(_))) | Err(_) => self.discard(),
+            // After an I/O error, such as a full disk, redb refuses all further work.
+            Ok(Err(redb::Error::Corrupted(_) | redb::Error::Io(_))) | Err(_) => self.discard(),
             Ok(Err(error)) => tracing::debug!(%error, "the cache of compiled functions failed"),
         }
         None
     }
 
-    /// Deletes a damaged file, which is not used from now on.
+    /// Deletes a damaged file, which is not used until it is closed.
     fn discard(&self) {
         self.is_damaged.store(true, Relaxed);
         let removed = fs::remove_file(&self.path);
@@ -230,6 +265,24 @@ mod tests {
         let next = FunctionCache::new(dir.path().join(FILE));
         assert_eq!(get(&next, 1), Some(code(1)));
         assert!(get(&next, 2).is_none());
+    }
+
+    #[test]
+    fn functions_are_cleared_if_that_frees_enough_space_and_are_then_saved_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let functions = FunctionCache::new(dir.path().join(FILE));
+        let free_space = |bytes| functions.free_space(SpaceRequest { bytes, least_age: Duration::ZERO });
+        save(&functions, [(1, code(1))]);
+        free_space(0);
+        free_space(u64::MAX);
+        assert_eq!(get(&functions, 1), Some(code(1)));
+        free_space(1);
+        assert!(!dir.path().join(FILE).exists());
+        save(&functions, [(2, code(2))]);
+        assert_eq!([1, 2].map(|key| get(&functions, key)), [None, Some(code(2))]);
+        functions.discard();
+        save(&functions, [(3, code(3))]);
+        assert_eq!([2, 3].map(|key| get(&functions, key)), [None, Some(code(3))]);
     }
 
     /// A crash leaves a mixture of old and new pages, and a faulty disk may leave anything.

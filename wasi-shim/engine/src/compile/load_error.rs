@@ -23,6 +23,9 @@ pub enum LoadError {
     /// Not the file's fault, as far as is known.
     #[error("the compiler failed: {0}")]
     Compiler(String),
+    /// The file does not match its digest.
+    #[error("its copy on this node is damaged: {}", .0.display())]
+    DamagedCopy(PathBuf),
     #[error("cannot read {path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }

@@ -39,5 +39,6 @@ pub use load_error::{LoadError, MissingImports};
 pub use machine_code::{MachineCode, Origin};
 pub use missing_imports::{WASI_02, WASI_03};
 pub use module::{Module, NextTier, Reuse};
+pub use module_cache::{SpaceRequest, WasmFiles};
 pub use module_kind::ModuleKind;
 pub use pooled_engine::PooledEngine;

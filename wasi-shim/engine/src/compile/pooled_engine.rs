@@ -53,7 +53,7 @@ impl PooledEngine {
         Ok(Self {
             target,
             linkers,
-            cache: ModuleCache::open(cache_dir.to_owned(), &wasmtime)?,
+            cache: ModuleCache::open(cache_dir.to_owned(), kind, &wasmtime)?,
             pool: InstancePool::new(instances),
             compiler,
             wasmtime,
@@ -81,7 +81,7 @@ impl PooledEngine {
         origin: Origin,
         namespace: &str,
     ) -> Result<(Linked, File), LoadError> {
-        let key = cache_key(binary, digest, origin);
+        let key = self.cache.key(digest, &binary.key(digest), origin);
         let (compiled, file) = match self.load_cached(&key) {
             Some(found) => found,
             None => self.compile(binary, &key, origin, namespace)?,
@@ -116,7 +116,7 @@ impl PooledEngine {
 
     /// Whether [`PooledEngine::load`] finds the module in the cache.
     pub fn has(&self, binary: &Binary, digest: &str, origin: Origin) -> bool {
-        self.cache.has(&cache_key(binary, digest, origin))
+        self.cache.has(&self.cache.key(digest, &binary.key(digest), origin))
     }
 
     fn load_cached(&self, key: &str) -> Option<(Compiled, File)> {
@@ -149,12 +149,5 @@ impl PooledEngine {
                 .map_err(|error| LoadError::Compiler(format!("its code cannot be kept: {error}")))?;
             Ok((self.map_open(&file)?, file))
         })
-    }
-}
-
-fn cache_key(binary: &Binary, digest: &str, origin: Origin) -> String {
-    match origin {
-        Origin::AnyCompiler => binary.key(digest).to_string(),
-        Origin::OwnCompiler => format!("own {}", binary.key(digest)),
     }
 }

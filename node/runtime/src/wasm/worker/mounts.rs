@@ -76,6 +76,11 @@ pub fn open_program(path: &Path) -> io::Result<OwnedFd> {
 
 /// Opens code so that a worker cannot change it. It could open a plain descriptor again, for writing. May block.
 pub fn open_code(code: &MachineCode) -> io::Result<OwnedFd> {
+    if !code.is_intact() {
+        return Err(io::Error::other(
+            "its compiled code is damaged, and is compiled again at its next start",
+        ));
+    }
     if obstacle().is_some() {
         return Ok(code.file.try_clone()?.into());
     }

@@ -72,6 +72,10 @@ impl Compiler {
         }
     }
 
+    pub(crate) fn functions(&self) -> &FunctionCache {
+        &self.functions
+    }
+
     /// Turns a core module into a component. Blocks until it is the turn of `namespace`, and then until that is done.
     pub fn convert(&self, wasm: &[u8], namespace: &str) -> Result<Vec<u8>, LoadError> {
         self.run(Task::Convert, Lane::Conversion, wasm, namespace)

@@ -6,7 +6,7 @@ use openraft::{ChangeMembers, Raft, ServerState};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Metrics, MetricsReceiver, Types, peers::Peers, state_machine::Installed};
+use super::{Log, Metrics, MetricsReceiver, Types, peers::Peers, state_machine::Installed};
 use crate::Term;
 
 /// A leader that has not heard from a majority for this time, in milliseconds, may have been replaced.
@@ -72,6 +72,7 @@ pub async fn follow(
     metrics: MetricsReceiver,
     primary: Option<MetricsReceiver>,
     peers: Peers,
+    log: Log,
     mut installed: watch::Receiver<Installed>,
     state: watch::Sender<Option<Term>>,
 ) {
@@ -92,8 +93,8 @@ pub async fn follow(
         };
         // While a leader's snapshot is written, this member hears nothing, which is no reason for an election.
         let is_deaf = *installed.borrow_and_update() == Installed::InFlight;
-        // Elections and heartbeats are only needed with other members.
-        raft.runtime_config().tick(!is_alone && !is_deaf);
+        // Elections and heartbeats are only needed with other members. One that lags could only disturb the leader.
+        raft.runtime_config().tick(!is_alone && !is_deaf && !log.is_lagging());
         state.send_if_modified(|known| std::mem::replace(known, current) != current);
         if promoting.as_ref().is_none_or(AbortOnDropHandle::is_finished)
             && let Some(voters) = promotion

@@ -74,6 +74,8 @@ struct LogInner {
     /// Bytes of the entries that the log had when it was opened.
     opened_with: u64,
     grown: Notify,
+    /// The index of the last entry that was passed to [`Log::record_refusal`], or 0.
+    refused: watch::Sender<u64>,
     /// See [`Log::follow_snapshots`].
     snapshots: OnceLock<watch::Receiver<Installed>>,
     encryptor: Arc<Encryptor>,
@@ -142,6 +144,7 @@ impl Log {
             written: AtomicU64::new(written),
             opened_with: written,
             grown: Notify::new(),
+            refused: watch::Sender::new(0),
             snapshots: OnceLock::new(),
             encryptor,
             reserve,
@@ -251,6 +254,31 @@ impl Log {
     /// Whether the disk is too full for an ordinary write of `len` bytes.
     pub async fn lacks_space(&self, len: usize) -> bool {
         self.reserve(len, false).await.is_err_and(|error| is_full(&error))
+    }
+
+    /// Whether a state of this size fits on the disk, with the help of the reserve.
+    pub fn has_space_for_state(&self, bytes: u64) -> bool {
+        // redb grows its file in large steps.
+        self.shared.reserve.available().is_none_or(|available| available >= 2 * bytes)
+    }
+
+    /// Records that the disk had no space for the committed entries up to this index.
+    pub fn record_refusal(&self, index: u64) {
+        self.shared.refused.send_replace(index);
+    }
+
+    /// Whether the log lacks a committed entry for which the disk had no space. Such a member cannot be elected.
+    pub fn is_lagging(&self) -> bool {
+        let refused = *self.shared.refused.borrow();
+        refused > 0 && self.range().1.is_none_or(|last| last.index < refused)
+    }
+
+    /// Waits until [`Log::is_lagging`].
+    pub async fn lagging(&self) {
+        let mut refusals = self.shared.refused.subscribe();
+        while !self.is_lagging() {
+            refusals.changed().await.expect("this value holds the sender");
+        }
     }
 }
 
@@ -518,8 +546,11 @@ impl RaftLogStorage<Types> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
         let vote = *vote;
         let save = move |files: &mut Segments, shared: &LogInner| {
-            shared.claim(files, VOTE_BYTES, true)?;
-            shared.save_vote(files, vote)
+            match shared.claim(files, VOTE_BYTES, true) {
+                Err(error) if !is_full(&error) => Err(error),
+                // An error stops this member. Even without a reserve, a vote mostly fits into the file's last block.
+                _ => shared.save_vote(files, vote),
+            }
         };
         let saved = self.shared.clone().write(save).await;
         saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())

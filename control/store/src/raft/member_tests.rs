@@ -130,6 +130,28 @@ async fn value(store: &Store, name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_had_no_space_for_an_entry_sends_clients_away_until_it_has_that_entry() {
+    let cluster = Cluster::of_three().await;
+    let leader = cluster.leader(&[0, 1, 2]).await;
+    let follower = &cluster.stores[(leader + 1) % 3];
+    follower.read_index().await.unwrap();
+    let member = follower.member.as_ref().unwrap();
+    let missing = member.log.range().1.unwrap().index + 20;
+    member.log.record_refusal(missing);
+    let read = super::applied_unless_lagging(&member.state_machine, &member.log, missing).await;
+    assert!(matches!(read, Err(StoreError::LagsBehind)), "{read:?}");
+    let write = || vec![put("key", "1", Precondition::Any)];
+    let refused = follower.transact(write()).await;
+    assert!(matches!(refused, Err(StoreError::LagsBehind)), "{refused:?}");
+    for _ in 0..20 {
+        cluster.stores[leader].transact(write()).await.unwrap();
+    }
+    until(|| !member.log.is_lagging()).await;
+    follower.transact(write()).await.unwrap();
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_member_reads_and_writes_the_same() {
     let cluster = Cluster::of_three().await;
     for (at, store) in cluster.stores.iter().enumerate() {

@@ -298,8 +298,15 @@ impl Member {
             tokio::join!(proposer.run(), checkpoints);
         };
         let installed = state_machine.installed();
-        let follow =
-            leadership::follow(raft.clone(), metrics.clone(), primary, peers.clone(), installed, leadership);
+        let follow = leadership::follow(
+            raft.clone(),
+            metrics.clone(),
+            primary,
+            peers.clone(),
+            log.clone(),
+            installed,
+            leadership,
+        );
         let replace = dead_leader::replace(handover.clone());
         let tasks = vec![tokio::spawn(work), tokio::spawn(follow), tokio::spawn(replace)];
         let member = Self {
@@ -412,8 +419,9 @@ impl Member {
         let deadline = tokio::time::Instant::now() + READ_TIMEOUT;
         let point = tokio::time::timeout_at(deadline, reads.point(self)).await;
         let point = point.map_err(|_| StoreError::NoLeader)?;
-        if tokio::time::timeout_at(deadline, self.state_machine.has_applied(point)).await.is_ok() {
-            return Ok(());
+        let applied = applied_unless_lagging(&self.state_machine, &self.log, point);
+        if let Ok(outcome) = tokio::time::timeout_at(deadline, applied).await {
+            return outcome;
         }
         Err(if self.log.lacks_space(1).await { StoreError::LagsBehind } else { StoreError::NoLeader })
     }
@@ -476,6 +484,20 @@ impl Member {
             let _ = task.await;
         }
         drop(running.directory);
+    }
+}
+
+/// Waits until the entry with this index is applied. Fails as soon as a full disk prevents that, so that clients can turn to
+/// another member.
+async fn applied_unless_lagging(
+    state_machine: &StateMachine,
+    log: &Log,
+    index: u64,
+) -> Result<(), StoreError> {
+    tokio::select! {
+        biased;
+        () = state_machine.has_applied(index) => Ok(()),
+        () = log.lagging() => Err(StoreError::LagsBehind),
     }
 }
 

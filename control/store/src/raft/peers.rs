@@ -52,6 +52,9 @@ const REMIND_EVERY: Duration = Duration::from_mins(10);
 /// The back-off after a member could not be reached.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// After a member has not installed a snapshot: the interval between checks of its disk space, and their number.
+const SPACE_CHECKS: (Duration, usize) = (Duration::from_millis(500), 120);
+
 /// Why a request to another member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -279,6 +282,18 @@ impl Line {
         Ok(position)
     }
 
+    /// Waits for a limited time while the member's disk is full. Raft would send the whole snapshot again at once.
+    async fn wait_for_space(&self) {
+        let (interval, count) = SPACE_CHECKS;
+        for _ in 0..count {
+            tokio::time::sleep(interval).await;
+            let response = self.peers.call(self.target, &self.address, Request::CheckSpace).await;
+            if !matches!(response, Ok(Err(CallError::Refused(_)))) {
+                return;
+            }
+        }
+    }
+
     /// Records that the member followed this one in `term` after `sent_at`. Returns an error if Raft must not see the
     /// response.
     fn record(
@@ -395,6 +410,9 @@ impl RaftNetwork<Types> for Line {
             let response = self
                 .send_request::<Vote>(Request::Install { vote, meta, state: state.into(), position })
                 .await;
+            if response.is_err() {
+                self.wait_for_space().await;
+            }
             let checked = |theirs: Vote| {
                 if theirs == vote { Ok(theirs) } else { self.check_is_for_another(&theirs).map(|()| theirs) }
             };

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    Command, FailureCell, Log, MetricsReceiver, StateMachine, Types, WRITE_TIMEOUT,
+    Command, FailureCell, Log, MetricsReceiver, StateMachine, Types, WRITE_TIMEOUT, applied_unless_lagging,
     handover::Handover,
     leadership::{Leader, leader},
     messages::{self, Request},
@@ -279,7 +279,7 @@ impl Proposer {
 
     /// Forwards a batch to the leader. Returns the transactions that were not written because there was no leader.
     async fn forward(&self, leader: u64, address: &str, mut batch: Vec<Proposal>) -> Vec<Proposal> {
-        if self.log.lacks_space(batch_size(&batch)).await {
+        if self.log.is_lagging() || self.log.lacks_space(batch_size(&batch)).await {
             // The batch could not be replicated to this member, so clients would not see their own writes.
             refuse(batch.extract_if(.., |proposal| !frees_space(&proposal.ops)).collect(), || {
                 StoreError::LagsBehind
@@ -328,10 +328,10 @@ impl Proposer {
                 outcome => done.push((reply, outcome)),
             }
         }
-        // Clients must be able to read their own writes on this member, too.
-        let state_machine = self.state_machine.clone();
+        // Clients must be able to read their own writes on this member, too. If it lags, it refuses their reads.
+        let (state_machine, log) = (self.state_machine.clone(), self.log.clone());
         tokio::spawn(async move {
-            let _ = timeout(WRITE_TIMEOUT, state_machine.has_applied(applied)).await;
+            let _ = timeout(WRITE_TIMEOUT, applied_unless_lagging(&state_machine, &log, applied)).await;
             let view = state_machine.view();
             for (reply, outcome) in done {
                 let _ = reply.send(outcome.and_then(|outcome| outcome.read(&view)));

@@ -23,6 +23,8 @@ const MOST_BYTES: u64 = super::CHECKPOINT_BYTES / 4 * 5;
 const SHARE: u64 = 8;
 /// Space for small files that are written at a start, such as certificates.
 const OTHERS_BYTES: u64 = 1 << 20;
+/// The free space that ext4 keeps even from root, who gets more than other users.
+const FILE_SYSTEM_BYTES: u64 = 16 << 20;
 
 /// The reserve file. The default value has no file and reserves nothing.
 #[derive(Debug, Default)]
@@ -63,6 +65,16 @@ impl Reserve {
     /// How many bytes the log may grow between checkpoints, leaving enough disk space for the next checkpoint.
     pub fn checkpoint_bytes(&self) -> u64 {
         if self.size == 0 { super::CHECKPOINT_BYTES } else { self.size / 5 * 4 }
+    }
+
+    /// The free bytes of the disk and of the reserve together. `None` if the file system does not tell.
+    pub fn available(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(self.path.parent()?).ok().filter(|disk| disk.f_blocks > 0)?;
+        let mut free = disk.f_bavail * disk.f_frsize;
+        if rustix::process::geteuid().is_root() {
+            free = free.max((disk.f_bfree * disk.f_frsize).saturating_sub(FILE_SYSTEM_BYTES));
+        }
+        Some(free + *self.len.lock())
     }
 
     /// Whether none of the reserve is in use.

@@ -21,6 +21,7 @@ use super::{
     messages::{self, ANYONE, MembersChange, REMOVED, Request, WRONG_MEMBER},
     peers::CallError,
     proposer::{self, AllowedWriter, Proposal},
+    reserve::is_full,
 };
 use crate::{MemberStatus, MemberStream, Role, StoreError};
 
@@ -96,6 +97,10 @@ impl Member {
                         }
                         // The entries are committed, so this member follows the leader without them, and does not start
                         // an election.
+                        if is_full(&error) {
+                            // Not `first`, which this member may have: a new leader searches for where the logs agree.
+                            self.log.record_refusal(request.leader_commit.map_or(0, |id| id.index));
+                        }
                         request.entries.clear();
                         let reply = self.raft.append_entries(request).await?;
                         if matches!(reply, AppendEntriesResponse::Success) {
@@ -113,6 +118,11 @@ impl Member {
             }
             Request::Install { vote, meta, state, position } => {
                 let chunks = self.received_chunks.lock().take(position)?;
+                // A snapshot that cannot be written would stop this member.
+                if !self.log.has_space_for_state(state.len() as u64 + chunks.value_bytes()) {
+                    self.log.record_refusal(meta.last_log_id.map_or(0, |id| id.index));
+                    anyhow::bail!("the disk of this member has no space for the leader's state");
+                }
                 let snapshot =
                     RaftSnapshot { meta, snapshot: Box::new(SnapshotStream::received(state.into(), chunks)) };
                 messages::write_json(writer, &self.raft.install_full_snapshot(vote, snapshot).await?.vote)?;

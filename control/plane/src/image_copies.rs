@@ -54,7 +54,8 @@ impl OtherMembers {
                     "this member cannot get the content of images; start a member that has it, or import them again"
                 );
             }
-            if is_complete && self.store.members().len() > 1 {
+            // Also if blobs are missing: the disk may be too full for them.
+            if self.store.members().len() > 1 {
                 images.tidy().await;
             }
             images.changed(since, if is_complete { CHECK_INTERVAL } else { RETRY }).await;

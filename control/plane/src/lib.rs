@@ -278,6 +278,8 @@ impl ControlPlane {
         let library = images.clone();
         supervisor
             .keep_endless("images of other members", move || others.clone().copy_images(library.clone()));
+        let library = images.clone();
+        supervisor.keep_endless("verification of images", move || library.clone().keep_verified());
         let rbac = authorizer.rbac.clone();
         supervisor.keep("access rules", move |shutdown| {
             let (rbac, store) = (rbac.clone(), store.clone());

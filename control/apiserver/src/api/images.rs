@@ -67,6 +67,7 @@ pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
         (&Method::GET, blob) if blob.starts_with("blobs/") => {
             let digest = blob.trim_start_matches("blobs/");
             let not_found = || ApiError::NotFound { resource: "blobs".into(), name: digest.into() };
+            library.verify(digest).await;
             // Members query each other without waiting, as all might lack the blob.
             let found = match exchange.query.text("wait") {
                 "false" => library.blob(digest),

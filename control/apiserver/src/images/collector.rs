@@ -22,6 +22,8 @@ use super::{
 
 /// How long an image stays unused before it is removed.
 const DELAY: Duration = Duration::from_mins(10);
+/// The same while the leader's disk is almost full.
+const SHORT_DELAY: Duration = Duration::from_mins(2);
 /// The interval between searches for unused images.
 const PERIOD: Duration = Duration::from_mins(1);
 /// The shortest interval between checks for deleted namespaces.
@@ -32,11 +34,12 @@ pub struct Collector {
     library: Arc<ImageLibrary>,
     /// When each unused image was first seen so, by the revision of its upload. Uploading it again starts a new delay.
     unused_since: HashMap<Revision, Instant>,
+    delay: Duration,
 }
 
 impl Collector {
     pub fn new(library: Arc<ImageLibrary>) -> Self {
-        Self { library, unused_since: HashMap::new() }
+        Self { library, unused_since: HashMap::new(), delay: DELAY }
     }
 
     /// Never returns.
@@ -46,6 +49,7 @@ impl Collector {
             let since = store.snapshot().revision();
             let mut outcome = self.remove_orphans().await;
             if Instant::now() >= due {
+                self.delay = if self.library.is_short_of_space() { SHORT_DELAY } else { DELAY };
                 outcome = outcome.and(self.remove_unused(Instant::now()).await);
                 due = Instant::now() + PERIOD;
             }
@@ -75,7 +79,7 @@ impl Collector {
         };
         let since = |revision: &Revision| self.unused_since.get(revision).copied().unwrap_or(now);
         self.unused_since = unused.iter().map(|(_, revision)| (*revision, since(revision))).collect();
-        unused.retain(|(_, revision)| now.duration_since(self.unused_since[revision]) >= DELAY);
+        unused.retain(|(_, revision)| now.duration_since(self.unused_since[revision]) >= self.delay);
         self.library.collect(unused).await?;
         self.library.tidy().await;
         Ok(())

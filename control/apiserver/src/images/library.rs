@@ -24,11 +24,18 @@ use super::{
     error::LibraryError,
     namespaced::{self, UploadSlots},
     upload::{Upload, UploadLimits},
+    verification::Verifier,
 };
 
 /// How long a node waits for content that this member is still copying.
 const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 const COPY_POLL: Duration = Duration::from_millis(50);
+/// How long a request for a blob waits for its verification. A larger blob is sent meanwhile, and its client checks it.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time from the start to the first verification of all blobs, and the interval after that.
+const VERIFY_SCHEDULE: (Duration, Duration) = (Duration::from_mins(10), Duration::from_hours(24));
+/// The free part of the disk, in percent, below which unused images are removed sooner. Nodes use the same.
+const SHORT_PERCENT: u64 = 15;
 /// Minimum and maximum time that an import waits for other members to replicate its blob.
 const MAJORITY_TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(4));
 /// The minimum expected replication speed, in bytes per second.
@@ -65,6 +72,7 @@ pub struct ImageLibrary {
     /// A reference count: each [`FrozenImages`] holds a clone.
     frozen: Arc<()>,
     copies: Option<Arc<dyn ImageCopies>>,
+    verifier: Verifier,
 }
 
 /// The blobs of all images at one point in time. None is deleted until this value is dropped.
@@ -81,7 +89,16 @@ impl ImageLibrary {
         let turn = tokio::sync::Mutex::default();
         let (uploads, frozen) = (AtomicU64::new(0), Arc::default());
         let upload_slots = UploadSlots::default();
-        let library = Self { dir: dir.to_owned(), store, turn, uploads, upload_slots, frozen, copies: None };
+        let library = Self {
+            dir: dir.to_owned(),
+            store,
+            turn,
+            uploads,
+            upload_slots,
+            frozen,
+            copies: None,
+            verifier: Verifier::default(),
+        };
         let _ = std::fs::remove_dir_all(library.uploads_dir()); // Unfinished uploads of an earlier process.
         match library.adopt_index().await {
             // A member that does not know the latest names must not remove anything.
@@ -241,8 +258,9 @@ impl ImageLibrary {
         Ok(())
     }
 
-    /// Takes a snapshot of the store, and pins the blobs of all images in it.
+    /// Takes a snapshot of the store, and pins the blobs of all images in it. Damaged ones are replaced or left out.
     pub async fn freeze(&self) -> (Snapshot, FrozenImages) {
+        self.verify_all().await;
         if self.store.members().len() > 1 {
             let _ = self.store.read_index().await;
             let others = self.copies.as_ref().map(|copies| copies.others()).unwrap_or_default();
@@ -273,16 +291,48 @@ impl ImageLibrary {
         (is_digest(digest) && path.exists()).then_some(path)
     }
 
+    /// Deletes the blob `digest` if it is damaged, so that it is copied again. To be called before it is sent.
+    pub async fn verify(&self, digest: &str) {
+        if let Some(path) = self.blob(digest) {
+            let _ = tokio::time::timeout(VERIFY_TIMEOUT, self.verifier.verify(path)).await;
+        }
+    }
+
+    /// Verifies all blobs regularly, so that damage is repaired while other copies are sound. Never returns.
+    pub async fn keep_verified(self: Arc<Self>) {
+        let (mut delay, interval) = VERIFY_SCHEDULE;
+        loop {
+            tokio::time::sleep(std::mem::replace(&mut delay, interval)).await;
+            self.verify_all().await;
+        }
+    }
+
+    async fn verify_all(&self) {
+        let blobs: BTreeSet<_> =
+            images(&self.store.snapshot()).filter_map(|image| self.blob(image.blob())).collect();
+        for path in blobs {
+            self.verifier.verify(path).await;
+        }
+    }
+
+    /// Whether this member's disk is almost full.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        rustix::fs::statvfs(&self.dir).is_ok_and(|disk| disk.f_bavail < disk.f_blocks / 100 * SHORT_PERCENT)
+    }
+
     /// The digests of the blobs that this member lacks.
     pub fn missing(&self) -> BTreeSet<String> {
         let view = self.store.snapshot();
         images(&view).map(|image| image.blob().to_owned()).filter(|blob| self.blob(blob).is_none()).collect()
     }
 
-    /// Waits for a change of the images, or `timeout`.
+    /// Waits for a change of the images, the loss of a damaged blob, or `timeout`.
     pub async fn changed(&self, since: Revision, timeout: Duration) {
         if let Ok(mut changes) = self.store.watch(Scope::all(IMAGES), since) {
-            let _ = tokio::time::timeout(timeout, changes.next()).await;
+            tokio::select! {
+                _ = tokio::time::timeout(timeout, changes.next()) => (),
+                () = self.verifier.deleted() => (),
+            }
         }
     }
 

@@ -134,6 +134,21 @@ async fn image_content_stays_while_a_snapshot_is_made_of_it() {
 }
 
 #[tokio::test]
+async fn damaged_content_is_in_no_snapshot_and_is_missing_until_it_is_copied_again() {
+    let library = Library::new().await;
+    let sound = library.import("a", b"\0asm a").await.unwrap().digest;
+    let damaged = library.import("b", b"\0asm b").await.unwrap().digest;
+    let images = &library.images;
+    std::fs::write(images.blob_path(&damaged), b"\0asm c").unwrap();
+    assert_eq!(images.freeze().await.1.files, [(images.blob_path(&sound), 6)]);
+    images.changed(images.store.snapshot().revision(), Duration::from_hours(1)).await;
+    assert_eq!(images.missing(), BTreeSet::from([damaged.clone()]));
+    images.copy(&damaged, stream::iter([Chunk::Ok(Bytes::from_static(b"\0asm b"))])).await.unwrap();
+    images.verify(&damaged).await;
+    assert!(images.missing().is_empty());
+}
+
+#[tokio::test]
 async fn a_refused_or_interrupted_image_upload_leaves_no_files() {
     let library = Library::new().await;
     assert!(matches!(library.import("a", b"\x7fELF").await, Err(LibraryError::NotWasm)));

@@ -12,6 +12,7 @@ mod error;
 mod library; // Imports, removals, and the files of this member.
 mod namespaced; // Names, limits and references of images that belong to a namespace.
 mod upload; // A file while it is received.
+mod verification; // Finds damaged content.
 
 pub use collector::Collector;
 pub use entry::LibraryImage;

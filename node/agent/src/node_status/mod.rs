@@ -142,6 +142,7 @@ impl NodeStatus {
                 () = tokio::time::sleep(delay) => (),
                 () = context.runtime_connected.notified() => self.configured_cidr = None,
                 () = storage.volumes.changed.notified() => (),
+                () = storage.disk.changed.notified() => (),
                 Ok(()) = memory_pressure.changed() => (),
                 () = host_shutdown.cancelled(), if !was_shutting_down => (),
                 Some(event) = watch.next() => match event {

@@ -4,6 +4,9 @@
 //! the runtime removes unused images, and this agent the containers and logs of terminated pods. If that is not enough,
 //! pods are evicted one at a time: first those that have written more than they request, then by lowest priority, then
 //! by the most space freed.
+//!
+//! Unlike the kubelet, this evicts no pod for a disk that another program has filled, and the condition only outlasts the
+//! shortage if a pod was evicted.
 
 use std::{
     cmp::Reverse,
@@ -13,6 +16,7 @@ use std::{
 
 use naru_model::{Threshold, pod, quantity::Quantity};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::storage_limits::{RESOURCE, Usage};
@@ -23,16 +27,28 @@ use crate::{
     status::pod_status::{NODE_PRESSURE, is_final},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the condition stays after the last shortage. Otherwise a pod that fills the disk would come back at once.
+/// The interval between checks of the free space.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between attempts to free space, and between updates of the condition's numbers.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the condition stays after the last shortage, so that it does not flap.
+const SETTLE: Duration = Duration::from_secs(5);
+/// How long the condition stays after an eviction. Otherwise a pod that fills the disk would come back at once.
 const TRANSITION: Duration = Duration::from_mins(5);
+/// How long a shortage must last before a pod that uses little space is evicted.
+const LASTING: Duration = Duration::from_mins(5);
+/// The least bytes of a pod that is evicted at once, which is more than a container's logs take, and of one that is evicted
+/// at all.
+const LEAST_USED: (u64, u64) = (64 << 20, 1 << 20);
 
 /// The disk that has the node's data.
 pub struct NodeDisk {
     dir: PathBuf,
     threshold: Threshold,
-    /// The most recent disk shortage and its time. The lock is held only briefly.
-    last_shortage: Mutex<Option<(Instant, Shortage)>>,
+    /// The lock is held only briefly.
+    history: Mutex<PressureHistory>,
+    /// Notified when the pressure begins or ends.
+    pub changed: Notify,
 }
 
 /// Available disk space that is below the threshold. Both are in bytes.
@@ -42,30 +58,44 @@ struct Shortage {
     available: u64,
 }
 
-impl Shortage {
-    /// Whether freeing this many bytes would noticeably reduce the shortage: by one percent.
-    fn is_eased_by(self, bytes: u64) -> bool {
-        bytes >= (self.threshold - self.available) / 100
+#[derive(Default)]
+struct PressureHistory {
+    /// The shortage that the condition describes, and when it was measured.
+    reported: Option<(Instant, Shortage)>,
+    last_short_at: Option<Instant>,
+    last_eviction_at: Option<Instant>,
+}
+
+impl PressureHistory {
+    fn record(&mut self, shortage: Shortage, now: Instant) {
+        // The node's status has these numbers, and is written whenever it changes.
+        if self.reported.is_none_or(|(at, _)| now.duration_since(at) >= RECLAIM_INTERVAL) {
+            self.reported = Some((now, shortage));
+        }
+        self.last_short_at = Some(now);
+    }
+
+    /// The shortage for which the node is under pressure.
+    fn pressure(&self, now: Instant) -> Option<Shortage> {
+        let is_within =
+            |at: Option<Instant>, time: Duration| at.is_some_and(|at| now.duration_since(at) < time);
+        let holds = is_within(self.last_short_at, SETTLE) || is_within(self.last_eviction_at, TRANSITION);
+        self.reported.filter(|_| holds).map(|(_, shortage)| shortage)
     }
 }
 
 impl NodeDisk {
     pub fn new(dir: PathBuf, threshold: Threshold) -> Self {
-        Self { dir, threshold, last_shortage: Mutex::default() }
+        Self { dir, threshold, history: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Describes the available and the required disk space, if there is a shortage or was one a few minutes ago.
+    /// Describes the available and the required disk space, if the node is under pressure.
     pub fn pressure(&self) -> Option<String> {
         self.shortage();
-        let last = *self.last_shortage.lock();
-        let (_, shortage) = last.filter(|(at, _)| at.elapsed() < TRANSITION)?;
-        let whole_mebibytes = |number: u64| in_bytes(number >> 20 << 20);
-        Some(format!(
-            "only {} were available within the last {} minutes, and the threshold is {}",
-            whole_mebibytes(shortage.available),
-            TRANSITION.as_secs() / 60,
-            whole_mebibytes(shortage.threshold)
-        ))
+        let shortage = self.history.lock().pressure(Instant::now())?;
+        let [available, threshold] =
+            [shortage.available, shortage.threshold].map(|bytes| in_bytes(bytes >> 20 << 20));
+        Some(format!("only {available} were available, and the threshold is {threshold}"))
     }
 
     fn shortage(&self) -> Option<Shortage> {
@@ -73,30 +103,50 @@ impl NodeDisk {
         let available = disk.f_bavail * disk.f_frsize;
         let threshold = self.threshold.on(disk.f_blocks * disk.f_frsize);
         let shortage = (available < threshold).then_some(Shortage { threshold, available })?;
-        let mut last = self.last_shortage.lock();
-        // The node's status has these numbers, and is written whenever it changes.
-        if last.is_none_or(|(at, _)| at.elapsed() >= POLL_INTERVAL) {
-            *last = Some((Instant::now(), shortage));
-        }
+        self.history.lock().record(shortage, Instant::now());
         Some(shortage)
     }
 }
 
-/// Evicts pods while disk space is short, until `shutdown`.
+/// Reports changes of the pressure, and evicts pods while disk space is short, until `shutdown`.
 pub async fn run(context: &NodeContext, disk: &NodeDisk, shutdown: CancellationToken) {
-    let mut was_short = false;
-    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    let tasks = async { tokio::join!(report_changes(disk), reclaim(context, disk, &shutdown)) };
+    shutdown.run_until_cancelled(tasks).await;
+}
+
+async fn report_changes(disk: &NodeDisk) {
+    let mut held = false;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let holds = disk.pressure().is_some();
+        if std::mem::replace(&mut held, holds) != holds {
+            disk.changed.notify_one();
+        }
+    }
+}
+
+async fn reclaim(context: &NodeContext, disk: &NodeDisk, stop: &CancellationToken) {
+    let (mut short_since, mut was_short) = (None, false);
+    loop {
+        tokio::time::sleep(RECLAIM_INTERVAL).await;
         if disk.shortage().is_some() {
-            shutdown.run_until_cancelled(remove_terminated(context)).await;
+            remove_terminated(context).await;
         }
-        let shortage = disk.shortage();
-        if let (Some(shortage), true) = (shortage, was_short) {
-            shutdown.run_until_cancelled(evict_one(context, shortage, &shutdown)).await;
-            // The pod will have terminated by the next check, which removes its files.
-            was_short = false;
-        } else {
-            was_short = shortage.is_some();
+        let Some(shortage) = disk.shortage() else {
+            (short_since, was_short) = (None, false);
+            continue;
+        };
+        let is_lasting = short_since.get_or_insert_with(Instant::now).elapsed() >= LASTING;
+        // Every other check only, so that the runtime has had its turn, and an evicted pod's files are removed.
+        if was_short {
+            let pods = candidates(context, stop).await;
+            // Measuring takes time, in which the shortage may have ended.
+            if let Some(pod) = choose(&pods, shortage, is_lasting).filter(|_| disk.shortage().is_some()) {
+                disk.history.lock().last_eviction_at = Some(Instant::now());
+                evict(context, pod, shortage);
+            }
         }
+        was_short = !was_short;
     }
 }
 
@@ -122,19 +172,17 @@ pub async fn remove_terminated(context: &NodeContext) {
     }
 }
 
-/// Whether the pod uses more than it requests, its priority, and the bytes beyond its request. The highest rank is
-/// evicted first.
-type Rank = (bool, Reverse<i32>, u64);
-
+/// A running pod that may be evicted.
 struct Candidate {
     uid: String,
+    priority: i32,
     requested: Quantity,
     /// Disk usage in bytes.
     used: u64,
 }
 
-async fn evict_one(context: &NodeContext, shortage: Shortage, stop: &CancellationToken) {
-    let mut worst: Option<(Rank, Candidate)> = None;
+async fn candidates(context: &NodeContext, stop: &CancellationToken) -> Vec<Candidate> {
+    let mut candidates = Vec::new();
     for (identity, observed) in context.workers.observed() {
         let Some(report) = context.workers.by_uid(&identity.uid).filter(|_| observed.has_running()) else {
             continue;
@@ -144,28 +192,37 @@ async fn evict_one(context: &NodeContext, shortage: Shortage, stop: &Cancellatio
         if priority >= CRITICAL_PRIORITY || report.pod.is_being_deleted() {
             continue;
         }
-        let usage = Usage::of(&report.pod, &observed, context, stop).await;
-        // Something else fills the disk, such as another node on this host.
-        if !shortage.is_eased_by(usage.total()) {
-            continue;
-        }
+        let used = Usage::of(&report.pod, &observed, context, stop).await.total();
         let requested = pod::requests(spec).get(RESOURCE).copied().unwrap_or_default();
-        let excess = usage.total().saturating_sub(u64::try_from(requested.value()).unwrap_or_default());
-        let rank = (excess > 0, Reverse(priority), excess);
-        if worst.as_ref().is_none_or(|(other, _)| rank > *other) {
-            worst = Some((rank, Candidate { uid: identity.uid, requested, used: usage.total() }));
-        }
+        candidates.push(Candidate { uid: identity.uid, priority, requested, used });
     }
-    let Some((_, Candidate { uid, requested, used })) = worst else { return };
+    candidates
+}
+
+/// The pod to evict. `None` if the pods that come into question use less than half of the missing space: then something
+/// else fills the disk, such as another node on this host.
+fn choose(pods: &[Candidate], shortage: Shortage, is_lasting: bool) -> Option<&Candidate> {
+    let missing = shortage.threshold - shortage.available;
+    let least_used = if is_lasting { LEAST_USED.1 } else { LEAST_USED.0.max(missing / 100) };
+    let large = || pods.iter().filter(move |pod| pod.used >= least_used);
+    if large().map(|pod| pod.used).sum::<u64>() < missing / 2 {
+        return None;
+    }
+    large().max_by_key(|pod| {
+        let excess = pod.used.saturating_sub(u64::try_from(pod.requested.value()).unwrap_or_default());
+        (excess > 0, Reverse(pod.priority), excess)
+    })
+}
+
+fn evict(context: &NodeContext, pod: &Candidate, shortage: Shortage) {
+    let [threshold, available, used] = [shortage.threshold, shortage.available, pod.used].map(in_bytes);
     context.metrics.record_eviction(DISK_SIGNAL);
     context.workers.evict(
-        &uid,
+        &pod.uid,
         format!(
-            "{NODE_PRESSURE}: {RESOURCE}. Threshold quantity: {}, available: {}. The pod was using {}, \
-             request is {requested}. ",
-            in_bytes(shortage.threshold),
-            in_bytes(shortage.available),
-            in_bytes(used)
+            "{NODE_PRESSURE}: {RESOURCE}. Threshold quantity: {threshold}, available: {available}. The pod was using {used}, \
+             request is {}. ",
+            pod.requested
         ),
     );
 }
@@ -182,18 +239,35 @@ mod tests {
     }
 
     #[test]
-    fn pressure_is_told_in_numbers_that_do_not_change_all_the_time() {
-        let disk = NodeDisk::new("/".into(), Threshold::Bytes(u64::MAX));
-        let shortage = Shortage { threshold: 10 << 30, available: (3 << 30) + 5 };
-        *disk.last_shortage.lock() = Some((Instant::now(), shortage));
-        let expected = "only 3Gi were available within the last 5 minutes, and the threshold is 10Gi";
-        assert_eq!(disk.pressure().as_deref(), Some(expected));
+    fn pressure_has_steady_numbers_and_outlasts_the_shortage_only_after_an_eviction() {
+        let (mut history, start) = (PressureHistory::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let first = Shortage { threshold: 100, available: 30 };
+        history.record(first, at(0));
+        history.record(Shortage { available: 20, ..first }, at(2));
+        assert_eq!([6, 7].map(|seconds| history.pressure(at(seconds))), [Some(first), None]);
+        history.last_eviction_at = Some(at(2));
+        assert_eq!([301, 302].map(|seconds| history.pressure(at(seconds))), [Some(first), None]);
     }
 
     #[test]
-    fn a_few_kilobytes_do_not_ease_a_shortage_of_gigabytes() {
-        let shortage = Shortage { threshold: 10 << 30, available: 9 << 30 };
-        assert!(!shortage.is_eased_by(64 << 10));
-        assert!(shortage.is_eased_by(11 << 20));
+    fn a_pod_is_only_evicted_if_pods_fill_the_disk() {
+        // Sizes are in MiB. Each pod has a priority and its usage.
+        let evicted = |missing: u64, pods: &[(i32, u64)], is_lasting| {
+            let pod = |&(priority, used): &(i32, u64)| Candidate {
+                uid: String::new(),
+                priority,
+                requested: Quantity::default(),
+                used: used << 20,
+            };
+            let pods: Vec<_> = pods.iter().map(pod).collect();
+            let shortage = Shortage { threshold: missing << 20, available: 0 };
+            choose(&pods, shortage, is_lasting).map(|pod| pod.used >> 20)
+        };
+        assert_eq!(evicted(0, &[(0, 0)], true), None, "a pod without files frees nothing");
+        assert_eq!(evicted(10, &[(0, 50)], false), None, "logs are no reason for a quick eviction");
+        assert_eq!(evicted(10, &[(0, 50)], true), Some(50));
+        assert_eq!(evicted(1000, &[(0, 100), (0, 200)], true), None, "another program fills the disk");
+        assert_eq!(evicted(1000, &[(-1, 10), (0, 300), (0, 400), (1, 900)], false), Some(400));
     }
 }

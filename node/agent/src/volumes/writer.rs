@@ -70,7 +70,10 @@ pub fn write(directory: &Path, payload: &Payload) -> io::Result<bool> {
     }
     let name = format!("..{}", Timestamp::now().strftime("%Y_%m_%d_%H_%M_%S.%f"));
     let fresh = directory.join(&name);
-    write_files(&fresh, payload)?;
+    // On a full disk, each attempt would leave a directory behind.
+    write_files(&fresh, payload).inspect_err(|_| {
+        let _ = fs::remove_dir_all(&fresh);
+    })?;
     let link = directory.join(NEW_DATA);
     remove_if_there(&link)?;
     symlink(&name, &link)?;

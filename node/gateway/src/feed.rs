@@ -106,6 +106,7 @@ impl Gateways {
         });
         network.route_udp_node_ports(udp_listeners.collect());
         self.shared.router.store(Arc::new(router));
+        self.shared.routes.retain(parts.values().filter_map(ReadyPart::route));
         for gone in known.node_ports.difference(&wanted) {
             network.serve_node_port(*gone, None);
         }

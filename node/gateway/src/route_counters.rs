@@ -1,8 +1,8 @@
-//! Counts the requests of each route, whatever happens to the table of routes.
+//! Counts the requests of each route for as long as it exists, whatever else changes in the table of routes.
 
 use std::sync::Arc;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use naru_network::Traffic;
 use naru_telemetry::TrafficSample;
 use parking_lot::RwLock;
@@ -31,6 +31,12 @@ impl RouteCounters {
         Arc::clone(traffic)
     }
 
+    /// Drops the counters of all routes but these.
+    pub fn retain<'a>(&self, routes: impl Iterator<Item = &'a str>) {
+        let routes: AHashSet<_> = routes.collect();
+        self.0.write().retain(|name, _| routes.contains(name.as_str()));
+    }
+
     pub fn report(&self) -> Vec<TrafficSample> {
         self.0.read().iter().map(|(name, traffic)| traffic.sample(vec![("route", name.clone())])).collect()
     }
@@ -50,5 +56,7 @@ mod tests {
         let routes = counters.report();
         assert_eq!(routes.len(), MAX_ROUTES);
         assert!(routes.iter().any(|of| of.labels[0].1 == "used"));
+        counters.retain(["used", "new"].into_iter());
+        assert_eq!(counters.report().len(), 1, "the others are deleted");
     }
 }

@@ -125,6 +125,11 @@ impl ReadyPart {
         }
         Self { part, rules, validator }
     }
+
+    /// The route's name, if this is a route with rules.
+    pub fn route(&self) -> Option<&str> {
+        self.rules.first().map(|rule| rule.route.as_str())
+    }
 }
 
 impl Router {

@@ -303,6 +303,9 @@ impl Cache {
             None => {
                 if let Some(sleepers) = self.sleepers.get_mut(key.namespace()) {
                     sleepers.remove(key);
+                    if sleepers.is_empty() {
+                        self.sleepers.remove(key.namespace());
+                    }
                 }
             }
         }

@@ -89,10 +89,15 @@ async fn dial(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<
     TlsConnector::from(config).connect(name, stream).await
 }
 
+async fn dial_store(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<Box<dyn MemberStream>> {
+    let stream = dial(config, address).await?;
+    naru_connections::close_if_host_is_lost(stream.get_ref().0)?;
+    Ok(Box::new(stream))
+}
+
 impl Transport for MemberTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        let config = self.store.get().cloned();
-        Box::pin(async move { Ok(Box::new(dial(config, address).await?) as Box<dyn MemberStream>) })
+        Box::pin(dial_store(self.store.get().cloned(), address))
     }
 }
 
@@ -101,7 +106,6 @@ pub(super) struct KeyValueTransport(pub Arc<MemberTransport>);
 
 impl Transport for KeyValueTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        let config = self.0.key_value.get().cloned();
-        Box::pin(async move { Ok(Box::new(dial(config, address).await?) as Box<dyn MemberStream>) })
+        Box::pin(dial_store(self.0.key_value.get().cloned(), address))
     }
 }

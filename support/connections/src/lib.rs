@@ -186,6 +186,20 @@ pub fn close_if_silent(stream: impl AsFd) -> rustix::io::Result<()> {
     sockopt::set_tcp_user_timeout(&stream, PEER_TIMEOUT.as_millis() as u32)
 }
 
+/// Makes the kernel close a connection after 3 s in which the other host has acknowledged nothing, for links that must recover
+/// quickly. Retransmissions back off, so an old connection would stay silent for long after a partition.
+///
+/// The peer's kernel responds, so a busy process does not set it off, unless it leaves its receive buffer full.
+///
+/// # Errors
+/// `setsockopt` failed.
+pub fn close_if_host_is_lost(stream: impl AsFd) -> rustix::io::Result<()> {
+    sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_tcp_keepidle(&stream, Duration::from_secs(1))?;
+    sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(1))?;
+    sockopt::set_tcp_user_timeout(&stream, 3000)
+}
+
 /// Makes the kernel close an idle connection within a minute if the other host has disappeared or rebooted.
 ///
 /// Unlike with [`close_if_silent`], the peer may stop reading for any time, as a command may with its standard input.

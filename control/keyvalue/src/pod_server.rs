@@ -19,11 +19,12 @@ use naru_keyvalue_client::{
     Error, MAX_BATCH_BYTES, Request, Response, TOKEN_AUDIENCE,
     wire::{self, Header, MAX_PAYLOAD_BYTES},
 };
+use naru_store::StoreError;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufStream},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{group::unavailable, service::KeyValue, tenant::Tenant};
@@ -33,6 +34,9 @@ const MAX_TOKEN_BYTES: usize = 16 << 10;
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 /// The age after which the check of a token and the namespace's quota are renewed.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
+/// The time that a request waits for an election. After it, the client tries another member: this one may be cut off.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+const LEADER_POLL: Duration = Duration::from_millis(10);
 /// A namespace's budget for requests in flight, and again for large responses.
 const BUDGET_BYTES: usize = 32 << 20;
 /// The size that a small request counts as, together with a small response. It allows 1024 of them.
@@ -149,6 +153,18 @@ impl PodServer {
         budget
     }
 
+    async fn wait_for_leader(&self) -> Result<(), Error> {
+        let mut waited = Duration::ZERO;
+        while self.key_value.store().is_some_and(|values| !values.has_leader()) {
+            if waited >= LEADER_TIMEOUT {
+                return Err(unavailable(StoreError::NoLeader));
+            }
+            sleep(LEADER_POLL).await;
+            waited += LEADER_POLL;
+        }
+        Ok(())
+    }
+
     /// Executes a request. Sets `permit` if the response is large.
     async fn execute(
         &self,
@@ -157,6 +173,10 @@ impl PodServer {
         budget: &Budget,
         permit: &mut Option<OwnedSemaphorePermit>,
     ) -> Result<Response, Error> {
+        if *request == Request::PING {
+            return Ok(Response::Done);
+        }
+        self.wait_for_leader().await?;
         let response = self.key_value.execute(tenant, request).await?;
         let bytes = match &response {
             Response::Values(values) => values.iter().flatten().map(Bytes::len).sum(),

@@ -292,6 +292,11 @@ impl Store {
         }
     }
 
+    /// Whether this member knows a leader. It stops doing so about a second after it has lost its majority.
+    pub fn has_leader(&self) -> bool {
+        self.member.as_ref().is_none_or(|member| member.has_leader())
+    }
+
     /// Waits until this member is the leader.
     pub async fn leads(&self) -> Term {
         let Some(member) = &self.member else { return Term(0) };

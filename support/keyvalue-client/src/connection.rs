@@ -3,31 +3,31 @@
 use std::{collections::HashMap, io, time::Duration};
 
 use bytes::Bytes;
+use naru_tasks::TICK;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufStream},
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, mpsc, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot},
     time::{Instant, sleep},
 };
 use tokio_rustls::TlsConnector;
 
 use crate::{
     error::Error,
-    operation::Response,
+    operation::{Request, Response},
     wire::{self, Header, MAX_PAYLOAD_BYTES},
 };
 
 /// The TLS server name in every server's certificate.
 const SERVER_NAME: &str = "kubernetes";
 /// The time after which a server that owes a response counts as dead. Longer than the server's own timeouts.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time after which a host that acknowledges no data counts as dead, as after a loss of power.
 const HOST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The idle time after which the connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
-/// The interval at which both timeouts are checked, so that a request needs no timer.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const PING_ID: u32 = 0;
 
 /// A handle on the connection's task, which exits when all handles are dropped and all responses have arrived.
 #[derive(Clone)]
@@ -44,11 +44,20 @@ struct InFlight {
     waiters: HashMap<u32, (Instant, Waiter)>,
     /// `None` once no more requests can come.
     last_sent: Option<Instant>,
+    /// Whether the server has sent anything since the last tick.
+    has_heard: bool,
 }
 
 impl Connection {
     /// Connects and authenticates. The inner error is the server's response to the token.
-    pub async fn open(server: &str, tls: &TlsConnector, token: String) -> io::Result<Result<Self, Error>> {
+    ///
+    /// The connection is closed if the server sends nothing for `ping_timeout` after a ping.
+    pub async fn open(
+        server: &str,
+        tls: &TlsConnector,
+        token: String,
+        ping_timeout: Duration,
+    ) -> io::Result<Result<Self, Error>> {
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
         rustix::net::sockopt::set_tcp_user_timeout(&stream, HOST_TIMEOUT.as_millis() as u32)?;
@@ -59,7 +68,7 @@ impl Connection {
         let (_, response) = read_response(&mut stream).await?;
         Ok(response.map(|_| {
             let (sender, queue) = mpsc::unbounded_channel();
-            tokio::spawn(run(stream, queue));
+            tokio::spawn(run(stream, queue, ping_timeout));
             Self(sender)
         }))
     }
@@ -80,19 +89,25 @@ impl Connection {
     }
 }
 
-pub fn closed() -> Error {
+fn closed() -> Error {
     Error::Unavailable("the connection to the server was lost".into())
 }
 
-async fn run(stream: impl AsyncRead + AsyncWrite, mut queue: mpsc::UnboundedReceiver<(Bytes, Waiter)>) {
+async fn run(
+    stream: impl AsyncRead + AsyncWrite,
+    mut queue: mpsc::UnboundedReceiver<(Bytes, Waiter)>,
+    ping_timeout: Duration,
+) {
     let (reader, writer) = tokio::io::split(stream);
-    let in_flight = Mutex::new(InFlight { waiters: HashMap::new(), last_sent: Some(Instant::now()) });
+    let in_flight =
+        Mutex::new(InFlight { waiters: HashMap::new(), last_sent: Some(Instant::now()), has_heard: true });
+    let ping = Notify::new();
     tokio::select! {
         // Reading comes first, so that no write is sent to a server that has already closed the connection.
         biased;
         _ = receive(reader, &in_flight) => (),
-        Err(_) = send(writer, &mut queue, &in_flight) => (),
-        () = timed_out(&in_flight) => (),
+        Err(_) = send(writer, &mut queue, &ping, &in_flight) => (),
+        () = timed_out(&in_flight, &ping, ping_timeout) => (),
     }
     queue.close();
     while let Some((_, unsent)) = queue.recv().await {
@@ -103,30 +118,47 @@ async fn run(stream: impl AsyncRead + AsyncWrite, mut queue: mpsc::UnboundedRece
 async fn send(
     mut writer: impl AsyncWrite + Unpin,
     queue: &mut mpsc::UnboundedReceiver<(Bytes, Waiter)>,
+    ping: &Notify,
     in_flight: &Mutex<InFlight>,
 ) -> io::Result<()> {
-    let mut id = 0_u32;
-    while let Some((request, waiter)) = queue.recv().await {
-        id = id.wrapping_add(1);
-        {
-            let (mut in_flight, now) = (in_flight.lock(), Instant::now());
-            in_flight.waiters.insert(id, (now, waiter));
-            in_flight.last_sent = Some(now);
+    let (mut id, mut is_open) = (PING_ID, true);
+    loop {
+        let queued = tokio::select! {
+            biased;
+            queued = queue.recv(), if is_open => Some(queued),
+            () = ping.notified() => None,
+        };
+        match queued {
+            Some(Some((request, waiter))) => {
+                id = id.checked_add(1).unwrap_or(PING_ID + 1);
+                {
+                    let (mut in_flight, now) = (in_flight.lock(), Instant::now());
+                    in_flight.waiters.insert(id, (now, waiter));
+                    in_flight.last_sent = Some(now);
+                }
+                wire::write_frame(&mut writer, id, &request).await?;
+            }
+            Some(None) => {
+                in_flight.lock().last_sent = None;
+                is_open = false;
+            }
+            None => wire::write_frame(&mut writer, PING_ID, &wire::encode(&Request::PING)).await?,
         }
-        wire::write_frame(&mut writer, id, &request).await?;
         if queue.is_empty() {
             writer.flush().await?;
         }
     }
-    in_flight.lock().last_sent = None;
-    Ok(())
 }
 
 async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight>) -> io::Result<()> {
     loop {
         let (id, response) = read_response(&mut reader).await?;
-        let (_, waiter) = in_flight.lock().waiters.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
-        let _ = waiter.response.send(response);
+        let mut in_flight = in_flight.lock();
+        in_flight.has_heard = true;
+        if id != PING_ID {
+            let (_, waiter) = in_flight.waiters.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
+            let _ = waiter.response.send(response);
+        }
     }
 }
 
@@ -135,16 +167,24 @@ async fn read_response(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u32
     Ok((header.id, header.read_payload(reader).await?))
 }
 
-/// Waits until a response is overdue, or the connection is no longer used.
-async fn timed_out(in_flight: &Mutex<InFlight>) {
+/// Waits until a response is overdue, or the connection is no longer used. Requests need no timers of their own.
+///
+/// An unused connection is pinged, too: a write to a server that is already frozen would have an unknown outcome.
+async fn timed_out(in_flight: &Mutex<InFlight>, ping: &Notify, ping_timeout: Duration) {
+    // In ticks, so that a stall of this process does not count against the server.
+    let mut silence = Duration::ZERO;
     loop {
-        sleep(CHECK_INTERVAL).await;
-        let in_flight = in_flight.lock();
+        sleep(TICK).await;
+        let mut in_flight = in_flight.lock();
+        silence = if std::mem::take(&mut in_flight.has_heard) { Duration::ZERO } else { silence + TICK };
+        if silence == TICK {
+            ping.notify_one();
+        }
         let is_over = match in_flight.waiters.values().map(|(sent, _)| sent).min() {
             Some(oldest) => oldest.elapsed() > RESPONSE_TIMEOUT,
             None => in_flight.last_sent.is_none_or(|sent| sent.elapsed() > IDLE_TIMEOUT),
         };
-        if is_over {
+        if is_over || silence >= TICK + ping_timeout {
             return;
         }
     }

@@ -93,6 +93,9 @@ impl Operation {
 }
 
 impl Request {
+    /// A heartbeat, which needs no leader. Any response will do, so it also works with a server that rejects it as invalid.
+    pub const PING: Self = Self { store: String::new(), operation: Operation::List(None) };
+
     /// Checks the store's name and all limits.
     pub fn check(&self) -> Result<(), Error> {
         check_store_name(&self.store)?;

@@ -30,9 +30,15 @@ fn only_complete_messages_are_decoded() {
     assert_eq!(wire::decode::<Operation>(wire::encode(&too_many)), None);
 }
 
-/// A client whose first server is down. The second one serves one request on each connection, with the next result of
-/// `script`. For `None`, it closes the connection instead.
-async fn client(script: Vec<Option<Result<Response, Error>>>) -> Client {
+/// What a server does with the only request of a connection.
+enum Step {
+    Respond(Result<Response, Error>),
+    Close,
+    Freeze,
+}
+
+/// A client whose first server is down. The second takes the next step of `script` on each connection.
+async fn client(script: Vec<Step>) -> Client {
     let identity = rcgen::generate_simple_self_signed(["kubernetes".into()]).unwrap();
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()));
@@ -46,17 +52,23 @@ async fn client(script: Vec<Option<Result<Response, Error>>>) -> Client {
         token: "token".into(),
     };
     tokio::spawn(async move {
-        for result in script {
+        let mut silent = Vec::new();
+        for step in script {
             let mut stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
             let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
             assert_eq!(header.read_payload::<String>(&mut stream).await.unwrap(), "token");
             wire::write_frame(&mut stream, 0, &wire::encode(&Ok(Response::Done))).await.unwrap();
             let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
             header.read_payload::<Request>(&mut stream).await.unwrap();
-            if let Some(result) = result {
-                wire::write_frame(&mut stream, header.id, &wire::encode(&result)).await.unwrap();
+            if let Step::Respond(result) = &step {
+                wire::write_frame(&mut stream, header.id, &wire::encode(result)).await.unwrap();
             }
             stream.flush().await.unwrap();
+            if let Step::Freeze = step {
+                let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
+                assert_eq!(header.read_payload::<Request>(&mut stream).await.unwrap(), Request::PING);
+                silent.push(stream);
+            }
         }
     });
     Client::new(move || std::future::ready(Ok(access.clone())))
@@ -72,13 +84,21 @@ async fn a_write_is_repeated_only_if_it_was_not_applied() {
         (Some(denied.clone()), done, Ok(1)),
         (Some(denied.clone()), Err(denied.clone()), Err(denied)),
     ] {
-        let client = client(vec![first.map(Err), Some(second)]).await;
+        let client =
+            client(vec![first.map(Err).map_or(Step::Close, Step::Respond), Step::Respond(second)]).await;
         assert_eq!(client.increment("store", "key", 1).await, expected);
     }
 }
 
 #[tokio::test]
 async fn a_read_is_repeated_after_a_lost_connection() {
-    let client = client(vec![None, Some(Ok(Response::Flag(true)))]).await;
+    let client = client(vec![Step::Close, Step::Respond(Ok(Response::Flag(true)))]).await;
     assert_eq!(client.exists("store", "key").await, Ok(true));
+}
+
+#[tokio::test]
+async fn a_frozen_server_is_pinged_and_left() {
+    let client = client(vec![Step::Freeze, Step::Respond(Ok(Response::Counter(1)))]).await;
+    assert_eq!(client.increment("store", "key", 1).await, Err(Error::OutcomeUnknown));
+    assert_eq!(client.increment("store", "key", 1).await, Ok(1));
 }

@@ -2,6 +2,7 @@
 //!
 //! A frame is the length of its payload, an id and the payload. The client's first frame has its token, and all others
 //! a [`Request`]. The server responds to each with a `Result<Response, Error>` under the same id, in any order.
+//! The token and pings have the id 0.
 //!
 //! Numbers are little-endian. Strings and lists start with their length as `u32`, and variants with a tag of one byte.
 

@@ -435,6 +435,11 @@ impl Member {
         if has_lease { Ok(()) } else { self.read_latest(&self.reads_for_writes).await }
     }
 
+    /// See [`super::Store::has_leader`].
+    pub fn has_leader(&self) -> bool {
+        leadership::leader(&self.metrics.borrow()) != leadership::Leader::Unknown
+    }
+
     /// Waits until there is another member.
     pub async fn has_others(&self) {
         let mut server = self.raft.server_metrics();

@@ -99,6 +99,11 @@ pub fn is_sqlite(import: &str) -> bool {
     Sqlite::IMPORTS.iter().any(|prefix| import.starts_with(prefix))
 }
 
+/// Whether a guest that imports this interface can open key-value stores.
+pub fn is_key_value(import: &str) -> bool {
+    KeyValue::IMPORTS.iter().any(|prefix| import.starts_with(prefix))
+}
+
 /// Whether a guest that imports this interface can store blobs.
 pub fn is_blobstore(import: &str) -> bool {
     Blobstore::IMPORTS.iter().any(|prefix| import.starts_with(prefix))

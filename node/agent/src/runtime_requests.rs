@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use futures::TryStreamExt as _;
 use naru_keyvalue_client::TOKEN_AUDIENCE;
 use naru_protocol::dataplane::{KeyValueGrant, PodKey, PodWarning};
-use naru_tasks::BackoffSchedule;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -22,7 +21,9 @@ use crate::{
     status::EventKind,
 };
 
-const RECONNECT: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(2));
+const RECONNECT_AFTER: Duration = Duration::from_millis(200);
+/// The interval of checks whether the list of servers has changed.
+const SERVERS_INTERVAL: Duration = Duration::from_secs(1);
 /// The lifetime of a token. It is invalid as soon as its pod is gone.
 const TOKEN_SECONDS: u32 = 24 * 3600;
 /// How much earlier than the API server the runtime treats a token as expired, for clocks that differ.
@@ -47,15 +48,13 @@ impl RuntimeRequests {
 
     /// Serves the runtime, and reconnects when it restarts. Never returns.
     pub async fn run(self) {
-        let mut delay = RECONNECT.initial;
         loop {
             let result = tokio::select! {
                 result = self.record_warnings() => result,
                 result = self.grant_key_value_access() => result,
             };
             tracing::trace!(?result, "the runtime's stream of requests has ended");
-            sleep(delay).await;
-            delay = RECONNECT.next(delay);
+            sleep(RECONNECT_AFTER).await;
         }
     }
 
@@ -82,12 +81,29 @@ impl RuntimeRequests {
         let served = requests.try_for_each_concurrent(CONCURRENT_TOKENS, |request| async move {
             let grant = timeout(TOKEN_TIMEOUT, self.grant(identity(request.pod)))
                 .await
-                .unwrap_or_else(|_| Err(ClusterError::Unavailable("the API server does not respond".into())))
+                .unwrap_or_else(|_| Err(ClusterError::no_response()))
                 .unwrap_or_else(|error| KeyValueGrant { error: error.to_string(), ..Default::default() });
             let _ = grants.send(KeyValueGrant { id: request.id, ..grant }).await;
             Ok(())
         });
-        served.await
+        tokio::select! {
+            result = served => result,
+            () = self.announce_servers(grants) => Ok(()),
+        }
+    }
+
+    /// Sends the list of servers whenever it changes, since pods keep their tokens for hours. Never returns.
+    async fn announce_servers(&self, grants: &mpsc::Sender<KeyValueGrant>) {
+        let Some(api_servers) = &self.api_servers else { return std::future::pending().await };
+        let mut sent = Vec::new();
+        loop {
+            let servers = api_servers.list();
+            if servers != sent {
+                sent.clone_from(&servers);
+                let _ = grants.send(KeyValueGrant { servers, ..Default::default() }).await;
+            }
+            sleep(SERVERS_INTERVAL).await;
+        }
     }
 
     async fn grant(&self, pod: PodIdentity) -> ClusterResult<KeyValueGrant> {

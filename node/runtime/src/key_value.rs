@@ -1,26 +1,37 @@
-//! Pods' credentials for the cluster's key-value store, which the runtime requests from the agent on first use.
+//! Pods' credentials for the cluster's key-value store, which the runtime requests from the agent.
 //!
-//! Credentials are kept until they expire, so that a pod can reconnect while no agent runs.
+//! Credentials are fetched when a container is created, and renewed long before they expire, also while it is idle. So a call to
+//! the store needs neither the agent nor its API server.
 
-use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures::{Stream, StreamExt as _};
 use k8s_cri::v1::PodSandboxMetadata;
 use naru_protocol::dataplane::{KeyValueGrant, KeyValueRequest, PodKey};
+use naru_tasks::BackoffSchedule;
 use naru_wasm_settings::{KeyValueAccess, Secret};
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 /// The number of requests that wait for the agent, and the number that the agent works on.
 const MAX_REQUESTS: usize = 64;
 const AGENT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The age from which credentials are renewed in the background when they are used. They are only used to connect, and
-/// a pod that connects again may need another list of servers.
+/// a pod that connects again may have been denied.
 const RENEW_AFTER: Duration = Duration::from_secs(10);
+/// The age at which credentials are renewed without being used: a quarter of their lifetime.
+const REFRESH_AFTER: Duration = Duration::from_hours(6);
+const REFRESH_BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_mins(1));
 
 type QueuedRequest = (PodKey, oneshot::Sender<KeyValueGrant>);
 
@@ -29,22 +40,25 @@ type QueuedRequest = (PodKey, oneshot::Sender<KeyValueGrant>);
 pub struct KeyValueBroker {
     sender: mpsc::Sender<QueuedRequest>,
     queue: Arc<tokio::sync::Mutex<mpsc::Receiver<QueuedRequest>>>,
+    /// The servers that the agent has named last. Locked for single statements.
+    servers: Arc<Mutex<Vec<String>>>,
 }
 
-/// The cached credentials of one pod. Empty until their first use.
+/// The cached credentials of one pod.
 #[derive(Clone, Default)]
 pub struct CachedCredentials(Arc<Mutex<Option<Box<Credentials>>>>);
 
 struct Credentials {
     access: KeyValueAccess,
     renew_at: Instant,
-    expires_at: Instant,
+    /// By the wall clock, which goes on while the host is suspended.
+    expires_at: SystemTime,
 }
 
 impl Default for KeyValueBroker {
     fn default() -> Self {
         let (sender, queue) = mpsc::channel(MAX_REQUESTS);
-        Self { sender, queue: Arc::new(queue.into()) }
+        Self { sender, queue: Arc::new(queue.into()), servers: Arc::default() }
     }
 }
 
@@ -56,14 +70,30 @@ impl KeyValueBroker {
         cached: &CachedCredentials,
     ) -> Result<KeyValueAccess, String> {
         let (renewal, now) = (self.clone().renew(pod.clone(), cached.clone()), Instant::now());
-        if let Some(valid) = cached.0.lock().as_mut().filter(|credentials| now < credentials.expires_at) {
+        if let Some(valid) =
+            cached.0.lock().as_mut().filter(|credentials| SystemTime::now() < credentials.expires_at)
+        {
             if valid.renew_at <= now {
                 valid.renew_at = now + RENEW_AFTER;
                 tokio::spawn(renewal);
             }
-            return Ok(valid.access.clone());
+            return Ok(KeyValueAccess { servers: self.servers.lock().clone(), ..valid.access.clone() });
         }
         renewal.await
+    }
+
+    /// Keeps valid credentials in `cached` until the returned task is dropped.
+    pub fn keep_fresh(&self, pod: PodSandboxMetadata, cached: CachedCredentials) -> AbortOnDropHandle<()> {
+        let broker = self.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let mut failures = 0;
+            loop {
+                // Boxed, because thousands of idle pods have this task.
+                let renewed = Box::pin(broker.clone().renew(pod.clone(), cached.clone())).await.is_ok();
+                failures = if renewed { 0 } else { failures + 1 };
+                sleep(if renewed { REFRESH_AFTER } else { REFRESH_BACKOFF.after_failures(failures) }).await;
+            }
+        }))
     }
 
     async fn renew(
@@ -84,7 +114,8 @@ impl KeyValueBroker {
             return Err(format!("the pod has no token: {error}"));
         }
         let access = KeyValueAccess { servers, ca_certificates, token: Secret::new(token) };
-        let (renew_at, expires_at) = (now + RENEW_AFTER, now + Duration::from_secs(valid_seconds.into()));
+        let (renew_at, expires_at) =
+            (now + RENEW_AFTER, SystemTime::now() + Duration::from_secs(valid_seconds.into()));
         *cached.0.lock() = Some(Box::new(Credentials { access: access.clone(), renew_at, expires_at }));
         Ok(access)
     }
@@ -110,6 +141,9 @@ impl KeyValueBroker {
                 }
                 grant = grants.next() => {
                     let Some(Ok(grant)) = grant else { return };
+                    if !grant.servers.is_empty() {
+                        self.servers.lock().clone_from(&grant.servers);
+                    }
                     if let Some(reply) = in_flight.remove(&grant.id) {
                         let _ = reply.send(grant);
                     }
@@ -145,5 +179,19 @@ mod tests {
             assert_eq!(tokio::join!(token(), agent(&broker, grant)).0, Ok(Secret::new(text)));
         }
         assert_eq!(token().await, Ok(Secret::new("valid")));
+    }
+
+    #[tokio::test]
+    async fn the_first_use_needs_no_agent_and_has_the_latest_servers() {
+        let (broker, cached) = (KeyValueBroker::default(), CachedCredentials::default());
+        let _refresh = broker.keep_fresh(PodSandboxMetadata::default(), cached.clone());
+        let with_server = |name: &str| KeyValueGrant { servers: vec![name.into()], ..Default::default() };
+        agent(&broker, KeyValueGrant { valid_seconds: 3600, ..with_server("old") }).await;
+        while cached.0.lock().is_none() {
+            tokio::task::yield_now().await;
+        }
+        let (sender, _requests) = mpsc::channel(1);
+        broker.clone().serve(sender, futures::stream::iter([Ok(with_server("new"))])).await;
+        assert_eq!(broker.access(&PodSandboxMetadata::default(), &cached).await.unwrap().servers, ["new"]);
     }
 }

@@ -51,6 +51,12 @@ pub enum ClusterError {
     Unavailable(String),
 }
 
+impl ClusterError {
+    pub fn no_response() -> Self {
+        Self::Unavailable("the API server does not respond".into())
+    }
+}
+
 pub type ClusterResult<T> = Result<T, ClusterError>;
 
 /// An entry of the cluster's own image store.

@@ -1,11 +1,15 @@
 //! The services that a container gets from the agent: events of its pod, and its credentials.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
 
 use k8s_cri::v1::PodSandboxMetadata;
 use naru_wasi_shim::PodHost;
 use naru_wasm_settings::KeyValueAccess;
 use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     key_value::{CachedCredentials, KeyValueBroker},
@@ -25,8 +29,17 @@ pub struct ContainerHost {
     pub warnings: Warnings,
     pub key_value: KeyValueBroker,
     pub credentials: CachedCredentials,
+    /// The task that renews `credentials`, if the container can use them.
+    pub refresh: OnceLock<AbortOnDropHandle<()>>,
     /// The warnings of the last period: time, reason and message.
     pub recent: Mutex<Vec<(Instant, &'static str, String)>>,
+}
+
+impl ContainerHost {
+    /// Fetches the credentials for the key-value store before their first use, and keeps them valid.
+    pub fn prepare_key_value(&self) {
+        self.refresh.get_or_init(|| self.key_value.keep_fresh(self.pod.clone(), self.credentials.clone()));
+    }
 }
 
 #[async_trait::async_trait]

@@ -35,7 +35,7 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The time beyond `--shutdown-grace-period` for killing pods, and for the agent's own exit.
 const EXIT_TIME: Duration = Duration::from_secs(30);
 const CONTACT_BACKOFF: BackoffSchedule =
-    BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(5));
+    BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(1));
 
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
@@ -189,6 +189,8 @@ async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube
             output::say(line)?;
             last_reason = reason;
         }
+        // A server that is frozen or cut off still accepts connections.
+        credentials.servers().iter().for_each(naru_agent::ApiServers::leave);
         failures += 1;
         tokio::time::sleep(CONTACT_BACKOFF.after_failures(failures)).await;
     }

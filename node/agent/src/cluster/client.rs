@@ -6,7 +6,6 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
-use hyper_rustls::FixedServerNameResolver;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{
     Api, Client, Resource,
@@ -22,7 +21,7 @@ use serde_json::{Value, value::RawValue};
 
 use super::{
     ClusterError, ClusterResult,
-    servers::{ApiServers, Dialer, SERVER_NAME},
+    servers::{ApiServers, Connector},
     watch_backoff::with_backoff,
 };
 use crate::metrics::{ApiCalls, Measured};
@@ -37,8 +36,10 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// With several API servers: the idle time after which a server is pinged, and the ping's timeout.
-const PING_EVERY: Duration = Duration::from_secs(5);
+const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_DEADLINE: Duration = Duration::from_secs(5);
+/// The timeout of a request other than a watch. The API server's own is a minute.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 
 pub type WatchEvent<K> = Result<watcher::Event<K>, watcher::Error>;
 
@@ -145,7 +146,13 @@ impl KubeClient {
         &self,
         request: Result<http::Request<Vec<u8>>, request::Error>,
     ) -> BoxFuture<'_, ClusterResult<String>> {
-        async move { Ok(self.0.request_text(request.map_err(kube::Error::BuildRequest)?).await?) }.boxed()
+        async move {
+            let response = self.0.request_text(request.map_err(kube::Error::BuildRequest)?);
+            Ok(tokio::time::timeout(REQUEST_TIMEOUT, response)
+                .await
+                .map_err(|_| ClusterError::no_response())??)
+        }
+        .boxed()
     }
 
     /// The response to a GET request, whatever its status.
@@ -197,26 +204,16 @@ fn connect(
         // A resumed TLS session would keep using the certificate of the first session.
         tls.resumption = Resumption::disabled();
     }
-    let tcp = naru_http_client::tcp_connector(None);
-    let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
-    let connector = match servers {
-        // The URL names only one of the API servers.
-        Some(_) => connector.with_server_name_resolver(FixedServerNameResolver::new(
-            SERVER_NAME.try_into().expect("it is a host name"),
-        )),
-        None => connector,
-    };
     let mut http = naru_http_client::builder();
     http.http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW);
     if servers.is_some() {
-        // A host that loses power does not close its connections.
+        // The kernel keeps the connections of a frozen server open.
         http.http2_keep_alive_interval(PING_EVERY)
             .http2_keep_alive_timeout(PING_DEADLINE)
             .http2_keep_alive_while_idle(true);
     }
-    let dialer = Dialer { servers: servers.cloned(), named: tcp };
-    let http = http.build::<_, Body>(connector.enable_all_versions().wrap_connector(dialer));
+    let http = http.build::<_, Body>(Connector::new(tls, servers));
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)

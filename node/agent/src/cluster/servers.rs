@@ -9,30 +9,33 @@ use std::{
     net::{Shutdown, SocketAddr},
     os::fd::AsFd as _,
     path::PathBuf,
-    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use http::Uri;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use naru_files::durable::{self, Flush};
+use naru_tasks::{first_success, timeout_in_ticks};
 use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use tower::Service;
+use tower::{BoxError, Service};
 
 use super::KubeClient;
 
 /// The TLS server name in every API server's certificate.
-pub const SERVER_NAME: &str = "kubernetes";
-/// The connect timeout, after which the next server is tried.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SERVER_NAME: &str = "kubernetes";
+/// The timeout for a TCP connection, and the time after which the next server is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a connection with its TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of connections that are tracked so that they can be closed. A node keeps one or two, but at its
 /// start each concurrent request opens one, until the first has negotiated HTTP/2.
 const MAX_CONNECTIONS: usize = 64;
@@ -106,7 +109,7 @@ impl ApiServers {
         let addresses = self.addresses().clone();
         let mut last = io::Error::other("no API server is known");
         for address in addresses {
-            match timeout(TIMEOUT, TcpStream::connect(address)).await {
+            match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     self.prefer(address);
                     // Otherwise the kernel holds back the second half of a request for up to 40 ms.
@@ -120,9 +123,9 @@ impl ApiServers {
         Err(last)
     }
 
-    /// Opens a connection for the node's API client. [`ApiServers::leave`] closes it.
-    async fn connect_client(&self) -> io::Result<TcpStream> {
-        let stream = self.connect().await?;
+    /// Registers a connection of the node's API client. [`ApiServers::leave`] closes it.
+    fn track(&self, stream: &TcpStream) -> io::Result<()> {
+        naru_connections::close_if_host_is_lost(stream)?;
         let mut connections = self.connections();
         connections.retain(|connection| connection.peer_addr().is_ok());
         connections.push_back(stream.as_fd().try_clone_to_owned()?.into());
@@ -132,7 +135,7 @@ impl ApiServers {
             // It may be the one in use, and could not be closed later.
             let _ = oldest.shutdown(Shutdown::Both);
         }
-        Ok(stream)
+        Ok(())
     }
 
     /// Fails over to the next server. Used when the current one responds but cannot write, because the other servers
@@ -214,27 +217,92 @@ fn servers_of(slice: &EndpointSlice) -> Vec<SocketAddr> {
 }
 
 /// Connects to any of the servers or, without a list, to the one in the request's URL.
+///
+/// A server counts as responding once it has completed the TLS handshake: the kernel also accepts connections for a frozen one.
 #[derive(Clone)]
-pub struct Dialer {
-    pub servers: Option<ApiServers>,
-    pub named: HttpConnector,
+pub struct Connector {
+    servers: Option<ApiServers>,
+    https: HttpsConnector<Dialer>,
+}
+
+type ServerStream = MaybeHttpsStream<TokioIo<TcpStream>>;
+
+impl Connector {
+    pub fn new(tls: rustls::ClientConfig, servers: Option<&ApiServers>) -> Self {
+        let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+        let builder = match servers {
+            // The URL names only one of the API servers.
+            Some(_) => builder.with_server_name_resolver(FixedServerNameResolver::new(
+                SERVER_NAME.try_into().expect("it is a host name"),
+            )),
+            None => builder,
+        };
+        let tcp = naru_http_client::tcp_connector(servers.map(|_| CONNECT_TIMEOUT));
+        let https = builder.enable_all_versions().wrap_connector(Dialer { servers: servers.cloned(), tcp });
+        Self { servers: servers.cloned(), https }
+    }
+
+    fn attempt(
+        &self,
+        address: SocketAddr,
+    ) -> BoxFuture<'static, Result<(SocketAddr, ServerStream), BoxError>> {
+        let mut https = self.https.clone();
+        Box::pin(async move {
+            let uri: Uri = format!("https://{address}").parse()?;
+            let connected = timeout_in_ticks(HANDSHAKE_TIMEOUT, https.call(uri)).await;
+            Ok((address, connected.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut))??))
+        })
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = ServerStream;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.https.poll_ready(context)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let Some(servers) = self.servers.clone() else { return self.https.call(uri) };
+        let attempts = servers.known().into_iter().map(|address| self.attempt(address)).collect();
+        let connected = first_success(attempts, CONNECT_TIMEOUT).map(move |connected| {
+            let (address, stream) = connected.map_err(|mut errors: Vec<BoxError>| {
+                errors.pop().unwrap_or_else(|| "no API server is known".into())
+            })?;
+            servers.prefer(address);
+            Ok(stream)
+        });
+        Box::pin(connected)
+    }
+}
+
+/// Opens TCP connections, and registers them with the list of servers.
+#[derive(Clone)]
+struct Dialer {
+    servers: Option<ApiServers>,
+    tcp: HttpConnector,
 }
 
 impl Service<Uri> for Dialer {
     type Response = TokioIo<TcpStream>;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.named.poll_ready(context).map_err(Into::into)
+        self.tcp.poll_ready(context).map_err(Into::into)
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        if let Some(servers) = self.servers.clone() {
-            return Box::pin(async move { Ok(TokioIo::new(servers.connect_client().await?)) });
-        }
-        let connecting = self.named.call(uri);
-        Box::pin(async move { Ok(connecting.await?) })
+        let (servers, connecting) = (self.servers.clone(), self.tcp.call(uri));
+        Box::pin(async move {
+            let stream = connecting.await?;
+            if let Some(servers) = servers {
+                servers.track(stream.inner())?;
+            }
+            Ok(stream)
+        })
     }
 }
 
@@ -244,6 +312,33 @@ mod tests {
     use tokio::{io::AsyncReadExt as _, net::TcpListener};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_accepts_connections_but_completes_no_handshake_is_left() {
+        let identity = rcgen::generate_simple_self_signed([SERVER_NAME.into()]).unwrap();
+        let key = identity.signing_key.serialize_der().try_into().unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![identity.cert.der().clone()], key);
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(identity.cert.der().clone()).unwrap();
+        let tls = naru_trust::tls_builder().with_root_certificates(roots).with_no_client_auth();
+
+        let (frozen, alive) = (
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        );
+        let servers = ApiServers::only(frozen.local_addr().unwrap());
+        servers.set_first(alive.local_addr().unwrap());
+        let mut connector = Connector::new(tls, Some(&servers));
+        let accept = async { acceptor.accept(alive.accept().await.unwrap().0).await };
+        let (connected, _accepted) = tokio::join!(connector.call(Uri::from_static("https://unused")), accept);
+        connected.unwrap();
+        assert_eq!(servers.known()[0], alive.local_addr().unwrap());
+    }
 
     #[tokio::test]
     async fn a_node_goes_to_another_server_and_remembers_all() {
@@ -257,7 +352,8 @@ mod tests {
         std::fs::write(&file, format!("{}\n{}\n", addresses[1], addresses[0])).unwrap();
         let servers = ApiServers::open(Some(addresses[0]), file.clone());
         assert_eq!(servers.responding().await, Some(addresses[0]));
-        let mut client = servers.connect_client().await.unwrap();
+        let mut client = servers.connect().await.unwrap();
+        servers.track(&client).unwrap();
         servers.leave();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "the connection has ended");
         assert_eq!(servers.responding().await, Some(addresses[1]));

@@ -23,6 +23,7 @@ use k8s_openapi::{
 use kube::{api::Patch, runtime::watcher};
 use naru_host_memory::HostMemory;
 use naru_model::node_features::RESTART_ALL;
+use naru_tasks::timeout_in_ticks;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +44,9 @@ const REPORT_EVERY: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const UNREADY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The delay after a status could not be written.
+const REPORT_RETRY: Duration = Duration::from_secs(1);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_IMAGES: usize = 50;
 /// How long Lease renewals may fail before the agent switches API servers. The node is considered unreachable after 50
 /// seconds.
@@ -132,11 +136,10 @@ impl NodeStatus {
         loop {
             let was_shutting_down = host_shutdown.is_cancelled();
             let is_due = Instant::now() >= report_at;
-            let is_ready = self.report(is_due).await;
+            let delay = self.report(is_due).await;
             if is_due {
                 report_at = Instant::now() + REPORT_EVERY;
             }
-            let delay = if is_ready || was_shutting_down { POLL_INTERVAL } else { UNREADY_POLL_INTERVAL };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(delay) => (),
@@ -235,8 +238,8 @@ impl NodeStatus {
         }
     }
 
-    /// Writes the Node's status if it has changed or a report is due. Returns whether the node is ready.
-    async fn report(&mut self, is_due: bool) -> bool {
+    /// Writes the Node's status if it has changed or a report is due. Returns the time until the next check.
+    async fn report(&mut self, is_due: bool) -> Duration {
         if self.configured_cidr.is_none()
             && let Ok(node) = self.client.get(None, &self.name).await
         {
@@ -260,19 +263,22 @@ impl NodeStatus {
                 Ok(()) => self.told = Some(status),
                 Err(error) => {
                     tracing::warn!(%error, node = self.name, "the node's status could not be written");
+                    return REPORT_RETRY;
                 }
             }
         }
-        is_ready
+        if is_ready || self.host_shutdown.is_cancelled() { POLL_INTERVAL } else { UNREADY_POLL_INTERVAL }
     }
 
     async fn status(&self) -> ApiNodeStatus {
-        let version = self.context.runtime.version().await;
+        // Together, so that a silent runtime costs one timeout.
+        let runtime = &self.context.runtime;
+        let (version, of_runtime, images) =
+            tokio::join!(runtime.version(), runtime.conditions(), self.images());
         let runtime_version = version.as_ref().map_or_else(
             |_| "naru://unknown".to_owned(),
             |version| format!("{}://{}", version.runtime_name, version.runtime_version),
         );
-        let of_runtime = self.context.runtime.conditions().await;
         let ready = match (&version, &of_runtime) {
             _ if self.host_shutdown.is_cancelled() => Err("node is shutting down".to_owned()),
             (Err(error), _) => Err(format!("container runtime is down: {error}")),
@@ -295,7 +301,7 @@ impl NodeStatus {
                 kubelet_endpoint: Some(DaemonEndpoint { port: self.api_port.into() }),
             }),
             node_info: Some(system_info(runtime_version)),
-            images: Some(self.images().await),
+            images: Some(images),
             declared_features: Some(vec![RESTART_ALL.into()]),
             volumes_in_use: Some(self.storage.volumes.in_use()),
             ..Default::default()
@@ -435,7 +441,10 @@ async fn renew_lease(client: KubeClient, node: Node, heartbeat: Duration, server
     loop {
         let now = MicroTime(Timestamp::now());
         let patch = json!({ "spec": { "renewTime": now, "holderIdentity": name } });
-        let result = match client.patch::<Lease>(namespace, &name, &Patch::Merge(&patch)).await {
+        let renewed =
+            timeout_in_ticks(LEASE_TIMEOUT, client.patch::<Lease>(namespace, &name, &Patch::Merge(&patch)))
+                .await;
+        let result = match renewed.unwrap_or_else(|| Err(ClusterError::no_response())) {
             Err(ClusterError::NotFound(_)) => {
                 let lease = Lease {
                     metadata: ObjectMeta {

@@ -1,6 +1,6 @@
 //! A client of the runtime, over its Unix socket. Connects lazily, and reconnects whenever the connection is lost.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,6 +27,12 @@ use crate::{
 const MESSAGE_LIMIT: usize = 128 << 20;
 /// The maximum chunk size of `DataPlane.ImportImage`, in bytes.
 const CHUNK_LIMIT: usize = 1 << 20;
+/// The timeout of the calls from which the node's status is made. After it, the node is not ready.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The idle time after which the runtime is pinged, and the ping's timeout, at which all calls fail. Calls have no timeouts of
+/// their own, as pulling or compiling an image can take any time.
+const PING_EVERY: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_mins(2);
 
 type MeasuredChannel = Measured<Channel, RuntimeCalls>;
 
@@ -40,6 +46,8 @@ impl GrpcRuntime {
     pub fn new(socket: &Path, metrics: RuntimeCalls) -> Result<Self, AgentError> {
         let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display()))
             .map_err(|source| AgentError::RuntimeSocket { path: socket.into(), source })?
+            .http2_keep_alive_interval(PING_EVERY)
+            .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
         let channel = Measured { client: endpoint.connect_lazy(), metrics };
@@ -71,6 +79,15 @@ fn or_gone(result: Result<(), tonic::Status>) -> RuntimeResult<()> {
     }
 }
 
+/// Waits up to [`STATUS_TIMEOUT`] for the response to a call.
+async fn in_time<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> RuntimeResult<T> {
+    let silent =
+        || RuntimeError::new(tonic::Code::DeadlineExceeded, format!("no response within {STATUS_TIMEOUT:?}"));
+    Ok(naru_tasks::timeout_in_ticks(STATUS_TIMEOUT, call).await.ok_or_else(silent)??.into_inner())
+}
+
 fn image_spec(image: &str) -> Option<cri::ImageSpec> {
     Some(cri::ImageSpec { image: image.into(), user_specified_image: image.into(), ..Default::default() })
 }
@@ -79,11 +96,11 @@ fn image_spec(image: &str) -> Option<cri::ImageSpec> {
 impl Runtime for GrpcRuntime {
     async fn version(&self) -> RuntimeResult<cri::VersionResponse> {
         let request = cri::VersionRequest { version: "v1".into() };
-        Ok(self.runtime().version(request).await?.into_inner())
+        in_time(self.runtime().version(request)).await
     }
 
     async fn conditions(&self) -> RuntimeResult<Vec<cri::RuntimeCondition>> {
-        let response = self.runtime().status(cri::StatusRequest { verbose: false }).await?.into_inner();
+        let response = in_time(self.runtime().status(cri::StatusRequest { verbose: false })).await?;
         Ok(response.status.map(|status| status.conditions).unwrap_or_default())
     }
 
@@ -97,7 +114,8 @@ impl Runtime for GrpcRuntime {
     async fn set_pod_cidr(&self, cidr: &str) -> RuntimeResult<()> {
         let network_config = Some(cri::NetworkConfig { pod_cidr: cidr.into() });
         let runtime_config = Some(cri::RuntimeConfig { network_config });
-        self.runtime().update_runtime_config(cri::UpdateRuntimeConfigRequest { runtime_config }).await?;
+        in_time(self.runtime().update_runtime_config(cri::UpdateRuntimeConfigRequest { runtime_config }))
+            .await?;
         Ok(())
     }
 
@@ -257,7 +275,7 @@ impl Runtime for GrpcRuntime {
     }
 
     async fn list_images(&self) -> RuntimeResult<Vec<cri::Image>> {
-        Ok(self.images().list_images(cri::ListImagesRequest { filter: None }).await?.into_inner().images)
+        Ok(in_time(self.images().list_images(cri::ListImagesRequest { filter: None })).await?.images)
     }
 
     async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String> {
@@ -367,4 +385,18 @@ fn import_chunks(
                 .collect();
             futures::stream::iter(pieces)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_runtime_that_accepts_connections_but_is_silent_counts_as_down() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("runtime.sock");
+        let _frozen = tokio::net::UnixListener::bind(&socket).unwrap();
+        let runtime = GrpcRuntime::new(&socket, RuntimeCalls::default()).unwrap();
+        assert_eq!(runtime.version().await.unwrap_err().code, tonic::Code::DeadlineExceeded);
+    }
 }

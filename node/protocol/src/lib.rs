@@ -19,6 +19,9 @@ pub const COMPILING: &str = "compiling";
 /// A key of CRI's `ImageStatusResponse.info`: the image is WebAssembly.
 pub const WASM: &str = "wasm";
 
+/// The reason of a container that has exited because its worker process was killed, has crashed or hung.
+pub const WORKER_LOST: &str = "WorkerLost";
+
 /// A gRPC metadata key. It marks the error for a Linux container on a node that cannot run any.
 pub const LINUX_UNAVAILABLE: &str = "naru-linux-unavailable";
 

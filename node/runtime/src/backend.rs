@@ -212,6 +212,8 @@ pub(super) enum ExitReason {
     Error,
     /// The container needed more memory than its limit.
     OutOfMemory,
+    /// The container's worker process was killed, has crashed or hung.
+    WorkerLost,
     /// The container exited while no runtime was running.
     Unknown,
 }

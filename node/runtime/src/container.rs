@@ -199,6 +199,7 @@ impl Container {
             ExitReason::Completed => "Completed",
             ExitReason::Error => "Error",
             ExitReason::OutOfMemory => "OOMKilled",
+            ExitReason::WorkerLost => naru_protocol::WORKER_LOST,
             ExitReason::Unknown => "Unknown",
         };
         let reason = reason.to_owned();

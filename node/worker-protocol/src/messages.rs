@@ -101,6 +101,8 @@ pub enum Command {
         timeout: Duration,
     },
     SetLimits(Limits),
+    /// For no container. The reply shows that the worker's tasks run.
+    Ping,
     /// For all containers. `T` is [`Usage`].
     Stats,
     /// With a socket for the program's [`ExecOutput`], and one for its input. `T` is `Option<ExecRefusal>`.

@@ -205,6 +205,7 @@ impl WorkerState {
             }
             Command::PauseListeners { timeout } => Ok(done(container()?.pause_listeners(timeout).await)),
             Command::SetLimits(limits) => container()?.set_limits(limits).map(done),
+            Command::Ping => Ok(done(())),
             Command::Stats => Ok(self.stats()),
             Command::Exec { args, has_stdin } => {
                 let [output, input] =

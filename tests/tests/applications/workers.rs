@@ -73,7 +73,7 @@ async fn refusal(fixture: &Fixture, pod: Pod, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_killed_takes_only_its_own_pods_along() {
+async fn a_worker_that_is_killed_or_hangs_takes_only_its_own_pods_along() {
     let fixture = Fixture::start(&["spin5"]).await;
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
     kubectl.run(&["label", "namespace", "default", "naru.dev/isolation=process"]).ok();
@@ -97,6 +97,16 @@ async fn a_worker_that_is_killed_takes_only_its_own_pods_along() {
     }
     alone.eventually("fetch | http://first:8080/ | env | NAME", "200 first").await;
     assert_eq!(kubectl.pod_field("alone", ".status.containerStatuses[0].restartCount"), "0");
+
+    for worker in workers_of(cluster) {
+        signal(worker, Signal::STOP);
+    }
+    for (name, restarts) in [("first", "2"), ("alone", "1")] {
+        kubectl.eventually_field(name, ".status.containerStatuses[0].restartCount", restarts).await;
+        let ended = kubectl.pod_field(name, ".status.containerStatuses[0].lastState.terminated");
+        assert!(ended.contains("stopped by a signal") && ended.contains("WorkerLost"), "{ended}");
+    }
+    alone.eventually("fetch | http://first:8080/ | env | NAME", "200 first").await;
 
     let workers = workers_of(cluster);
     let mut cluster = fixture.cluster;

@@ -262,10 +262,14 @@ async fn a_runtime_that_dies_is_started_again_by_its_node() {
     let uids =
         || kubectl.run(&["get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].metadata.uid}"]).ok();
     let before = uids();
-    // A runtime that this agent started, and one that it found running.
-    for round in 1..=2 {
+    // A runtime that this agent started, and two that it found running.
+    for (round, fault) in (1_u32..).zip([
+        rustix::process::Signal::KILL,
+        rustix::process::Signal::KILL,
+        rustix::process::Signal::STOP,
+    ]) {
         let runtime = cluster.runtime_pid("amber").expect("a runtime");
-        signal(runtime, rustix::process::Signal::KILL);
+        signal(runtime, fault);
         eventually("every container was started again", async || {
             let path = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
             let counts = kubectl.run(&["get", "pods", "-l", "app=web", "-o", path]).ok();

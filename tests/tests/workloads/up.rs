@@ -94,9 +94,11 @@ async fn a_runtime_that_dies_is_started_again_and_its_pods_come_back() {
     };
     let uids = pods(".metadata.uid");
     let restarts = ".status.containerStatuses[0].restartCount";
-    for round in ["1 1 1 ", "2 2 2 "] {
+    for (round, fault) in
+        [("1 1 1 ", rustix::process::Signal::KILL), ("2 2 2 ", rustix::process::Signal::STOP)]
+    {
         let [runtime] = children(cluster.pid())[..] else { panic!("one runtime") };
-        signal(runtime, rustix::process::Signal::KILL);
+        signal(runtime, fault);
         eventually("every pod was restarted once", async || match pods(restarts) {
             counts if counts == round => Ok(()),
             counts => Err(counts),

@@ -16,6 +16,8 @@ pub enum ExitReason {
     Error,
     /// The container exceeded its memory limit.
     OomKilled,
+    /// The process that ran the container has exited. Only its parent can report that.
+    WorkerLost,
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]

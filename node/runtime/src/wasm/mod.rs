@@ -345,6 +345,7 @@ impl Backend for Wasm {
             warnings: self.warnings.clone(),
             key_value: self.key_value.clone(),
             credentials: Default::default(),
+            refresh: Default::default(),
             recent: Default::default(),
         });
         file_warnings::send(request, &loaded, &trust, &*host);
@@ -358,6 +359,13 @@ impl Backend for Wasm {
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
         for component in &components {
             backends::check_grants(&component.program.settings, &settings).map_err(PodError::Invalid)?;
+        }
+        if components
+            .iter()
+            .flat_map(|component| component.module.imports())
+            .any(|name| naru_wasi_shim::is_key_value(name))
+        {
+            host.prepare_key_value();
         }
         let (local_containers, proxies) = (Arc::clone(&self.local_containers), Proxies::new(&config.envs));
         let outgoing =
@@ -604,6 +612,7 @@ impl From<naru_wasi_shim::ExitStatus> for ExitStatus {
             naru_wasi_shim::ExitReason::Completed => ExitReason::Completed,
             naru_wasi_shim::ExitReason::Error => ExitReason::Error,
             naru_wasi_shim::ExitReason::OomKilled => ExitReason::OutOfMemory,
+            naru_wasi_shim::ExitReason::WorkerLost => ExitReason::WorkerLost,
         };
         Self { code: status.code, reason, message: status.message, finished_at: status.finished_at }
     }

@@ -443,7 +443,10 @@ impl LocalContainer for RemoteContainer {
             }
             Ok(ours)
         };
-        self.requests.send(connect, sender, request).await
+        let pending = self.link.abandoned.begin(&self.records, request.method());
+        let response = self.requests.send(connect, sender, request).await;
+        pending.finish();
+        response
     }
 
     fn serve_connection(
@@ -557,7 +560,7 @@ impl HostedContainer for RemoteContainer {
 
     fn lose(&self, message: String) {
         self.log.write(LogStream::Stderr, format!("naru: {message}\n").as_bytes());
-        self.exit(137, ExitReason::Error, message);
+        self.exit(137, ExitReason::WorkerLost, message);
     }
 }
 

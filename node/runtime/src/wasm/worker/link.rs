@@ -14,6 +14,7 @@ use std::{
 
 use naru_linux_containers::{Cgroup, Resources};
 use naru_shares::Pool;
+use naru_tasks::{Hang, TICK};
 use naru_wasi_shim::Descriptors;
 use naru_worker_protocol::{
     self as protocol, Command, ContainerId, FromWorker, MAX_CALLS, MAX_DESCRIPTORS, ToWorker, Usage,
@@ -34,6 +35,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
+    abandoned::AbandonedRequests,
     hosted::{HostedContainer, exited},
     supervisor::{self, Launch, WorkerEnds},
 };
@@ -62,7 +64,11 @@ pub struct Link {
     queue: mpsc::UnboundedSender<Queued>,
     /// The runtime's end of the socket for [`SocketQuery`](protocol::SocketQuery)s.
     sockets: OwnedFd,
+    pid: SetOnce<u32>,
     cgroup: OnceLock<Cgroup>,
+    /// The number of reports that were handled.
+    reports: AtomicU64,
+    pub abandoned: AbandonedRequests,
     /// `None` once the worker has ended. Locked only briefly.
     state: Mutex<Option<LinkState>>,
     last_call: AtomicU64,
@@ -117,7 +123,10 @@ impl Link {
             is_shared: launch.settings.is_shared,
             queue,
             sockets,
+            pid: SetOnce::new(),
             cgroup: OnceLock::new(),
+            reports: AtomicU64::new(0),
+            abandoned: AbandonedRequests::default(),
             state: Mutex::new(Some(LinkState::default())),
             last_call: AtomicU64::new(0),
             calls_of_worker: Arc::new(Semaphore::new(MAX_CALLS)),
@@ -132,10 +141,11 @@ impl Link {
         let supervised = link.clone();
         thread::Builder::new().name("naru-worker".into()).spawn(move || {
             let container = |id| supervised.container(id);
-            let status = supervisor::run(&launch, ends, &supervised.sockets, &container, |cgroup| {
+            let status = supervisor::run(&launch, ends, &supervised.sockets, &container, |pid, cgroup| {
                 let _ = cgroup.map(|cgroup| supervised.cgroup.set(cgroup));
                 supervised.update_cgroup();
                 let _ = start.send(());
+                let _ = supervised.pid.set(pid);
             });
             let _ = reap.send(status);
         })?;
@@ -302,9 +312,14 @@ impl Link {
         reaped: oneshot::Receiver<String>,
     ) {
         let reading = async {
-            let error = self.read(input).await;
-            if error.kind() == io::ErrorKind::InvalidData {
-                self.kill(&format!("it has broken the protocol: {error}"));
+            // In one task, so that no time counts against the worker in which its replies cannot be read.
+            tokio::select! {
+                error = self.read(input) => {
+                    if error.kind() == io::ErrorKind::InvalidData {
+                        self.kill(&format!("it has broken the protocol: {error}"));
+                    }
+                }
+                hang = self.until_hung() => self.kill(&hang.to_string()),
             }
             self.wake_supervisor();
         };
@@ -326,10 +341,25 @@ impl Link {
                 "a worker has ended"
             );
         }
+        self.abandoned.record();
         for container in state.containers.values().filter_map(Weak::upgrade) {
             container.lose(self.end_message());
         }
         self.ended.cancel();
+    }
+
+    async fn until_hung(&self) -> Hang {
+        naru_tasks::until_hung(*self.pid.wait().await, || self.ping()).await
+    }
+
+    /// Waits for a sign of life. Reports count, too, as the reply may be queued behind many of them.
+    async fn ping(&self) -> bool {
+        let reports = self.reports.load(Relaxed);
+        let mut reply = std::pin::pin!(self.call::<()>(0, Command::Ping, Vec::new()));
+        while tokio::time::timeout(TICK, &mut reply).await.is_err() && self.reports.load(Relaxed) == reports {
+        }
+        self.abandoned.forget();
+        true
     }
 
     async fn read(self: &Arc<Self>, input: OwnedReadHalf) -> io::Error {
@@ -348,6 +378,7 @@ impl Link {
                 let _ = caller.map(|caller| caller.send(value));
             }
             FromWorker::Report { container, report } => {
+                self.reports.fetch_add(1, Relaxed);
                 if let Some(container) = self.container(container) {
                     container.handle_report(report);
                 }

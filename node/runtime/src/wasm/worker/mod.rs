@@ -6,8 +6,9 @@
 //! other side is the crate `naru-worker`.
 //!
 //! **Invariant:** all that a worker sends is hostile. It can name only its own containers, and a worker that breaks the
-//! protocol is killed.
+//! protocol is killed. So is one that hangs.
 
+mod abandoned; // Requests that a worker may never record.
 mod container; // The runtime's side of a container.
 mod hosted; // What a connection needs of its containers.
 mod link; // The runtime's side of a worker's connection.
@@ -180,7 +181,15 @@ impl Workers {
         engine: Engine,
         spec: PreparedContainer,
     ) -> Result<Arc<RemoteContainer>, String> {
-        RemoteContainer::start(self.worker(group)?, engine, spec).await
+        let worker = self.worker(group.clone())?;
+        let link = worker.0.clone();
+        match RemoteContainer::start(worker, engine.clone(), spec.clone()).await {
+            // The worker was lost meanwhile. Unlike a command, a service has done nothing that must not be repeated.
+            Err(_) if !link.is_alive() && !spec.http_ports.is_empty() => {
+                RemoteContainer::start(self.worker(group)?, engine, spec).await
+            }
+            started => started,
+        }
     }
 
     /// The descriptors of the shared worker, if it runs.

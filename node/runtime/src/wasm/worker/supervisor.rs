@@ -47,21 +47,21 @@ pub struct WorkerEnds {
     pub stderr: OwnedFd,
 }
 
-/// Runs a worker until it exits or `sockets` is shut down, and returns how it has ended. `started` gets its cgroup before
+/// Runs a worker until it exits or `sockets` is shut down, and returns how it has ended. `started` gets its id and cgroup before
 /// it may be given anything to run. The calling thread cannot start others afterwards.
 pub fn run(
     launch: &Launch,
     ends: WorkerEnds,
     sockets: &OwnedFd,
     find: FindContainer<'_>,
-    started: impl FnOnce(Option<Cgroup>),
+    started: impl FnOnce(u32, Option<Cgroup>),
 ) -> String {
     let mut child = match spawn(launch, ends) {
         Ok(child) => child,
         Err(error) => return format!("it cannot be started: {error}"),
     };
     let cgroup = launch.cgroup.as_ref().and_then(|path| enter_cgroup(path, child.id()));
-    started(cgroup.clone());
+    started(child.id(), cgroup.clone());
     if let Err(error) = serve_sockets(sockets, find, launch.settings.is_unconfined) {
         tracing::debug!(%error, "a worker gets no more sockets");
     }

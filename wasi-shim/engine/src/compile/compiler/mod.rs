@@ -107,7 +107,7 @@ impl Compiler {
         let (ours, theirs) = UnixStream::pair().map_err(cannot_start)?;
         let child = self.start(theirs).map_err(cannot_start)?;
         let deadline = Instant::now() + Duration::from_secs(job.limits.cpu_seconds) * TIMEOUT_FACTOR;
-        let mut channel = Channel::new(ours, Some(deadline));
+        let mut channel = Channel::new(ours, Some(deadline), child.as_ref().map(|child| child.0.id()));
         match (self.exchange(&mut channel, &job, wasm), child) {
             (Ok(result), _) => result.map_err(LoadError::from),
             (Err(error), Some(child)) => Err(child.explain(&error, &job.limits)),
@@ -229,6 +229,11 @@ mod tests {
     fn the_error_says_how_a_compiler_has_ended() {
         assert!(error_of("ulimit -c 0; kill -XCPU $$").contains("more than 30 s of CPU time"));
         assert!(error_of("echo no luck >&2; exit 3").ends_with("exit status: 3 no luck"));
+    }
+
+    #[test]
+    fn a_frozen_compiler_is_killed() {
+        assert!(error_of("kill -STOP $$").contains("stopped by a signal"));
     }
 
     #[test]

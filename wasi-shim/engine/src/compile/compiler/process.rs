@@ -36,7 +36,7 @@ pub fn serve(
     extensions: &Extensions,
     confine: impl FnOnce(&ProcessLimits) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut channel = Channel::new(socket, None);
+    let mut channel = Channel::new(socket, None, None);
     let job: Job = serde_json::from_slice(&channel.receive(u64::MAX)?.1)?;
     confine(&job.limits)?;
     let (_, wasm) = channel.receive(u64::MAX)?;

@@ -6,6 +6,7 @@ use std::{
     time::Instant,
 };
 
+use naru_tasks::{Hang, HangDetector, TICK};
 use serde::{Deserialize, Serialize};
 
 use crate::compile::{engine_config::Target, load_error::LoadError};
@@ -125,11 +126,13 @@ pub fn is_closed(error: &io::Error) -> bool {
 pub struct Channel {
     socket: UnixStream,
     deadline: Option<Instant>,
+    /// The process at the other end, if calls are to fail when it hangs.
+    peer: Option<u32>,
 }
 
 impl Channel {
-    pub fn new(socket: UnixStream, deadline: Option<Instant>) -> Self {
-        Self { socket, deadline }
+    pub fn new(socket: UnixStream, deadline: Option<Instant>, peer: Option<u32>) -> Self {
+        Self { socket, deadline, peer }
     }
 
     /// Sends one message, whose content is `parts` joined.
@@ -160,15 +163,24 @@ impl Channel {
     fn timed<T>(
         &mut self,
         set_timeout: fn(&UnixStream, Option<std::time::Duration>) -> io::Result<()>,
-        call: impl FnOnce(&mut UnixStream) -> io::Result<T>,
+        mut call: impl FnMut(&mut UnixStream) -> io::Result<T>,
     ) -> io::Result<T> {
-        let too_late = || io::Error::new(ErrorKind::TimedOut, "it has not finished in time");
-        if let Some(deadline) = self.deadline {
-            let left = deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
-            set_timeout(&self.socket, Some(left.ok_or_else(too_late)?))?;
+        let Some(deadline) = self.deadline else { return call(&mut self.socket) };
+        set_timeout(&self.socket, Some(TICK))?;
+        let mut detector = self.peer.map(HangDetector::new);
+        while Instant::now() < deadline {
+            match call(&mut self.socket) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+            // A compiler may compute for minutes without a word. Its CPU time has a limit.
+            if let Some(hang) =
+                detector.as_mut().and_then(HangDetector::tick).filter(|hang| *hang != Hang::Silent)
+            {
+                return Err(io::Error::new(ErrorKind::TimedOut, hang.to_string()));
+            }
         }
-        call(&mut self.socket)
-            .map_err(|error| if error.kind() == ErrorKind::WouldBlock { too_late() } else { error })
+        Err(io::Error::new(ErrorKind::TimedOut, "it has not finished in time"))
     }
 }
 

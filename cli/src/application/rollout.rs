@@ -176,8 +176,13 @@ fn failure(pod: &Pod) -> Option<String> {
         let mut states = container.state.iter().chain(&container.last_state);
         let is_done =
             |reason: &Option<String>| container.name != CONTAINER && reason.as_deref() == Some("Completed");
-        if let Some(end) =
-            states.find_map(|state| state.terminated.as_ref()).filter(|end| !is_done(&end.reason))
+        // The node has lost the container, and starts it again. If that keeps happening, the container waits in a back-off.
+        let is_lost = |reason: &Option<String>| {
+            matches!(reason.as_deref(), Some("WorkerLost" | "ContainerStatusUnknown"))
+        };
+        if let Some(end) = states
+            .find_map(|state| state.terminated.as_ref())
+            .filter(|end| !is_done(&end.reason) && !is_lost(&end.reason))
         {
             let reason = end.reason.as_deref().unwrap_or("Error");
             return Some(explained(
@@ -284,6 +289,8 @@ mod tests {
         let trap =
             container(json!({ "terminated": { "exitCode": 134, "message": "unreachable\n  0: main" } }));
         assert_eq!(check(trap), failed("it exited with code 134 (Error): unreachable"));
+        let lost = container(json!({ "terminated": { "exitCode": 137, "reason": "WorkerLost" } }));
+        assert_eq!(check(lost), RolloutState::Progressing { pod: Some("new-1".into()) });
         let full = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "full" });
         assert_eq!(check(json!({ "conditions": [full] })), RolloutState::Blocked("full".into()));
     }

@@ -1,6 +1,6 @@
 //! Exponential back-off as plain values: each failure doubles the delay, up to a limit.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use naru_tasks::BackoffSchedule;
@@ -11,6 +11,26 @@ pub const CONTAINER_DELAYS: BackoffSchedule =
 /// The back-off for volumes, sandboxes and all other failures: 0.5 s doubling to about 2 min.
 pub const RETRY_DELAYS: BackoffSchedule =
     BackoffSchedule::new(Duration::from_millis(500), Duration::from_secs(122));
+
+/// A container is restarted without back-off after this many losses of its worker in this time. There is a limit because a hostile
+/// guest may be the cause.
+const FREE_LOSSES: (usize, Duration) = (5, Duration::from_mins(5));
+
+/// The times at which a container has recently lost its worker process.
+#[derive(Debug, Clone, Default)]
+pub struct WorkerLosses(BTreeSet<Timestamp>);
+
+impl WorkerLosses {
+    pub fn record(&mut self, lost_at: Timestamp) {
+        self.0.retain(|earlier| *earlier >= lost_at - FREE_LOSSES.1);
+        self.0.insert(lost_at);
+    }
+
+    /// Whether the loss at this time does not count as a failure of the container.
+    pub fn excuses(&self, lost_at: Timestamp) -> bool {
+        self.0.range(lost_at - FREE_LOSSES.1..lost_at).count() < FREE_LOSSES.0
+    }
+}
 
 /// The current delay after one or more failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

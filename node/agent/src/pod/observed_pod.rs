@@ -141,6 +141,11 @@ impl ContainerRecord {
         (self.state == RunState::Exited).then(|| timestamp(self.finished_at)).flatten()
     }
 
+    /// The time at which the container exited, if that was because its worker process was lost.
+    pub fn lost_worker(&self) -> Option<Timestamp> {
+        self.finished().filter(|_| self.reason == naru_protocol::WORKER_LOST)
+    }
+
     pub fn started(&self) -> Option<Timestamp> {
         timestamp(self.started_at)
     }

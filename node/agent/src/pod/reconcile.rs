@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
 
 use super::{
-    backoff::{Backoff, CONTAINER_DELAYS},
+    backoff::{Backoff, CONTAINER_DELAYS, WorkerLosses},
     container_statuses,
     observed_pod::{ContainerRecord, ObservedPod, RunState, Sandbox},
     pod_view::{PodView, ProbeKind, RestartPolicy, Role, definition_hash, init_role},
@@ -22,6 +22,8 @@ use super::{
 pub struct Memory {
     /// The restart back-off, by container name.
     pub backoff: BTreeMap<String, Backoff>,
+    /// By container name.
+    pub worker_losses: BTreeMap<String, WorkerLosses>,
     /// Why a container is not running, by name; shown as its waiting reason.
     pub start_errors: BTreeMap<String, Waiting>,
     /// The containers that failed to start because this node cannot run Linux containers.
@@ -134,7 +136,7 @@ pub struct Start {
     pub name: String,
     pub sandbox_id: String,
     pub restart_count: u32,
-    /// The end of the previous run, from which the back-off counts.
+    /// The end of the previous run, from which the back-off counts. `None` if it does not count as a failure.
     pub failed_at: Option<Timestamp>,
 }
 
@@ -410,7 +412,10 @@ impl Step<'_> {
     /// Starts the next run of a container, or holds it until its back-off is over.
     fn start(&mut self, container: &Container) {
         let latest = self.observed.latest(&container.name);
-        let failed_at = latest.and_then(ContainerRecord::finished);
+        let losses = self.memory.worker_losses.get(&container.name);
+        let lost_at = latest.and_then(ContainerRecord::lost_worker);
+        let is_excused = lost_at.is_some_and(|at| losses.is_none_or(|losses| losses.excuses(at)));
+        let failed_at = latest.and_then(ContainerRecord::finished).filter(|_| !is_excused);
         if let Some(failed_at) = failed_at
             && let Some(backoff) = self.memory.backoff.get(&container.name)
             && let Some(left) = backoff.remaining(CONTAINER_DELAYS, failed_at, self.now)

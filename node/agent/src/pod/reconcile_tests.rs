@@ -202,6 +202,23 @@ fn container_restarts_wait_for_their_back_off() {
     assert_eq!(words(&plan), ["start web/4"]);
 }
 
+#[test]
+fn a_lost_worker_causes_no_back_off_unless_it_keeps_happening() {
+    let backoff = Backoff::next(None, CONTAINER_DELAYS, at(-30), at(-30));
+    let mut observed = observed("web1/3");
+    observed.containers[0].reason = naru_protocol::WORKER_LOST.into();
+    let plan_after = |earlier: &[i64]| {
+        let mut memory = Memory { backoff: [("web".to_owned(), backoff)].into(), ..Memory::default() };
+        for seconds in earlier {
+            memory.worker_losses.entry("web".into()).or_default().record(at(*seconds));
+        }
+        words(&reconcile(&pod(json!({ "restartPolicy": "Always" })), &observed, &memory, at(1)))
+    };
+    assert_eq!(plan_after(&[]), ["start web/4"]);
+    assert_eq!(plan_after(&[-301, -4, -3, -2, -1, 0]), ["start web/4"]);
+    assert_eq!(plan_after(&[-5, -4, -3, -2, -1]), ["hold web: CrashLoopBackOff"]);
+}
+
 fn with_init(init: Value) -> Value {
     json!({ "restartPolicy": "OnFailure", "initContainers": init })
 }

@@ -407,8 +407,33 @@ impl Draft<'_> {
             let (reason, message) = (Some("TerminationByKubelet".into()), status.message.clone());
             ("DisruptionTarget", ConditionValue { holds: true, reason, message })
         });
+        let disrupted = disrupted.or_else(|| Some(("DisruptionTarget", self.lost_by_node(status)?)));
         let outcomes = outcomes.into_iter().chain(self.resizing()).chain(restarting).chain(disrupted);
         outcomes.map(|(kind, outcome)| self.condition(kind, outcome, now)).collect()
+    }
+
+    /// The disruption of a pod that has failed because the node lost a running container, with its worker or runtime.
+    fn lost_by_node(&self, status: &PodStatus) -> Option<ConditionValue> {
+        if status.phase.as_deref() != Some("Failed") || self.pod.is_being_deleted() {
+            return None;
+        }
+        let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+        let ends = containers.flat_map(|container| container.state.iter().chain(&container.last_state));
+        let is_lost = |end: &ContainerStateTerminated| {
+            end.container_id.is_some()
+                && matches!(
+                    end.reason.as_deref(),
+                    Some(naru_protocol::WORKER_LOST | "ContainerStatusUnknown")
+                )
+        };
+        // With another policy, the container was restarted, and the pod has failed for another reason.
+        let is_cause = self.pod.restart_policy() == RestartPolicy::Never
+            && ends.filter_map(|state| state.terminated.as_ref()).any(is_lost);
+        is_cause.then(|| ConditionValue {
+            holds: true,
+            reason: Some("TerminationByKubelet".into()),
+            message: Some("The node lost a running container of the pod.".into()),
+        })
     }
 
     /// The conditions of a resize that waits or is in progress.

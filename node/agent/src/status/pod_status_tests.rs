@@ -299,6 +299,14 @@ fn a_sidecar_counts_for_readiness_and_keeps_a_finished_pod_running() {
 }
 
 #[test]
+fn a_pod_that_fails_with_its_worker_is_disrupted() {
+    let mut failed = fixture(json!({ "restartPolicy": "Never" })).exited("web", 137);
+    assert!(!failed.json().to_string().contains("DisruptionTarget"));
+    failed.records[0].reason = naru_protocol::WORKER_LOST.into();
+    assert!(failed.condition("DisruptionTarget").starts_with("True"));
+}
+
+#[test]
 fn the_final_phase_of_a_deleted_pod_follows_its_exit_codes() {
     assert_eq!(fixture(json!({})).exited("web", 143).terminated(Cause::Deleted).phase(), "Failed");
     assert_eq!(fixture(json!({})).exited("web", 0).terminated(Cause::Deleted).phase(), "Succeeded");

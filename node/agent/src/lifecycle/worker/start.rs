@@ -47,6 +47,9 @@ impl Worker {
         let input = self.container_input(start, image_ref, &volume_images, &container).await;
         let config =
             input.map_err(|reason| self.start_failed(start, role, "CreateContainerConfigError", &reason))?;
+        if let Some(lost_at) = self.observed.latest(&start.name).and_then(|record| record.lost_worker()) {
+            self.memory.worker_losses.entry(start.name.clone()).or_default().record(lost_at);
+        }
         if let Some(failed_at) = start.failed_at {
             let previous = self.memory.backoff.get(&start.name).copied();
             let next = Backoff::next(previous, CONTAINER_DELAYS, failed_at, Timestamp::now());

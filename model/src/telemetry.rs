@@ -60,7 +60,7 @@ pub struct Interval {
     /// In seconds since 1970, a multiple of [`INTERVAL_SECONDS`].
     pub start: i64,
     pub requests: u64,
-    /// Requests with a status from 500 on, or with a [`RequestFailure`].
+    /// Requests with a status from 500 on, with a [`RequestFailure`], or without a response.
     pub errors: u64,
     /// Wake-ups from zero replicas, and of idle pods.
     pub cold_starts: u64,

@@ -187,6 +187,7 @@ impl Backends {
             }
         }
         let (active, route) = (self.begin(endpoint, traffic), trace.map(RequestTrace::route));
+        active.expect_response();
         if !is_upgrade && !is_http2 && service.tls.is_none() {
             let mut request = request.into_request();
             *request.version_mut() = Version::HTTP_11;

@@ -55,6 +55,9 @@ struct CountedPorts {
     forwarded: Arc<Traffic>,
 }
 
+/// A request that ends without a response after this time counts as a timeout. Earlier, it may have been refused and sent elsewhere.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
+
 /// When the process began to count.
 pub(super) static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -195,17 +198,25 @@ impl Traffic {
 pub struct ActiveRequest {
     counters: Arc<[Arc<Traffic>]>,
     began: Instant,
+    /// Whether an HTTP response is still due.
+    awaits_response: AtomicBool,
 }
 
 impl ActiveRequest {
     pub fn begin(counters: impl Into<Arc<[Arc<Traffic>]>>) -> Self {
         let (counters, began) = (counters.into(), Instant::now());
         counters.iter().for_each(|traffic| traffic.begin_at(began));
-        Self { counters, began }
+        Self { counters, began, awaits_response: AtomicBool::new(false) }
+    }
+
+    /// Makes this an HTTP request, which counts as an error if it hangs and never gets a response.
+    pub fn expect_response(&self) {
+        self.awaits_response.store(true, Relaxed);
     }
 
     /// Records that the response began, to a request that came by a gateway's `route` or otherwise. To be called once.
     pub fn record_response(&self, status: Option<u16>, route: Option<&str>) {
+        self.awaits_response.store(false, Relaxed);
         let after = self.began.elapsed();
         for traffic in &*self.counters {
             traffic.record_response(after, status);
@@ -220,6 +231,9 @@ impl ActiveRequest {
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
         let now = Instant::now();
+        if *self.awaits_response.get_mut() && now.duration_since(self.began) >= HANGS_AFTER {
+            self.record_response(Some(504), None);
+        }
         self.counters.iter().for_each(|traffic| traffic.end_at(now));
     }
 }

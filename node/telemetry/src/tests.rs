@@ -52,6 +52,20 @@ fn dropped(telemetry: &Telemetry, kind: &str) -> u64 {
 }
 
 #[test]
+fn abandoned_requests_and_failures_at_a_gateway_count_as_errors() {
+    let telemetry = Telemetry::default();
+    let web = container(&telemetry, "shop", WEB);
+    serve(&web, "/served", 200);
+    serve(&web, "/abandoned", 0);
+    let period = Period::until_now(Timestamp::now());
+    let record = naru_records::RequestRecord { status: 502, period, ..Default::default() };
+    telemetry.record_gateway_failure("shop", "web", record, "no response");
+    let workloads: Vec<api::Workload> =
+        query(&telemetry, TelemetryQuery::Workloads { namespace: None, name: None, seconds: 120 });
+    assert_eq!(workloads[0].intervals.iter().map(|interval| interval.errors).sum::<u64>(), 2);
+}
+
+#[test]
 fn a_failure_outlives_its_pod_and_any_number_of_distinct_paths() {
     let telemetry = Telemetry::default();
     let web = container(&telemetry, "shop", WEB);

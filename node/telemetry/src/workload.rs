@@ -109,6 +109,7 @@ impl Records {
     /// Adds a request that no container has recorded, with its log line.
     pub fn add_gateway_failure(&mut self, record: RequestRecord, line: &str) {
         let (now, request) = (record.period.end, Some(record.context.span_id));
+        self.intervals.count_request(now, record.period.duration(), true);
         let origin = Arc::new(Origin { pod: String::new(), container: "gateway".into() });
         let text = format!("naru: {line}").into();
         self.add_line(LogEntry {

@@ -134,8 +134,10 @@ impl Failure {
 }
 
 impl RequestRecord {
+    /// Also true if the client gave up before the response began.
     pub fn is_error(&self) -> bool {
-        self.status >= 500 || self.failure.is_some()
+        let is_abandoned = self.status == 0 && self.trigger != Trigger::Message;
+        self.status >= 500 || self.failure.is_some() || is_abandoned
     }
 
     /// Zero for a request that no guest was to serve, and the whole time for one that gave up waiting.

@@ -29,7 +29,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 const CONNECTIONS: [usize; 3] = [1, 16, 64];
 const LOOP: &str = r#"(module (memory (export "memory") 1) (func (export "_start") (loop $on (br $on))))"#;
-const PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
 
 struct Network;
 
@@ -119,7 +118,7 @@ async fn main() {
         drop(native);
         let mut guests = Vec::new();
         for _ in 0..2 {
-            let spec = ContainerSpec { http_ports: Vec::new(), ..spec(&endless, 0, Reuse::Never) };
+            let spec = spec(&endless, Reuse::Never);
             guests.push(naru_wasi_shim::start(&engine, spec).await.expect("a container"));
         }
         row("two guests that loop", fresh_at, connections, time).await;
@@ -161,7 +160,7 @@ impl Drop for NativeLoops {
     }
 }
 
-fn spec(module: &Arc<Module>, port: u16, reuse: Reuse) -> ContainerSpec {
+fn spec(module: &Arc<Module>, reuse: Reuse) -> ContainerSpec {
     ContainerSpec {
         name: "bench".into(),
         namespace: "bench".into(),
@@ -180,7 +179,6 @@ fn spec(module: &Arc<Module>, port: u16, reuse: Reuse) -> ContainerSpec {
         limits: Limits { memory_bytes: Some(1 << 30), cpu_shares: 1024, ..Limits::default() },
         network: Arc::new(Network),
         log: Arc::new(Silence),
-        http_ports: vec![port],
         reuse,
         stdin: false,
     }
@@ -191,11 +189,8 @@ async fn idle(engine: &Engine, module: &Arc<Module>) -> f64 {
     const MANY: u32 = 500;
     let before = resident_bytes();
     let mut containers = Vec::new();
-    for port in PORTS.rev() {
-        containers.extend(naru_wasi_shim::start(engine, spec(module, port, Reuse::Never)).await);
-        if containers.len() as u32 == MANY {
-            break;
-        }
+    for _ in 0..MANY {
+        containers.push(container(engine, module, Reuse::Never).await);
     }
     resident_bytes().saturating_sub(before) as f64 / 1024.0 / f64::from(MANY)
 }
@@ -206,12 +201,11 @@ fn resident_bytes() -> u64 {
 }
 
 async fn container(engine: &Engine, module: &Arc<Module>, reuse: Reuse) -> (Container, SocketAddr) {
-    for port in PORTS {
-        if let Ok(container) = naru_wasi_shim::start(engine, spec(module, port, reuse)).await {
-            return (container, SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
-        }
-    }
-    panic!("no free port");
+    let container = naru_wasi_shim::start(engine, spec(module, reuse)).await.expect("a container");
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a listener");
+    let address = listener.local_addr().expect("an address");
+    container.listen(listener.into_std().expect("a socket")).expect("a file descriptor");
+    (container, address)
 }
 
 /// The time per request, and the CPU time for creating, calling and dropping an instance.

@@ -26,7 +26,7 @@ use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
     EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
-    LogWriter, MachineCode, MemoryGuard, MissingImports, Module, ModuleKind, Mount, NetworkError,
+    LogWriter, MachineCode, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError,
     NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent,
     RequestObserver, Reuse, SpaceRequest, WasmFiles, event_loops,
 };
@@ -34,7 +34,8 @@ use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
 use naru_wasm_storage::{Blobstore, KeyValue};
 pub use naru_wasm_triggers::{
-    Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus, Stats,
+    AdmittedCaller, Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus,
+    Stats,
 };
 
 /// Everything that guests can import.
@@ -109,10 +110,10 @@ pub fn is_blobstore(import: &str) -> bool {
     Blobstore::IMPORTS.iter().any(|prefix| import.starts_with(prefix))
 }
 
-/// Starts a container. When this returns, one that serves HTTP listens on its ports.
+/// Starts a container.
 ///
 /// # Errors
-/// A user-facing message, for example that a port is taken or a mount cannot be opened.
+/// A user-facing message, for example that a mount cannot be opened.
 pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, String> {
     Container::start(engine, spec, |context, trigger| {
         Box::pin(naru_wasm_databases::subscribe(context, trigger.url.expose(), &trigger.channel))

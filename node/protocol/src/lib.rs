@@ -22,6 +22,9 @@ pub const WASM: &str = "wasm";
 /// The reason of a container that has exited because its worker process was killed, has crashed or hung.
 pub const WORKER_LOST: &str = "WorkerLost";
 
+/// The `reason` in the CRI status of a running container that is unloaded until its next request.
+pub const IDLE: &str = "Idle";
+
 /// A gRPC metadata key. It marks the error for a Linux container on a node that cannot run any.
 pub const LINUX_UNAVAILABLE: &str = "naru-linux-unavailable";
 

@@ -151,6 +151,28 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Sets whether the container may become idle: unloaded until its next request, while it still counts as running.
+    ///
+    /// # Errors
+    /// The reason why it never idles.
+    fn allow_idling(&self, _is_allowed: bool) -> Result<(), &'static str> {
+        Err("it is a Linux container")
+    }
+
+    /// Begins to make the container idle before its timeout, if it may idle and is not in use. Returns whether it tries.
+    fn unload_early(&self) -> bool {
+        false
+    }
+
+    fn is_idle(&self) -> bool {
+        false
+    }
+
+    /// Completes when [`Self::is_idle`] returns this, and never after the container's exit.
+    async fn wait_until_idle_is(&self, _is_idle: bool) {
+        std::future::pending::<()>().await;
+    }
+
     /// Kills the container because the node has no memory left, unless the kernel can do that itself.
     fn kill_for_memory(&self, _message: String) {}
 

@@ -244,6 +244,9 @@ impl Container {
             image_id: self.image_id.clone(),
             ..cri::ContainerStatus::default()
         };
+        if self.running().is_some_and(|running| running.is_idle()) {
+            naru_protocol::IDLE.clone_into(&mut status.reason);
+        }
         if let Some(exited) = exited {
             // The state was read earlier; the container may have exited since.
             status.state = ContainerState::ContainerExited.into();

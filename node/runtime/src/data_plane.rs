@@ -159,6 +159,25 @@ impl DataPlane for DataPlaneService {
         Ok(Response::new(TrafficResponse { pods: self.traffic_of_pods() }))
     }
 
+    async fn allow_idling(
+        &self,
+        request: Request<wire::AllowIdlingRequest>,
+    ) -> Result<Response<wire::AllowIdlingResponse>, Status> {
+        let wire::AllowIdlingRequest { container_id, is_allowed } = request.into_inner();
+        let (_, running) = self.pods.running(&container_id)?;
+        let refusal = running.allow_idling(is_allowed).err().unwrap_or_default().to_owned();
+        Ok(Response::new(wire::AllowIdlingResponse { refusal }))
+    }
+
+    async fn unload_unused(
+        &self,
+        _: Request<wire::UnloadUnusedRequest>,
+    ) -> Result<Response<wire::UnloadUnusedResponse>, Status> {
+        let running = self.pods.containers().into_iter().filter_map(|container| container.running());
+        let containers = running.filter(|running| running.unload_early()).count() as u64;
+        Ok(Response::new(wire::UnloadUnusedResponse { containers }))
+    }
+
     async fn metrics(
         &self,
         _: Request<wire::MetricsRequest>,

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    convert::Infallible,
     io,
     net::IpAddr,
     path::{Path, PathBuf},
@@ -55,6 +56,8 @@ pub(super) struct Pods {
     plugins: Option<Arc<PodPlugins>>,
     /// Guards look-ups and changes of the maps, never held over `.await`.
     tables: Mutex<Tables>,
+    /// Orders the calls of [`Self::record_idleness`]. Taken before `tables`.
+    idleness: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -77,8 +80,8 @@ impl Pods {
         plugins: Option<Arc<PodPlugins>>,
     ) -> Self {
         let linux_backend = linux.as_ref().ok().map(|linux| Arc::clone(linux) as Arc<dyn Backend>);
-        let (events, tables) = (Events::default(), Mutex::default());
-        Self { images, network, events, wasm, linux, linux_backend, plugins, tables }
+        let (events, tables, idleness) = Default::default();
+        Self { images, network, events, wasm, linux, linux_backend, plugins, tables, idleness }
     }
 
     /// `host` or `loopback`, as in `naru up --network`.
@@ -638,6 +641,7 @@ impl Pods {
             running.end_shortcuts(); // The pod may have lost them while this container started.
         }
         self.record_who_counts(&container.sandbox);
+        self.record_idleness(&container.sandbox);
         self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         if !container.sandbox.is_ready() {
             // The sandbox was stopped at this moment, and may not have seen this container.
@@ -656,16 +660,38 @@ impl Pods {
         self.network.traffic(address.into()).record_containers(count.contains(&true), count.contains(&false));
     }
 
+    /// Records whether the pod is idle, which it is if all of its running containers are.
+    fn record_idleness(&self, sandbox: &Sandbox) {
+        let _turn = self.idleness.lock();
+        let members = self.running_members(sandbox);
+        sandbox.recorder.set_idle(!members.is_empty() && members.iter().all(|running| running.is_idle()));
+    }
+
+    /// Reports whenever a container becomes idle or wakes up. CRI has no event for that, so it is announced as started again.
+    async fn report_idleness(&self, container: &Container, running: &dyn RunningContainer) -> Infallible {
+        let mut is_idle = false;
+        loop {
+            is_idle = !is_idle;
+            running.wait_until_idle_is(is_idle).await;
+            self.record_idleness(&container.sandbox);
+            self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+        }
+    }
+
     /// Records the traffic of a running container, and its exit when it happens.
     fn watch(self: Arc<Self>, container: Arc<Container>, running: Arc<dyn RunningContainer>) {
         if let Some(address) = container.sandbox.own_address {
             self.network.traffic(address.into()).set_recorder(&container.sandbox.recorder);
         }
         tokio::spawn(async move {
-            let status = running.wait().await;
+            let status = tokio::select! {
+                status = running.wait() => status,
+                never = self.report_idleness(&container, &*running) => match never {},
+            };
             drop(running);
             log_tail::copy_lines(vec![Arc::clone(&container)]).await;
             container.set_exited(status);
+            self.record_idleness(&container.sandbox);
             self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);
         });
     }

@@ -60,12 +60,6 @@ pub enum ToWorker {
         service: Option<Counter>,
         wake_up: Option<Period>,
     },
-    /// The pod has got a network namespace.
-    JoinNamespace {
-        container: ContainerId,
-        ports: Vec<u16>,
-        is_of_node: bool,
-    },
     /// Closes the container's connections after their requests in flight.
     CloseConnections {
         container: ContainerId,
@@ -88,8 +82,12 @@ pub enum ToWorker {
 #[derive(Serialize, Deserialize)]
 pub enum Command {
     /// With descriptors, in this order: standard input, if there is one; the directories of SQLite and of blobs, if
-    /// their paths are not empty; each component's code, and its mounts.
+    /// their paths are not empty; each component's code, and its mounts; the listeners.
     Start(Box<Start>),
+    /// Makes the container exit with 0, unless it is in use. `T` is `bool`: whether it has.
+    Unload,
+    /// The pod has got a network namespace. With further listeners.
+    JoinNamespace,
     Stop {
         grace: Duration,
     },
@@ -127,7 +125,6 @@ pub struct Start {
     pub triggers: Option<Triggers>,
     pub settings: ContainerSettings,
     pub limits: Limits,
-    pub http_ports: Vec<u16>,
     pub reuse: Reuse,
     pub stdin: bool,
     pub address: IpAddr,

@@ -56,7 +56,7 @@ pub fn attempt_if_requested(components: &[ComponentSpec], log: &dyn LogWriter) {
     tell("change its program", std::os::unix::fs::chown("/proc/self/exe", None, None).is_ok());
     tell("become root", setuid(Uid::from_raw(0)).is_ok());
     tell("create namespaces", unshare(CloneFlags::CLONE_NEWNS).is_ok());
-    let code = format!("/proc/self/fd/{}", module.machine_code().file.as_raw_fd());
+    let code = format!("/proc/self/fd/{}", module.code().machine_code().file.as_raw_fd());
     let changed = fs::OpenOptions::new().append(true).open(code).and_then(|mut file| file.write(b"x"));
     tell("change its code", changed.is_ok());
     for mount in &program.mounts {

@@ -25,7 +25,7 @@ impl Modules {
         let key = (digest.clone(), code.engine);
         let known = self.loaded.lock().get(&key).and_then(Weak::upgrade);
         match known {
-            Some(module) if module.machine_code().is_intact() => return Ok(module),
+            Some(module) if module.code().machine_code().is_intact() => return Ok(module),
             Some(_) => _ = self.loaded.lock().remove(&key),
             None => {}
         }

@@ -175,7 +175,18 @@ impl PodNetwork for RemotePod {
 
     async fn send(&self, mut request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
         let uri = request.uri().clone();
-        let Some((target, [there, service])) = self.shortcut(&uri).await else {
+        let shortcut = self.shortcut(&uri).await;
+        // The target may have been unloaded just now. The runtime then loads it again.
+        let admitted = shortcut.as_ref().and_then(|(target, [there, service])| {
+            let caller = Caller {
+                address: Some(SocketAddr::new(self.address, 0)),
+                observer: target.pod.observer(*there),
+                is_guest: true,
+                ..Caller::default()
+            };
+            Some((target.container.admit(caller).ok()?, *service))
+        });
+        let Some((admitted, service)) = admitted else {
             let connect = async {
                 let ((), socket) = self.call_for_descriptor(Query::Bridge).await?;
                 protocol::stream(socket.expect("it comes with the reply")).map_err(bridge::broken)
@@ -183,18 +194,12 @@ impl PodNetwork for RemotePod {
             return self.outgoing.send(connect, (), request).await;
         };
         let authority = protocol::complete_request(&mut request)?;
-        let caller = Caller {
-            address: Some(SocketAddr::new(self.address, 0)),
-            observer: target.pod.observer(there),
-            is_guest: true,
-            ..Caller::default()
-        };
-        let response = target.container.handle_from(caller, request).await;
+        let response = admitted.handle(request).await;
         let host =
             format!("{}:{}", truncated(authority.host(), MAX_TEXT), authority.port_u16().unwrap_or(80));
-        let is_error = !response.as_ref().is_ok_and(|response| response.status().as_u16() < 500);
+        let is_error = response.status().as_u16() >= 500;
         self.reporter.report(Report::LocalCall { service, host, is_error });
-        response
+        Ok(response)
     }
 
     fn record_sender(&self, sender: SocketAddr) {

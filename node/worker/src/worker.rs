@@ -14,8 +14,8 @@ use std::{
 use naru_records::Arrival;
 use naru_shares::PerNamespace;
 use naru_wasi_shim::{
-    Caller, ComponentSpec, ContainerSpec, Descriptors, Engine, EngineSettings, ExecError, HostDir,
-    MachineCode, Mount, PodHost as _, Program,
+    Caller, ComponentSpec, Container, ContainerSpec, Descriptors, Engine, EngineSettings, ExecError, HostDir,
+    MachineCode, Mount, Program,
 };
 use naru_wasm_settings::{BlobStore, DataDir};
 use naru_worker_protocol::{
@@ -143,14 +143,6 @@ impl WorkerState {
                     let _ = running.container.serve_connection(stream, caller);
                 }
             }
-            ToWorker::JoinNamespace { container, ports, is_of_node } => {
-                let Some(running) = self.running(container) else { return };
-                let Running { container, pod, .. } = &*running;
-                pod.join_namespace();
-                let listening =
-                    if is_of_node { container.listen_on_localhost(&ports) } else { container.listen(&ports) };
-                listening.unwrap_or_else(|message| pod.warn("FailedToListen", message));
-            }
             ToWorker::CloseConnections { container } => {
                 if let Some(running) = self.running(container) {
                     running.container.close_connections();
@@ -198,6 +190,12 @@ impl WorkerState {
                 running.is_stopping.store(true, Relaxed);
                 running.container.stop(grace).await;
                 Ok(done(()))
+            }
+            Command::Unload => Ok(done(container()?.exit_if_unused())),
+            Command::JoinNamespace => {
+                let running = self.running(id).ok_or(EXITED)?;
+                running.pod.join_namespace();
+                listen(&running.container, descriptors).map(done)
             }
             Command::Drain { timeout } => {
                 container()?.drain(timeout).await;
@@ -266,11 +264,11 @@ impl WorkerState {
             limits: start.limits,
             network: pod.clone(),
             log: pod.clone(),
-            http_ports: start.http_ports,
             reuse: start.reuse,
             stdin: start.stdin,
         };
         let container = naru_wasi_shim::start(&self.engine, spec).await?;
+        listen(&container, descriptors)?;
         let running = Arc::new(Running { container, pod, is_stopping: AtomicBool::new(false) });
         *self.containers.lock().get_mut(&id).ok_or(EXITED)? = Some(running.clone());
         tokio::spawn(async move {
@@ -342,6 +340,10 @@ impl Running {
         };
         self.pod.report_exit(status, self.container.stats());
     }
+}
+
+fn listen(container: &Container, listeners: impl IntoIterator<Item = OwnedFd>) -> Result<(), String> {
+    listeners.into_iter().try_for_each(|listener| container.listen(listener.into()))
 }
 
 fn done(value: impl serde::Serialize) -> Vec<u8> {

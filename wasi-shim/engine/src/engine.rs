@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use crate::{
     compile::{
-        BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, Module, ModuleKind,
-        NextTier, Origin, PooledEngine, Reuse, SpaceRequest, WasmFiles, module_cache,
+        BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, Module, ModuleCode,
+        ModuleKind, NextTier, Origin, PooledEngine, Reuse, SpaceRequest, WasmFiles, module_cache,
     },
     instance::Limits,
     limits::{CpuAccount, CpuScheduler, EventLoops, MemoryAccount, MemoryGuard},
@@ -194,7 +194,7 @@ impl Engine {
         self.load_for(path, key, namespace).await
     }
 
-    /// Loads the [`Module::machine_code`] that a runtime has sent to this worker process. The code is trusted. Blocks.
+    /// Loads the [`ModuleCode::machine_code`] that a runtime has sent to this worker process. The code is trusted. Blocks.
     ///
     /// # Errors
     /// The code is for another build, or does not fit into this engine's pool.
@@ -202,15 +202,8 @@ impl Engine {
         let engine =
             self.0.pooled_engine(code.engine).map_err(|error| LoadError::Compiler(error.to_string()))?;
         let linked = engine.load_code(&code.file)?;
-        Ok(Module {
-            engine,
-            linked,
-            cannot_optimize: false.into(),
-            path: PathBuf::new(),
-            digest,
-            origin: Origin::OwnCompiler,
-            machine_code: code,
-        })
+        let code = Arc::new(ModuleCode::new(code, &linked, PathBuf::new(), digest, Origin::OwnCompiler));
+        Ok(Module { engine, linked, code })
     }
 
     /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
@@ -225,38 +218,38 @@ impl Engine {
         if !is_in_use {
             let module = self.load(path, digest, Reuse::Never, BACKGROUND).await?;
             if module.engine.kind() == EngineKind::Baseline {
-                self.load_for(path, self.key(digest, Reuse::Never, module.origin), BACKGROUND).await?;
+                self.load_for(path, self.key(digest, Reuse::Never, module.code.origin), BACKGROUND).await?;
             }
         }
         Ok(())
     }
 
-    /// Loads the code that replaces that of `module`. `None` if the container does not want it any more by the time of its
+    /// Loads the module that replaces the one with this `code`. `None` if the container does not want it any more by the time of its
     /// namespace's turn, or if optimizing has failed before.
     ///
     /// # Errors
     /// The file cannot be read or compiled.
     pub async fn load_next_tier(
         &self,
-        module: &Module,
+        code: &ModuleCode,
         tier: NextTier,
         namespace: &str,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Option<Arc<Module>>, LoadError> {
-        let key = |reuse| self.key(module.digest(), reuse, module.origin);
+        let key = |reuse| self.key(&code.digest, reuse, code.origin);
         let NextTier::Optimized(reuse) = tier else {
             let key = ModuleKey { is_per_request: false, ..key(Reuse::Never) };
-            return self.load_for(&module.path, key, namespace).await.map(Some);
+            return self.load_for(&code.path, key, namespace).await.map(Some);
         };
         // All containers with this module wait here, and only the first one compiles.
-        let mut cannot_optimize = module.cannot_optimize.lock().await;
+        let mut cannot_optimize = code.cannot_optimize.lock().await;
         // Unlike a place in the compiler's queue, this turn can be given up. So versions that are replaced while they wait,
         // as in `naru dev`, are never optimized.
         let _turn = self.0.optimizing.share(namespace).take(1).await;
         if *cannot_optimize || !is_wanted() {
             return Ok(None);
         }
-        let optimized = self.load_for(&module.path, key(reuse), namespace).await;
+        let optimized = self.load_for(&code.path, key(reuse), namespace).await;
         *cannot_optimize = optimized.is_err();
         optimized.map(Some)
     }
@@ -275,8 +268,9 @@ impl Engine {
         };
         let freed = module_cache::prune(dir, wasm_files, request);
         // A deleted file takes space for as long as it is open.
-        let is_on_disk =
-            |module: &Arc<Module>| module.machine_code.file.metadata().is_ok_and(|file| file.nlink() > 0);
+        let is_on_disk = |module: &Arc<Module>| {
+            module.code.machine_code.file.metadata().is_ok_and(|file| file.nlink() > 0)
+        };
         self.0.kept.lock().retain(is_on_disk);
         self.forget_unused();
         let functions = self.0.compiler.functions();
@@ -363,7 +357,7 @@ impl Engine {
     /// Keeps a small module loaded for containers that start after its last one has exited.
     async fn keep(&self, module: &Arc<Module>) {
         let is_small = |file: fs::Metadata| file.len() <= MAX_KEPT_SIZE;
-        if tokio::fs::metadata(&module.path).await.is_ok_and(is_small) {
+        if tokio::fs::metadata(&module.code.path).await.is_ok_and(is_small) {
             let mut kept = self.0.kept.lock();
             kept.push_front(Arc::clone(module));
             kept.truncate(MAX_KEPT);
@@ -482,15 +476,10 @@ impl EngineInner {
         };
         let load = |engine: Arc<PooledEngine>| {
             let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace)?;
-            Ok(Arc::new(Module {
-                machine_code: MachineCode { file, engine: engine.kind() },
-                engine,
-                linked,
-                cannot_optimize: false.into(),
-                path: path.to_owned(),
-                digest: key.digest.clone(),
-                origin: key.origin,
-            }))
+            let machine_code = MachineCode { file, engine: engine.kind() };
+            let code =
+                ModuleCode::new(machine_code, &linked, path.to_owned(), key.digest.clone(), key.origin);
+            Ok(Arc::new(Module { engine, linked, code: Arc::new(code) }))
         };
         match load(self.pooled_engine(kind).map_err(io)?) {
             // This engine has fewer features and a smaller pool (see `engine_config`). If the file is damaged, the
@@ -529,7 +518,7 @@ impl EngineInner {
 
 /// The module, unless it was dropped or its code is damaged.
 fn intact(module: &Weak<Module>) -> Option<Arc<Module>> {
-    module.upgrade().filter(|module| module.machine_code.is_intact())
+    module.upgrade().filter(|module| module.code.machine_code.is_intact())
 }
 
 /// Runs `work`, which may take minutes, on its own thread. Tokio's blocking threads are needed for the files of

@@ -144,10 +144,12 @@ impl ModuleTiers {
             let loaded = match code_source {
                 Some(source) => {
                     // One call at a time for all containers with this module.
-                    let _turn = module.cannot_optimize.lock().await;
+                    let _turn = module.code.cannot_optimize.lock().await;
                     source.load_next_tier(module.digest(), tier).await
                 }
-                None => engine.load_next_tier(&module, tier, &namespace, || tiers.strong_count() > 0).await,
+                None => {
+                    engine.load_next_tier(&module.code, tier, &namespace, || tiers.strong_count() > 0).await
+                }
             };
             // The container may have exited in the meantime.
             let Some(tiers) = tiers.upgrade() else { return };

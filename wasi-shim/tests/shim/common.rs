@@ -100,7 +100,6 @@ pub fn spec(module: Arc<Module>, log: Arc<Log>) -> ContainerSpec {
         limits: Limits { memory_bytes: Some(64 * MIB), cpu_shares: 1024, ..Limits::default() },
         network: Arc::new(Pod::default()),
         log,
-        http_ports: Vec::new(),
         reuse: Reuse::Never,
         stdin: false,
     }

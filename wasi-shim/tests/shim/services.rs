@@ -1,6 +1,6 @@
 //! wasi:http containers: requests, failures, reuse of instances, listeners, drains.
 
-use std::{num::NonZeroU32, sync::Arc, time::Duration};
+use std::{net::SocketAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::stream;
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use crate::{
     commands::LOOPS,
-    common::{Log, MIB, Node, body, eventually, get, spec, within},
+    common::{Log, MIB, Node, body, eventually, get, within},
 };
 
 #[tokio::test]
@@ -143,51 +143,51 @@ async fn kept_instances_serve_as_many_requests_as_allowed() {
     assert_eq!(get(&container, "/count").await.1, "1", "what trapped is not kept");
 }
 
+/// A listener on an address that no other test has.
+fn bind() -> std::net::TcpListener {
+    let listener = std::net::TcpListener::bind((crate::common::Pod::default().address, 0)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    listener
+}
+
+fn listen(container: &Container) -> SocketAddr {
+    let listener = bind();
+    let address = listener.local_addr().unwrap();
+    container.listen(listener).unwrap();
+    address
+}
+
 #[tokio::test]
 async fn http_1_and_http_2_are_served_on_the_pods_address() {
     let node = Node::new();
-    let module = node.guest("service02").await;
-    let pod = crate::common::Pod::default();
-    let address = pod.address;
-    let (container, _) = node
-        .start(module.clone(), |spec| {
-            spec.http_ports = vec![8080];
-            spec.network = Arc::new(pod);
-        })
-        .await;
+    let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
+    let address = listen(&container);
     let request = || Request::get("http://shop/env/NOTHING").header("host", "shop").body(body("")).unwrap();
 
-    let stream = TcpStream::connect((address, 8080)).await.unwrap();
+    let stream = TcpStream::connect(address).await.unwrap();
     let (mut http1, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     let http1_connection = tokio::spawn(connection);
     assert_eq!(within(http1.send_request(request())).await.unwrap().status(), 200);
 
-    let stream = TcpStream::connect((address, 8080)).await.unwrap();
+    let stream = TcpStream::connect(address).await.unwrap();
     let executor = TokioExecutor::new();
     let (mut http2, connection) =
         hyper::client::conn::http2::handshake(executor, TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     assert_eq!(within(http2.send_request(request())).await.unwrap().status(), 200);
 
-    // The port is now in use.
-    let mut second = spec(module, Log::default().into());
-    second.http_ports = vec![8080];
-    second.network = Arc::new(crate::common::Pod { address, ..Default::default() });
-    let error = naru_wasi_shim::start(&node.engine, second).await.err().unwrap();
-    assert_eq!(error, format!("cannot listen on {address}:8080: the port is already in use"));
-
     // Idle connections must not delay the container's exit.
     let status = within(container.stop(Duration::from_secs(50))).await;
     assert_eq!((status.code, status.reason), (0, ExitReason::Completed));
     within(http1_connection).await.unwrap().unwrap();
-    assert!(TcpStream::connect((address, 8080)).await.is_err());
+    assert!(TcpStream::connect(address).await.is_err());
     let refused = container.handle(request()).await.err().unwrap();
     assert!(matches!(refused, NetworkError::Refused(_)), "{refused}");
 }
 
 /// Sends requests one after another until the connection is refused, and returns their count. `keeps` enables
 /// keep-alive.
-async fn request_until_refused(address: std::net::SocketAddr, keeps: bool) -> usize {
+async fn request_until_refused(address: SocketAddr, keeps: bool) -> usize {
     let mut responded = 0;
     while let Ok(stream) = TcpStream::connect(address).await {
         let (mut client, connection) =
@@ -209,14 +209,8 @@ async fn request_until_refused(address: std::net::SocketAddr, keeps: bool) -> us
 #[tokio::test]
 async fn a_container_that_stops_loses_no_request() {
     let node = Node::new();
-    let pod = crate::common::Pod::default();
-    let address = std::net::SocketAddr::new(pod.address, 8080);
-    let (container, _) = node
-        .start(node.guest("service02").await, |spec| {
-            spec.http_ports = vec![8080];
-            spec.network = Arc::new(pod);
-        })
-        .await;
+    let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
+    let address = listen(&container);
     let clients = (0..6).map(|number| tokio::spawn(request_until_refused(address, number % 2 == 0)));
     let clients: Vec<_> = clients.collect();
     eventually("they are served", || container.stats().requests > 20).await;
@@ -228,19 +222,33 @@ async fn a_container_that_stops_loses_no_request() {
     assert_eq!(within(stopped).await.unwrap().code, 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_that_exits_unused_leaves_every_connection_to_its_successor() {
+    let node = Node::new();
+    let (module, listener) = (node.guest("service02").await, bind());
+    let client = tokio::spawn(request_until_refused(listener.local_addr().unwrap(), false));
+    let (mut exits, mut requests) = (0, 0);
+    while (exits < 20 || requests < 20) && !client.is_finished() {
+        let (container, _) = node.start(module.clone(), |_| {}).await;
+        container.listen(listener.try_clone().unwrap()).unwrap();
+        tokio::time::sleep(Duration::from_millis(exits % 3)).await;
+        while !container.exit_if_unused() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(container.exit_status().map(|status| status.code), Some(0));
+        (exits, requests) = (exits + 1, requests + container.stats().requests);
+    }
+    client.abort();
+    assert!(client.await.is_err_and(|error| error.is_cancelled()), "a request has failed");
+}
+
 #[tokio::test]
 async fn a_0_3_service_sees_the_scheme_and_the_authority() {
     let node = Node::new();
-    let pod = crate::common::Pod::default();
-    let address = pod.address;
-    let (container, _) = node
-        .start(node.guest("service03").await, |spec| {
-            spec.http_ports = vec![8080];
-            spec.network = Arc::new(pod);
-        })
-        .await;
+    let (container, _) = node.start(node.guest("service03").await, |_| {}).await;
+    let address = listen(&container);
     assert_eq!(get(&container, "/origin").await.1, r#"Some(Scheme::Http) Some("shop")"#);
-    let stream = TcpStream::connect((address, 8080)).await.unwrap();
+    let stream = TcpStream::connect(address).await.unwrap();
     let (mut client, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     let request = Request::get("/origin").header("host", "shop:8080").body(body("")).unwrap();

@@ -7,6 +7,7 @@
 //!   read), and exits with 143, as a program without a handler for SIGTERM does. While it computes, it may continue
 //!   until the grace period is over, and is then killed (137). A wasi:http container serves until no requests arrive
 //!   any more (see `listen`), and exits with 0, or with 137 if that takes too long.
+//! - By [`Container::exit_if_unused`], with 0.
 //! - By being dropped: it is killed.
 
 use std::{
@@ -29,7 +30,7 @@ use tokio::{
 
 use crate::{
     command,
-    http::{Caller, HttpServer, listen},
+    http::{Caller, Client, HttpServer, listen},
     lifecycle::{ExitStatus, Lifecycle},
     message::{self, Subscribe},
 };
@@ -56,8 +57,6 @@ pub struct ContainerSpec {
     pub limits: Limits,
     pub network: Arc<dyn PodNetwork>,
     pub log: Arc<dyn LogWriter>,
-    /// The ports on the pod's address at which a wasi:http container listens.
-    pub http_ports: Vec<u16>,
     pub reuse: Reuse,
     /// Whether the standard input of a command can be written to. Otherwise it is empty.
     pub stdin: bool,
@@ -80,6 +79,18 @@ pub struct Stats {
 #[derive(Clone)]
 pub struct Container(Arc<Handle>);
 
+/// A caller for whose request a container waits before it exits.
+pub struct AdmittedCaller<'a> {
+    server: &'a HttpServer,
+    client: Arc<Client>,
+}
+
+impl AdmittedCaller<'_> {
+    pub async fn handle(self, request: Request<HttpBody>) -> Response<HttpBody> {
+        self.server.serve(&self.client, request).await
+    }
+}
+
 /// Kills the container when dropped. Tasks of the container hold its [`Lifecycle`] instead.
 struct Handle {
     lifecycle: Arc<Lifecycle>,
@@ -95,10 +106,10 @@ impl Drop for Handle {
 }
 
 impl Container {
-    /// Starts a container. When this returns, a wasi:http container listens on `http_ports`.
+    /// Starts a container.
     ///
     /// # Errors
-    /// A user-facing message, for example that a port is taken or a mount cannot be opened.
+    /// A user-facing message, for example that a mount cannot be opened.
     pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
         let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
         let entry_points = entry_points(&components, triggers.as_ref())?;
@@ -128,7 +139,6 @@ impl Container {
         };
         let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref())).transpose()?;
         let container = Self::new(lifecycle.clone(), server, input);
-        container.listen(&spec.http_ports)?;
         if lifecycle.command().is_some_and(|source| !command::start(&lifecycle, source)) {
             return Err("the node has no capacity for another wasm instance".into());
         }
@@ -151,21 +161,22 @@ impl Container {
         &self.0.lifecycle
     }
 
-    /// Listens on more ports, or on the same ones again after the pod has got a network namespace. Only for wasi:http
-    /// containers.
+    /// Accepts connections on a non-blocking `listener`. Only for wasi:http containers.
     ///
     /// # Errors
-    /// A user-facing message, for example that a port is taken.
-    pub fn listen(&self, ports: &[u16]) -> Result<(), String> {
-        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, ports, listen::bind))
+    /// A user-facing message, for example that the namespace has no file descriptors left.
+    pub fn listen(&self, listener: std::net::TcpListener) -> Result<(), String> {
+        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener))
     }
 
-    /// Also listens on `127.0.0.1`, once the namespace in which the container already listens has become the pod's.
-    ///
-    /// # Errors
-    /// As [`Container::listen`].
-    pub fn listen_on_localhost(&self, ports: &[u16]) -> Result<(), String> {
-        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, ports, listen::bind_localhost))
+    /// Makes a wasi:http container exit, unless it has a connection, a request or a running guest. Returns whether it has
+    /// exited. The connections that wait in its listeners stay there.
+    pub fn exit_if_unused(&self) -> bool {
+        let is_unused = self.0.server.as_ref().is_some_and(|server| server.clients.close_if_idle());
+        if is_unused {
+            self.lifecycle().terminate(&Termination::Exit(0));
+        }
+        is_unused
     }
 
     /// Closes the present connections after their requests in flight.
@@ -231,13 +242,21 @@ impl Container {
         caller: Caller,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
+        Ok(self.admit(caller)?.handle(request).await)
+    }
+
+    /// The first half of [`Container::handle_from`], for a caller that can send its request elsewhere.
+    ///
+    /// # Errors
+    /// The container does not serve HTTP, or has exited.
+    pub fn admit(&self, caller: Caller) -> Result<AdmittedCaller<'_>, NetworkError> {
         let Some(server) = &self.0.server else {
             return Err(NetworkError::Other(format!(
                 "{} does not serve HTTP",
                 self.lifecycle().context.name
             )));
         };
-        Ok(server.serve(&server.client(caller)?, request).await)
+        Ok(AdmittedCaller { client: server.client(caller)?, server })
     }
 
     /// Serves HTTP/1.1 and HTTP/2 (prior knowledge) on an accepted connection. Does not wait for it to close.

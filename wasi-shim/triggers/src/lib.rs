@@ -9,7 +9,7 @@ mod http;
 mod lifecycle;
 mod message;
 
-pub use container::{ComponentSpec, Container, ContainerSpec, Stats};
+pub use container::{AdmittedCaller, ComponentSpec, Container, ContainerSpec, Stats};
 pub use exec::{Exec, ExecError};
 pub use http::Caller;
 pub use lifecycle::{ExitReason, ExitStatus};

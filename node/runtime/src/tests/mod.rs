@@ -1,6 +1,7 @@
 //! Tests of the runtime through an agent's clients, over its socket, with real wasm, in real worker processes.
 
 mod guests;
+mod idle;
 mod node;
 mod outgoing;
 mod processes;

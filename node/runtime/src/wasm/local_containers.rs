@@ -38,8 +38,8 @@ pub trait LocalContainer: Send + Sync {
         stream: TcpStream,
     ) -> Result<(), TcpStream>;
 
-    /// The names by which the container's worker knows it and `service`.
-    fn shortcut_target(&self, service: Option<&Arc<Traffic>>) -> (ContainerId, Option<Counter>);
+    /// The names by which the container's worker knows it and `service`. `None` while it is idle.
+    fn shortcut_target(&self, service: Option<&Arc<Traffic>>) -> Option<(ContainerId, Option<Counter>)>;
 }
 
 pub struct LocalContainers {

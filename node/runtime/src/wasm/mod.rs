@@ -5,10 +5,12 @@ mod blocking;
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
+mod listeners; // The sockets on which services listen.
 mod local_containers; // Containers that requests reach without TCP.
 mod log; // Log files in CRI's format.
 mod lookups; // Each namespace's share of name look-ups.
 mod mount_points; // Makes mounts show in listings.
+mod on_demand; // Unloads idle services, and loads them again.
 pub mod outgoing; // HTTP requests of guests.
 mod pod_host; // A container's events and credentials.
 mod pod_network; // Routes and checks a container's connections.
@@ -48,6 +50,7 @@ use naru_protocol::{WASM_OPTIONS, WasmOptions};
 use naru_telemetry::ContainerRecorder;
 use naru_wasi_shim::{ComponentSpec, Engine, Limits, Module, Program, Reuse};
 use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
+use on_demand::{OnDemandContainer, Placement};
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
 use pod_host::ContainerHost;
@@ -56,8 +59,8 @@ use program::{ChosenProgram, MissingProgram};
 use recording::RecordedLog;
 use spin::SpinComponent;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
-use worker::{PreparedContainer, RemoteContainer, TrustGroup, Workers};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use worker::{PreparedComponent, PreparedContainer, TrustGroup, Workers};
 
 use super::{
     backend::{
@@ -248,6 +251,17 @@ impl Loaded {
         }
     }
 
+    /// The idle timeout that takes effect, or the reason why the container never idles.
+    fn idle_timeout(&self, options: &WasmOptions) -> Result<Duration, &'static str> {
+        if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
+            Err("it subscribes to messages")
+        } else if !self.is_http() {
+            Err("it is a command, which runs until it exits")
+        } else {
+            options.idle_timeout.ok_or("it had no idle timeout when it was created")
+        }
+    }
+
     /// A single module without a manifest, which gets the container's arguments, environment and mounts.
     async fn plain(
         request: CreateRequest<'_>,
@@ -349,6 +363,7 @@ impl Backend for Wasm {
             recent: Default::default(),
         });
         file_warnings::send(request, &loaded, &trust, &*host);
+        let idle_timeout = loaded.idle_timeout(&options);
         let Loaded { application, components, triggers, files, image_files } = loaded;
         let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;
         let (own_dir, events) = (self.dir.join(id), Arc::clone(&host));
@@ -371,13 +386,16 @@ impl Backend for Wasm {
         let outgoing =
             Arc::new(Outgoing::new(network, &host.pod.namespace, local_containers, proxies, trust));
         let recorder = recording::recorder(sandbox, &request.env(), &settings, &outgoing, &host);
+        let modules = components.iter().map(|component| component.module.clone()).collect();
+        let prepare =
+            |ComponentSpec { module, program }| PreparedComponent { code: module.code().clone(), program };
         let spec = PreparedContainer {
             name: match &sandbox.config.metadata {
                 Some(pod) => format!("{}/{}/{container}", pod.namespace, pod.name),
                 None => container.to_owned(),
             },
             namespace: sandbox.metadata().namespace,
-            components,
+            components: components.into_iter().map(prepare).collect(),
             triggers,
             settings,
             host,
@@ -389,10 +407,10 @@ impl Backend for Wasm {
             log: Arc::new(RecordedLog { file: log.clone(), recorder: recorder.clone() }),
             stdin: config.stdin,
         };
+        let (workers, engine) = (Arc::clone(&self.workers), self.engine.clone());
         Ok(Box::new(CreatedWasm {
-            engine: self.engine.clone(),
-            workers: Arc::clone(&self.workers),
-            group,
+            placement: Placement { workers, group, engine, idle_timeout },
+            modules,
             local_containers: Arc::clone(&self.local_containers),
             spec,
             declared_ports: ports::declared_ports(config)?,
@@ -440,9 +458,8 @@ impl Backend for Wasm {
 type HeldFiles = (ContainerFiles, Option<Arc<ImageFiles>>, BackendMounts);
 
 struct CreatedWasm {
-    engine: Engine,
-    workers: Arc<Workers>,
-    group: TrustGroup,
+    placement: Placement,
+    modules: Vec<Arc<Module>>,
     local_containers: Arc<LocalContainers>,
     spec: PreparedContainer,
     declared_ports: Vec<u16>,
@@ -467,7 +484,7 @@ impl CreatedContainer for CreatedWasm {
         let own = [Some(network.address), network.ipv6.map(IpAddr::V6)];
         let ports = self.spec.http_ports.clone();
         let (has_stdin, has_shortcuts) = (self.spec.stdin, network.has_shortcuts());
-        let container = self.workers.start(self.group, self.engine, self.spec).await?;
+        let (container, task) = OnDemandContainer::start(self.placement, self.spec, self.modules).await?;
         let on = |address| ports.iter().map(move |port| SocketAddr::new(address, *port));
         let addresses: Vec<_> = own.into_iter().flatten().flat_map(on).collect();
         for address in addresses.iter().filter(|_| has_shortcuts) {
@@ -481,13 +498,14 @@ impl CreatedContainer for CreatedWasm {
             log: self.log,
             recorder: self.recorder,
             stdin_once: has_stdin.then_some(self.stdin_once),
+            _task: task,
             _files: self.files,
         }))
     }
 }
 
 struct RunningWasm {
-    container: Arc<RemoteContainer>,
+    container: Arc<OnDemandContainer>,
     local_containers: Arc<LocalContainers>,
     /// The addresses on which a wasi:http container serves.
     addresses: Vec<SocketAddr>,
@@ -497,6 +515,7 @@ struct RunningWasm {
     recorder: Arc<ContainerRecorder>,
     /// Whether stdin closes when the first attached client disconnects. `None` without stdin.
     stdin_once: Option<bool>,
+    _task: AbortOnDropHandle<()>,
     _files: HeldFiles,
 }
 
@@ -534,7 +553,23 @@ impl RunningContainer for RunningWasm {
     }
 
     fn imports(&self) -> Vec<ComponentImports> {
-        recording::imports(self.recorder.name(), &self.container.components, &self.container.settings)
+        self.container.imports(self.recorder.name())
+    }
+
+    fn allow_idling(&self, is_allowed: bool) -> Result<(), &'static str> {
+        self.container.allow_idling(is_allowed)
+    }
+
+    fn unload_early(&self) -> bool {
+        self.container.unload_early()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.container.is_idle()
+    }
+
+    async fn wait_until_idle_is(&self, is_idle: bool) {
+        self.container.wait_until_idle_is(is_idle).await;
     }
 
     fn kill_for_memory(&self, message: String) {
@@ -549,7 +584,7 @@ impl RunningContainer for RunningWasm {
     }
 
     fn join_namespace(&self, is_of_node: bool) {
-        self.container.join_namespace(self.http_ports(), is_of_node);
+        self.container.join_namespace(is_of_node);
     }
 
     fn end_shortcuts(&self) {

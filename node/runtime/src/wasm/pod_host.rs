@@ -18,6 +18,8 @@ use crate::{
 
 /// The period in which a warning is not repeated.
 const PERIOD: Duration = Duration::from_mins(5);
+/// The reasons of warnings that are never repeated. A worker sends them again whenever it loads an idle container.
+const ONCE: [&str; 3] = ["MissingImports", "TemporaryDatabase", "TemporaryBlobStore"];
 /// The most warnings of a container with one reason in a period.
 const MAX_PER_REASON: usize = 10;
 /// The length at which a message is cut off, in characters.
@@ -47,7 +49,7 @@ impl PodHost for ContainerHost {
     fn warn(&self, reason: &'static str, message: String) {
         let message = format!("{message:.MAX_MESSAGE$}");
         let mut recent = self.recent.lock();
-        recent.retain(|(at, ..)| at.elapsed() < PERIOD);
+        recent.retain(|(at, reason, _)| at.elapsed() < PERIOD || ONCE.contains(reason));
         let mut alike = recent.iter().filter(|(_, earlier, _)| *earlier == reason);
         if alike.clone().count() < MAX_PER_REASON && alike.all(|(.., earlier)| *earlier != message) {
             recent.push((Instant::now(), reason, message.clone()));

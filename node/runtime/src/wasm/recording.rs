@@ -8,10 +8,10 @@ use http_body_util::{BodyExt as _, Full};
 use naru_model::telemetry::{ComponentImports, Import};
 use naru_records::SpanId;
 use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport};
-use naru_wasi_shim::{ComponentSpec, LogStream, LogWriter, NetworkError, PodHost as _, Program};
+use naru_wasi_shim::{LogStream, LogWriter, NetworkError, PodHost as _, Program};
 use naru_wasm_settings::{AllowedHosts, BlobStore, ContainerSettings, DataDir, KeyValueStore};
 
-use super::{log::LogFile, outgoing::Outgoing, pod_host::ContainerHost};
+use super::{log::LogFile, outgoing::Outgoing, pod_host::ContainerHost, worker::PreparedComponent};
 use crate::sandbox::Sandbox;
 
 /// The most components of a container that are listed, the most bindings of an import, and the most characters of a name.
@@ -85,14 +85,18 @@ impl Transport for PodTransport {
 }
 
 /// What each component of the container `name` imports.
-pub fn imports(name: &str, specs: &[ComponentSpec], settings: &ContainerSettings) -> Vec<ComponentImports> {
+pub fn imports(
+    name: &str,
+    specs: &[PreparedComponent],
+    settings: &ContainerSettings,
+) -> Vec<ComponentImports> {
     let mut components = Vec::<ComponentImports>::new();
-    for ComponentSpec { module, program } in specs.iter().take(MAX_COMPONENTS) {
+    for PreparedComponent { code, program } in specs.iter().take(MAX_COMPONENTS) {
         let component = format!("{:.MAX_NAME$}", program.settings.id);
         if components.iter().any(|known| known.component == component) {
             continue;
         }
-        let imports = module.provided_imports().map(|(interface, is_provided)| {
+        let imports = code.provided_imports().map(|(interface, is_provided)| {
             let bound = if is_provided { bindings(&interface, settings, program) } else { Vec::new() };
             let bindings =
                 bound.iter().take(MAX_BINDINGS).map(|binding| format!("{binding:.MAX_NAME$}")).collect();

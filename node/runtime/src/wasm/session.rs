@@ -7,14 +7,14 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use naru_wasi_shim::LogStream;
 
-use super::{log::Attached, worker::RemoteContainer};
+use super::{log::Attached, on_demand::OnDemandContainer};
 use crate::{
     backend::{Input, Output, Session},
     error::PodError,
 };
 
 /// Attaches to the container's main program. `stdin_once` is `None` if it has no stdin.
-pub fn attach(container: &Arc<RemoteContainer>, stdin_once: Option<bool>, log: Attached) -> Session {
+pub fn attach(container: &Arc<OnDemandContainer>, stdin_once: Option<bool>, log: Attached) -> Session {
     let own = OwnProgram { container: container.clone(), log, is_over: false };
     let output = stream::unfold(own, |mut own| async { Some((own.next().await?, own)) });
     let input = stdin_once
@@ -23,7 +23,7 @@ pub fn attach(container: &Arc<RemoteContainer>, stdin_once: Option<bool>, log: A
 }
 
 struct OwnProgram {
-    container: Arc<RemoteContainer>,
+    container: Arc<OnDemandContainer>,
     log: Attached,
     is_over: bool,
 }
@@ -54,7 +54,7 @@ fn output((stream, bytes): (LogStream, Vec<u8>)) -> Output {
 }
 
 struct ContainerInput {
-    container: Arc<RemoteContainer>,
+    container: Arc<OnDemandContainer>,
     /// Whether stdin closes when the first client disconnects.
     is_once: bool,
 }

@@ -24,6 +24,7 @@ mod machine_code;
 mod missing_imports;
 mod module;
 pub mod module_cache;
+mod module_code;
 mod module_kind;
 mod pooled_engine;
 
@@ -40,5 +41,6 @@ pub use machine_code::{MachineCode, Origin};
 pub use missing_imports::{WASI_02, WASI_03};
 pub use module::{Module, NextTier, Reuse};
 pub use module_cache::{SpaceRequest, WasmFiles};
+pub use module_code::ModuleCode;
 pub use module_kind::ModuleKind;
 pub use pooled_engine::PooledEngine;

@@ -1,15 +1,13 @@
 //! A compiled wasm file, and its entry points.
 
-use std::{fs::File, io::Read as _, path::PathBuf, sync::Arc};
+use std::{fs::File, io::Read as _, sync::Arc};
 
-use tokio::sync::Mutex;
 use wasmtime::component::types::ComponentItem;
 
 use super::{
-    binary::as_written,
     linkers::{Linked, LinkedCode},
     load_error::MissingImports,
-    machine_code::{MachineCode, Origin},
+    module_code::ModuleCode,
     module_kind::ModuleKind,
     pooled_engine::PooledEngine,
 };
@@ -18,13 +16,7 @@ use super::{
 pub struct Module {
     pub(crate) engine: Arc<PooledEngine>,
     pub(crate) linked: Linked,
-    /// Whether the optimizing compiler failed. Locked while that compiler runs.
-    pub(crate) cannot_optimize: Mutex<bool>,
-    /// The wasm file.
-    pub(crate) path: PathBuf,
-    pub(crate) digest: String,
-    pub(crate) origin: Origin,
-    pub(crate) machine_code: MachineCode,
+    pub(crate) code: Arc<ModuleCode>,
 }
 
 /// Whether an instance serves more than one request.
@@ -60,12 +52,12 @@ impl Module {
         self.linked.entry_points.iter().map(|(kind, _)| *kind).chain(core)
     }
 
-    pub fn machine_code(&self) -> &MachineCode {
-        &self.machine_code
+    pub fn code(&self) -> &Arc<ModuleCode> {
+        &self.code
     }
 
     pub fn digest(&self) -> &str {
-        &self.digest
+        &self.code.digest
     }
 
     /// The names of a component's imports.
@@ -96,20 +88,8 @@ impl Module {
     fn is_built_by_go(&self) -> bool {
         const SECTION: &[u8] = b"go:buildid";
         let mut head = [0; 32];
-        File::open(&self.path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+        File::open(&self.code.path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
             && head.windows(SECTION.len()).any(|bytes| bytes == SECTION)
-    }
-
-    /// The imports as the component names them, each with whether all of it is provided.
-    pub fn provided_imports(&self) -> impl Iterator<Item = (String, bool)> {
-        self.imports().iter().map(|import| {
-            let import = as_written(import);
-            let is_part = |missing: &String| {
-                missing.strip_prefix(&import).is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
-            };
-            let is_provided = !self.linked.missing.0.iter().any(is_part);
-            (import, is_provided)
-        })
     }
 
     pub fn missing_imports(&self) -> &MissingImports {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use naru_shares::Permit;
+
 use super::network_error::NetworkError;
 use crate::limits::{FileReservation, HeldMemory, MemoryAccount, OpenFiles, descriptors};
 
@@ -29,6 +31,11 @@ impl ConnectionAccount {
     /// An account for a container in a worker process, whose memory is counted there. Only its sockets are limited.
     pub fn of_worker(namespace: &str) -> Self {
         Self::new(Arc::new(OpenFiles::new(namespace)), Arc::new(MemoryAccount::new(1 << 30)))
+    }
+
+    /// Counts a listener for the container's namespace. `None` if that has its share of the file descriptors.
+    pub fn count_listener(&self) -> Option<Permit> {
+        self.open_files.count_incoming()
     }
 
     /// Counts a connection that is about to be opened.

@@ -139,14 +139,18 @@ impl Clients {
         self.is_draining.store(false, Relaxed);
     }
 
+    /// Accepts no clients from now on, unless there are some. Returns whether none are accepted.
+    pub fn close_if_idle(&self) -> bool {
+        !matches!(self.count.compare_exchange(0, CLOSED, SeqCst, SeqCst), Err(clients) if clients & CLOSED == 0)
+    }
+
     /// Waits until there are no clients, and accepts none from then on.
     pub async fn close_when_idle(&self) {
         let mut became_idle = std::pin::pin!(self.became_idle.notified());
         loop {
             became_idle.as_mut().enable();
-            match self.count.compare_exchange(0, CLOSED, SeqCst, SeqCst) {
-                Err(clients) if clients & CLOSED == 0 => {}
-                _ => return,
+            if self.close_if_idle() {
+                return;
             }
             became_idle.as_mut().await;
             became_idle.set(self.became_idle.notified());

@@ -6,13 +6,15 @@
 
 use std::{
     convert::Infallible,
+    future::poll_fn,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    task::Poll,
     time::Duration,
 };
 
@@ -24,11 +26,11 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::{rt::TokioIo, server::conn::auto};
-use naru_connections::{Linger, LingeringStream, real_address};
-use naru_wasm_engine::{HttpBody, NetworkError, PodNetwork, create_socket};
+use naru_connections::{Linger, LingeringStream};
+use naru_wasm_engine::{HttpBody, NetworkError};
 use socket2::{SockFilter, SockRef};
 use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::{TcpListener, TcpStream},
     runtime::Handle,
     time::Instant,
 };
@@ -41,8 +43,6 @@ use super::{
     client::{Caller, Client},
     server::HttpServer,
 };
-
-const BACKLOG: u32 = 1024;
 
 /// The back-off after `accept` failed, for example because there are no free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -57,85 +57,47 @@ const MAX_DRAIN_ROUNDS: u32 = 5;
 const NO_DESCRIPTORS: &str =
     "the namespace has its share of the node's file descriptors; new connections are refused";
 
-/// Makes the listeners for a port.
-pub type Bind = fn(&dyn PodNetwork, u16) -> Result<Vec<TcpListener>, String>;
-
-/// Listens on the pod's addresses and, if the pod has a network namespace, on its localhost.
-pub fn bind(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
-    if network.is_reserved(naru_wasm_engine::Protocol::Tcp, port) {
-        return Err(format!(
-            "cannot listen on port {port}: it is reserved for a program of the host; choose another"
-        ));
-    }
-    let (first, second) = match network.namespace() {
-        Some(_) => (Ipv4Addr::UNSPECIFIED.into(), network.ipv6().map(|_| Ipv6Addr::UNSPECIFIED)),
-        None => (network.address(), network.ipv6()),
-    };
-    let addresses = [Some(first), second.map(IpAddr::V6)].into_iter().flatten();
-    addresses.map(|address| bind_to(network, SocketAddr::new(address, port))).collect()
-}
-
-pub fn bind_localhost(network: &dyn PodNetwork, port: u16) -> Result<Vec<TcpListener>, String> {
-    Ok(vec![bind_to(network, (Ipv4Addr::LOCALHOST, port).into())?])
-}
-
-fn bind_to(network: &dyn PodNetwork, address: SocketAddr) -> Result<TcpListener, String> {
-    create_socket(network, || try_bind(address)).flatten().map_err(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => format!("cannot listen on {address}: the port is already in use"),
-        _ => format!("cannot listen on {address}: {error}"),
-    })
-}
-
-fn try_bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    if address.is_ipv6() {
-        SockRef::from(&socket).set_only_v6(true)?; // Otherwise `::` takes the port for IPv4, too.
-    }
-    socket.bind(real_address(address))?;
-    socket.listen(BACKLOG)
-}
-
-/// Listens on `ports`, and accepts connections in the background.
+/// Accepts connections on a non-blocking `listener` in the background.
 ///
 /// # Errors
-/// A user-facing message, for example that a port is taken.
-pub fn start(server: &Arc<HttpServer>, ports: &[u16], bind: Bind) -> Result<(), String> {
+/// A user-facing message.
+pub fn start(server: &Arc<HttpServer>, listener: std::net::TcpListener) -> Result<(), String> {
     let container = &server.container;
-    let mut listeners = Vec::new();
-    for port in ports {
-        for listener in bind(&*container.context.network, *port)? {
-            let counted = container.context.open_files.count_incoming();
-            listeners.push((
-                listener,
-                counted.ok_or_else(|| format!("cannot listen on port {port}: {NO_DESCRIPTORS}"))?,
-            ));
-        }
-    }
-    for (listener, counted) in listeners {
-        let (server, listener) = (server.clone(), Arc::new(listener));
-        server.connections.add_listener(&listener);
-        container.tasks.spawn(async move {
-            let _counted = counted;
-            server
-                .container
-                .engine
-                .supervisor()
-                .finish("container listener", || accept(&server, &listener))
-                .await;
-        });
-    }
+    let failed = |reason: &dyn std::fmt::Display| format!("cannot listen for connections: {reason}");
+    let counted = container.context.open_files.count_incoming().ok_or_else(|| failed(&NO_DESCRIPTORS))?;
+    let listener = Arc::new(TcpListener::from_std(listener).map_err(|error| failed(&error))?);
+    server.connections.add_listener(&listener);
+    let server = server.clone();
+    container.tasks.spawn(async move {
+        let _counted = counted;
+        server
+            .container
+            .engine
+            .supervisor()
+            .finish("container listener", || accept(&server, &listener))
+            .await;
+    });
     Ok(())
 }
 
-/// Accepts connections until the container is killed, or until it stops and no more arrive.
+/// Accepts connections until the container exits, or until it stops and no more arrive.
 async fn accept(server: &Arc<HttpServer>, listener: &TcpListener) {
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+        // The client keeps an unused container from exiting between `accept` and `serve`.
+        let next = poll_fn(|context| match server.client(Caller::default()) {
+            Ok(client) => listener.poll_accept(context).map(|accepted| Some((client, accepted))),
+            Err(_) => Poll::Ready(None),
+        });
+        let next = tokio::select! {
+            next = next => next,
             () = server.container.stopping.cancelled() => break,
         };
+        let Some((_client, accepted)) = next else { return };
         take(server, accepted).await;
+    }
+    // After an exit, the socket and its queue may go to the container's successor.
+    if server.container.exited.borrow().is_some() {
+        return;
     }
     let drain_idle_time = server.connections.idle_time();
     let end = Instant::now() + drain_idle_time * MAX_DRAIN_ROUNDS;

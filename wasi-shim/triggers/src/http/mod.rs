@@ -16,5 +16,5 @@ mod router; // Spin's routes and headers.
 mod server;
 mod shared; // WASI 0.3 instances, which can serve several requests at once.
 
-pub use client::Caller;
+pub use client::{Caller, Client};
 pub use server::HttpServer;

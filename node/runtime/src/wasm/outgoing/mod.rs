@@ -111,6 +111,10 @@ impl Outgoing {
         Some((containers, service))
     }
 
+    pub(super) fn close_idle_connections(&self) {
+        self.pool.clear();
+    }
+
     /// Closes the idle connections, and waits for the requests in flight on the others.
     pub(super) async fn drain(&self) {
         self.pool.drain().await;

@@ -1,4 +1,4 @@
-//! The runtime's side of a container that runs in a worker. Its methods are those of [`naru_wasi_shim::Container`].
+//! The runtime's side of a container, for one stay in a worker. Its methods are those of [`naru_wasi_shim::Container`].
 
 use std::{
     collections::HashMap,
@@ -19,8 +19,8 @@ use naru_network::Traffic;
 use naru_records::{Arrival, Period, RecordSink, RequestRecord, Timestamp, truncated};
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
-    ComponentSpec, Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter,
-    Module, Mount, NetworkError, NextTier, PodHost, RequestEvent, Reuse, Stats,
+    Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter, Module, ModuleCode,
+    Mount, NetworkError, NextTier, PodHost, Program, RequestEvent, Reuse, Stats,
 };
 use naru_wasm_settings::{BlobStore, ContainerSettings, DataDir, KeyValueAccess, Triggers};
 use naru_worker_protocol::{
@@ -32,6 +32,7 @@ use tokio::{
     io::{AsyncWriteExt as _, BufReader},
     net::{TcpStream, UnixStream},
     sync::watch,
+    time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -45,7 +46,6 @@ use crate::{
     error::PodError,
     wasm::{
         blocking::blocking,
-        local_containers::LocalContainer,
         outgoing::Outgoing,
         pod_network::{PodNet, count},
         resolver,
@@ -81,7 +81,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 pub struct PreparedContainer {
     pub name: String,
     pub namespace: String,
-    pub components: Vec<ComponentSpec>,
+    pub components: Arc<[PreparedComponent]>,
     pub triggers: Option<Triggers>,
     pub settings: ContainerSettings,
     pub limits: Limits,
@@ -92,6 +92,11 @@ pub struct PreparedContainer {
     pub records: Arc<dyn RecordSink>,
     pub log: Arc<dyn LogWriter>,
     pub outgoing: Arc<Outgoing>,
+}
+
+pub struct PreparedComponent {
+    pub code: Arc<ModuleCode>,
+    pub program: Program,
 }
 
 /// It is killed when this is dropped.
@@ -106,8 +111,7 @@ pub struct RemoteContainer {
     host: Arc<dyn PodHost>,
     records: Arc<dyn RecordSink>,
     log: Arc<dyn LogWriter>,
-    pub components: Vec<ComponentSpec>,
-    pub settings: ContainerSettings,
+    components: Arc<[PreparedComponent]>,
     requests: bridge::Client,
     stdin: tokio::sync::Mutex<Option<UnixStream>>,
     limits: Mutex<Limits>,
@@ -122,6 +126,8 @@ struct Running {
     bridges: [Option<AbortOnDropHandle<()>>; 2],
     /// The code that the container has moved to, which stays loaded for others.
     next_tiers: Vec<Arc<Module>>,
+    /// Whether the worker outlives the container for [`LINGER`].
+    lingers: bool,
     _mounts: Permit,
 }
 
@@ -130,6 +136,8 @@ struct Counters {
     services: Vec<Arc<Traffic>>,
     /// The requests in flight. They end with the container, or they would keep their workload awake.
     open: HashMap<Counter, u64>,
+    /// The end of the last request that was no probe.
+    last_request: Option<Instant>,
     is_closed: bool,
 }
 
@@ -138,10 +146,11 @@ impl RemoteContainer {
         worker: Arc<Worker>,
         engine: Engine,
         spec: PreparedContainer,
+        listeners: Vec<OwnedFd>,
     ) -> Result<Arc<Self>, String> {
         let failed = |error: io::Error| format!("cannot pass the container to its worker process: {error}");
         let of_component =
-            |of: &ComponentSpec| of.program.mounts.iter().filter(|mount| !is_token(mount)).count();
+            |of: &PreparedComponent| of.program.mounts.iter().filter(|mount| !is_token(mount)).count();
         let mounts = mounts::reserve(&spec.namespace, spec.components.iter().map(of_component).sum())?;
         let (described, link) = (spec.clone(), worker.0.clone());
         let (start, files) = blocking(move || describe(described).map_err(failed)).await?;
@@ -155,6 +164,7 @@ impl RemoteContainer {
                 worker,
                 bridges: [None, None],
                 next_tiers: Vec::new(),
+                lingers: true,
                 _mounts: mounts,
             })),
             engine,
@@ -163,7 +173,6 @@ impl RemoteContainer {
             records: spec.records,
             log: spec.log,
             components: spec.components,
-            settings: spec.settings,
             stdin: stdin.into(),
             limits: spec.limits.into(),
             stats: Mutex::default(),
@@ -171,7 +180,7 @@ impl RemoteContainer {
             exited: watch::Sender::new(None),
         });
         link.add(container.id, Arc::<Self>::downgrade(&container));
-        let descriptors = its_stdin.into_iter().chain(files).collect();
+        let descriptors = its_stdin.into_iter().chain(files).chain(listeners).collect();
         container.call::<()>(Command::Start(Box::new(start)), descriptors).await?;
         Ok(container)
     }
@@ -205,6 +214,53 @@ impl RemoteContainer {
         }
     }
 
+    /// Makes the container exit unless it is in use, and returns whether it has. Its output and records have arrived then.
+    /// A dedicated worker exits with its last container.
+    pub async fn unload(&self) -> bool {
+        // The rest of a response may still be in the worker's buffers.
+        if self.requests.is_in_use() {
+            return false;
+        }
+        let Some(_until_the_reply) = self.set_lingers(false) else { return false };
+        let unloaded = async {
+            self.link.call::<bool>(self.id, Command::Unload, Vec::new()).await == Ok(true)
+                && self.wait().await.code == 0
+        };
+        let is_unloaded = tokio::time::timeout(TIMEOUT, unloaded).await.unwrap_or_else(|_| {
+            self.link.kill("it did not unload a container");
+            false
+        });
+        self.set_lingers(true);
+        is_unloaded
+    }
+
+    /// Returns the worker, unless the container has exited.
+    fn set_lingers(&self, lingers: bool) -> Option<Arc<Worker>> {
+        let mut running = self.running.lock();
+        let running = running.as_mut()?;
+        running.lingers = lingers;
+        Some(running.worker.clone())
+    }
+
+    /// The components, each with the code that it has moved to last.
+    pub fn current_components(&self) -> Arc<[PreparedComponent]> {
+        let running = self.running.lock();
+        let moved = running.as_ref().map(|running| running.next_tiers.as_slice()).unwrap_or_default();
+        let current = |PreparedComponent { code, program }: &PreparedComponent| {
+            let latest = moved.iter().rfind(|module| module.digest() == code.digest());
+            PreparedComponent {
+                code: latest.map_or(code, |module| module.code()).clone(),
+                program: program.clone(),
+            }
+        };
+        self.components.iter().map(current).collect()
+    }
+
+    /// The end of the last request that was no probe.
+    pub fn last_request(&self) -> Option<Instant> {
+        self.counters.lock().last_request
+    }
+
     fn has_exited(&self) -> bool {
         self.exited.borrow().is_some()
     }
@@ -227,18 +283,13 @@ impl RemoteContainer {
         self.link.send(&ToWorker::KillForMemory { container: self.id, message });
     }
 
-    /// Failures become events of the pod.
-    pub fn join_namespace(&self, ports: Vec<u16>, is_of_node: bool) {
-        self.link.send(&ToWorker::JoinNamespace { container: self.id, ports, is_of_node });
+    pub async fn join_namespace(&self, listeners: Vec<OwnedFd>) -> Result<(), String> {
+        self.call(Command::JoinNamespace, listeners).await
     }
 
     /// Closes the connections that were handed to the worker, and all others, after their requests in flight.
     pub fn close_connections(&self) {
         self.link.send(&ToWorker::CloseConnections { container: self.id });
-    }
-
-    pub fn record_counted_ports(&self, ports: &[u16]) {
-        self.outgoing.pod.traffic.record_counted_ports(ports);
     }
 
     /// Also waits for outgoing requests.
@@ -261,10 +312,6 @@ impl RemoteContainer {
 
     pub fn end_drain(&self) {
         self.link.send(&ToWorker::EndDrain { container: self.id });
-    }
-
-    pub fn warn(&self, reason: &'static str, message: String) {
-        self.host.warn(reason, message);
     }
 
     pub async fn write_stdin(&self, bytes: &[u8]) -> io::Result<()> {
@@ -343,16 +390,16 @@ impl RemoteContainer {
     }
 
     async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, Passed)>, String> {
-        let component = self.components.iter().find(|component| component.module.digest() == digest);
-        let Some(ComponentSpec { module, .. }) = component else { return Ok(None) };
-        let loaded = self.engine.load_next_tier(module, tier, &self.namespace, || !self.has_exited()).await;
+        let component = self.components.iter().find(|component| component.code.digest() == digest);
+        let Some(PreparedComponent { code, .. }) = component else { return Ok(None) };
+        let loaded = self.engine.load_next_tier(code, tier, &self.namespace, || !self.has_exited()).await;
         let Some(module) = loaded.map_err(|error| error.to_string())? else { return Ok(None) };
         if let Some(Running { next_tiers, .. }) = &mut *self.running.lock() {
             next_tiers.retain(|known| !Arc::ptr_eq(known, &module));
             next_tiers.push(module.clone());
         }
-        let (engine, turn) = (module.machine_code().engine, self.link.turn_for_descriptor().await);
-        let code = blocking(move || mounts::open_code(module.machine_code())).await?;
+        let (engine, turn) = (module.code().machine_code().engine, self.link.turn_for_descriptor().await);
+        let code = blocking(move || mounts::open_code(module.code().machine_code())).await?;
         Ok(Some((engine, (code, turn))))
     }
 
@@ -360,8 +407,7 @@ impl RemoteContainer {
         let uri = format!("http://{authority}/").parse().ok()?;
         let (containers, service) = self.outgoing.local_destinations(&uri, SHORTCUT_LENGTH).await?;
         let targets = containers.iter().map(|container| {
-            Some(container.shortcut_target(service.as_ref()))
-                .filter(|(id, _)| self.link.container(*id).is_some())
+            container.shortcut_target(service.as_ref()).filter(|(id, _)| self.link.container(*id).is_some())
         });
         Some(Shortcut { targets: targets.collect::<Option<_>>()?, service: self.counter(service.as_ref()) })
     }
@@ -381,6 +427,9 @@ impl RemoteContainer {
             RequestEvent::Responded { after, status } => {
                 (*after, *status) = ((*after).min(LONGEST), (*status).clamp(100, 999));
             }
+        }
+        if matches!(event, RequestEvent::Ended) {
+            counters.last_request = Some(Instant::now());
         }
         self.forward_event(&counters, counter, event);
     }
@@ -406,7 +455,7 @@ impl RemoteContainer {
 
     /// Gives up what a running container holds. Returns false if that has been done.
     fn release(&self) -> bool {
-        let Some(Running { worker, .. }) = self.running.lock().take() else { return false };
+        let Some(Running { worker, lingers, .. }) = self.running.lock().take() else { return false };
         self.link.remove(self.id);
         self.requests.close();
         let mut counters = self.counters.lock();
@@ -415,7 +464,7 @@ impl RemoteContainer {
             (0..*open).for_each(|_| self.forward_event(&counters, *counter, RequestEvent::Ended));
         }
         // The supervisor's thread may drop the last reference, and is not part of the async runtime.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        if lingers && let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 tokio::time::sleep(LINGER).await;
                 drop(worker);
@@ -423,11 +472,9 @@ impl RemoteContainer {
         }
         true
     }
-}
 
-#[async_trait]
-impl LocalContainer for RemoteContainer {
-    async fn handle_request(
+    /// This and the next two are as in [`LocalContainer`](crate::wasm::local_containers::LocalContainer).
+    pub async fn handle_request(
         &self,
         service: Option<&Arc<Traffic>>,
         client: Option<SocketAddr>,
@@ -449,7 +496,7 @@ impl LocalContainer for RemoteContainer {
         response
     }
 
-    fn serve_connection(
+    pub fn serve_connection(
         &self,
         service: Option<&Arc<Traffic>>,
         wake_up: Option<Period>,
@@ -466,7 +513,7 @@ impl LocalContainer for RemoteContainer {
         Ok(())
     }
 
-    fn shortcut_target(&self, service: Option<&Arc<Traffic>>) -> (ContainerId, Option<Counter>) {
+    pub fn shortcut_target(&self, service: Option<&Arc<Traffic>>) -> (ContainerId, Option<Counter>) {
         (self.id, self.counter(service))
     }
 }
@@ -598,7 +645,7 @@ fn plausible(mut record: RequestRecord) -> Option<RequestRecord> {
 /// The data of a container, and the descriptors of its files in the order of [`Command::Start`]. Blocks.
 fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
     let (mut settings, mut descriptors) = (spec.settings, Vec::new());
-    let imports = || spec.components.iter().flat_map(|component| component.module.imports());
+    let imports = || spec.components.iter().flat_map(|component| component.code.imports());
     let mut pass = |dir: &mut DataDir, is_used: bool| -> io::Result<()> {
         if !is_used {
             dir.path.clear();
@@ -617,9 +664,9 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         pass(dir, imports().any(|name| name.starts_with("wasi:blobstore/")))?;
     }
     let mut components = Vec::new();
-    for ComponentSpec { module, program } in spec.components {
-        let code = module.machine_code();
-        descriptors.push(mounts::open_code(code)?);
+    for PreparedComponent { code, program } in &*spec.components {
+        let program = program.clone();
+        descriptors.push(mounts::open_code(code.machine_code())?);
         let mut points = Vec::new();
         for mount in program.mounts {
             let is_token = is_token(&mount);
@@ -634,8 +681,8 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
             });
         }
         components.push(Component {
-            digest: module.digest().to_owned(),
-            engine: code.engine,
+            digest: code.digest().to_owned(),
+            engine: code.machine_code().engine,
             args: program.args,
             env: program.env,
             working_dir: program.working_dir,
@@ -651,7 +698,6 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         triggers: spec.triggers,
         settings,
         limits: spec.limits,
-        http_ports: spec.http_ports,
         reuse: spec.reuse,
         stdin: spec.stdin,
         address: spec.outgoing.pod.address,

@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-pub use container::{PreparedContainer, RemoteContainer};
+pub use container::{PreparedComponent, PreparedContainer, RemoteContainer};
 use link::{Link, Worker};
 use naru_model::pod::{ISOLATED_HANDLER, PROCESS_ISOLATION};
 use naru_wasi_shim::{Descriptors, Engine, EngineSettings, Origin};
@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 pub use seccomp::seccomp_error;
 use supervisor::Launch;
 
+use super::listeners::Listeners;
 use crate::{sandbox::Sandbox, settings::RuntimeSettings};
 
 /// The most workers of a node.
@@ -180,13 +181,14 @@ impl Workers {
         group: TrustGroup,
         engine: Engine,
         spec: PreparedContainer,
+        listeners: &Listeners,
     ) -> Result<Arc<RemoteContainer>, String> {
         let worker = self.worker(group.clone())?;
         let link = worker.0.clone();
-        match RemoteContainer::start(worker, engine.clone(), spec.clone()).await {
+        match RemoteContainer::start(worker, engine.clone(), spec.clone(), listeners.duplicate()?).await {
             // The worker was lost meanwhile. Unlike a command, a service has done nothing that must not be repeated.
             Err(_) if !link.is_alive() && !spec.http_ports.is_empty() => {
-                RemoteContainer::start(self.worker(group)?, engine, spec).await
+                RemoteContainer::start(self.worker(group)?, engine, spec, listeners.duplicate()?).await
             }
             started => started,
         }

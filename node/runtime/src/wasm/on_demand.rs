@@ -1,0 +1,557 @@
+//! A running container, which is in its worker process only while it is needed.
+//!
+//! A service with an idle timeout is unloaded after that time without requests, if the agent allows it. The runtime keeps its
+//! description, files and listeners, and its code as an open file. The next request, connection or call loads it again, as
+//! its first start did. Each time, the worker gets a new [`RemoteContainer`].
+//!
+//! **Invariant:** unloading loses no request. Callers in this process hold an [`InUse`], which prevents it, or wait until it is
+//! over. The worker refuses while the container has any client. Other connections wait in the listeners.
+//!
+//! Not here: whether the pod is ready, and its probes (the agent).
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::{Duration, SystemTime},
+};
+
+use async_trait::async_trait;
+use http::{Request, Response};
+use naru_model::telemetry::ComponentImports;
+use naru_network::Traffic;
+use naru_records::{Arrival, Period, Timestamp};
+use naru_shares::Pool;
+use naru_wasi_shim::{
+    Engine, ExitReason, ExitStatus, HttpBody, Limits, Module, NetworkError, PodHost, Stats,
+};
+use naru_worker_protocol::{ContainerId, Counter};
+use parking_lot::Mutex;
+use tokio::{
+    net::TcpStream,
+    sync::{Notify, SetOnce, watch},
+    time::{Instant, sleep},
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
+
+use super::{
+    listeners::Listeners,
+    local_containers::LocalContainer,
+    outgoing::Outgoing,
+    recording,
+    worker::{PreparedContainer, RemoteContainer, TrustGroup, Workers},
+};
+use crate::{
+    backend::{ExecRequest, Session},
+    error::PodError,
+};
+
+/// The connections that wait in this process until their container is loaded.
+static WAITING: LazyLock<Pool> = LazyLock::new(|| Pool::new("connections to idle containers", 8192));
+/// The bounds of the delay before each attempt to unload. Within them, it is a tenth of the idle timeout.
+const UNLOAD_DELAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// The idle timeout while the node is short of memory.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an idle container that stops still takes connections, since other nodes learn of that late. It is a tenth of
+/// the grace period if that is less.
+const DRAIN: Duration = Duration::from_secs(1);
+/// The time to notice a connection that came just before the listeners began to ignore handshakes.
+const LAST_CONNECTION: Duration = Duration::from_millis(10);
+const EXITED: &str = "the container does not run any more";
+
+/// A container that can start, with the worker that it belongs in.
+pub struct Placement {
+    pub workers: Arc<Workers>,
+    pub group: TrustGroup,
+    /// Has loaded the container's modules.
+    pub engine: Engine,
+    /// The container's idle timeout, or the reason why it never idles.
+    pub idle_timeout: Result<Duration, &'static str>,
+}
+
+pub struct OnDemandContainer {
+    placement: Placement,
+    host: Arc<dyn PodHost>,
+    outgoing: Arc<Outgoing>,
+    /// The description for the next load. This lock and those below are held only briefly.
+    spec: Mutex<PreparedContainer>,
+    /// Empty once the container will not be loaded again. A socket that the worker closes must then refuse connections.
+    listeners: Mutex<Listeners>,
+    /// Keeps the container loaded while its pod's address moves.
+    draining: Mutex<Option<InUse>>,
+    residence: watch::Sender<Residence>,
+    /// Has a token for each [`InUse`] and [`Waiting`].
+    users: TaskTracker,
+    /// Notified by each new [`Waiting`].
+    wanted: Notify,
+    may_idle: AtomicBool,
+    memory_is_short: Notify,
+    /// Set by the first stop, to the time for which the container still wakes up.
+    stopping: SetOnce<Duration>,
+}
+
+struct Residence {
+    phase: Phase,
+    /// The usage until the container was last unloaded.
+    earlier: Stats,
+}
+
+enum Phase {
+    /// Also while the container is being loaded.
+    Idle,
+    Loaded(Arc<RemoteContainer>),
+    /// The worker may still refuse.
+    Unloading(Arc<RemoteContainer>),
+    Exited(ExitStatus),
+}
+
+/// Keeps a container loaded.
+struct InUse {
+    container: Arc<RemoteContainer>,
+    /// The time for which its user has waited.
+    wake_up: Option<Period>,
+    _token: TaskTrackerToken,
+}
+
+/// Has a container loaded.
+struct Waiting {
+    residence: watch::Receiver<Residence>,
+    since: Timestamp,
+    token: TaskTrackerToken,
+}
+
+impl OnDemandContainer {
+    /// Starts a container. It is killed when both results are dropped. `modules` stay loaded for replicas until it first idles.
+    ///
+    /// # Errors
+    /// A user-facing message.
+    pub async fn start(
+        placement: Placement,
+        spec: PreparedContainer,
+        modules: Vec<Arc<Module>>,
+    ) -> Result<(Arc<Self>, AbortOnDropHandle<()>), String> {
+        let users = TaskTracker::new();
+        users.close(); // Waiting then ends whenever it is empty.
+        let this = Arc::new(Self {
+            placement,
+            host: spec.host.clone(),
+            outgoing: spec.outgoing.clone(),
+            listeners: Mutex::new(Listeners::bind(&spec.outgoing.pod, &spec.http_ports)?),
+            spec: Mutex::new(spec),
+            draining: Mutex::default(),
+            residence: watch::Sender::new(Residence { phase: Phase::Idle, earlier: Stats::default() }),
+            users,
+            wanted: Notify::new(),
+            may_idle: AtomicBool::new(false),
+            memory_is_short: Notify::new(),
+            stopping: SetOnce::new(),
+        });
+        let container = this.load().await?;
+        this.spec.lock().settings.sqlite.migrations = Vec::new(); // They are applied.
+        if this.placement.idle_timeout.is_err() {
+            this.close_listeners();
+        }
+        let task = AbortOnDropHandle::new(tokio::spawn(this.clone().run(container, modules)));
+        Ok((this, task))
+    }
+
+    /// Unloads and loads the container until it exits. No other task changes its phase.
+    async fn run(self: Arc<Self>, mut container: Arc<RemoteContainer>, mut modules: Vec<Arc<Module>>) {
+        let mut last_request = Instant::now();
+        let status = loop {
+            if let Some(status) = self.serve(container, &mut last_request).await {
+                break status;
+            }
+            modules.clear();
+            if !Box::pin(self.wait_for_demand()).await {
+                break exit_status(0, ExitReason::Completed, String::new());
+            }
+            container = match Box::pin(self.wake_up()).await {
+                Ok(container) => container,
+                Err(error) => {
+                    let message = format!("cannot load the idle container for a request: {error}");
+                    break exit_status(128, ExitReason::Error, message);
+                }
+            };
+        };
+        self.close_listeners();
+        self.set_phase(Phase::Exited(status));
+    }
+
+    /// Returns the status if the container has exited, and `None` if it has been unloaded.
+    async fn serve(&self, container: Arc<RemoteContainer>, last_request: &mut Instant) -> Option<ExitStatus> {
+        let Ok(timeout) = self.placement.idle_timeout else { return Some(container.wait().await) };
+        loop {
+            // Probes have fixed periods. Without the random part, each attempt could meet the connection of one.
+            let delay =
+                (timeout / 10).clamp(UNLOAD_DELAY.0, UNLOAD_DELAY.1).mul_f64(rand::random_range(0.5..1.0));
+            let required = tokio::select! {
+                status = container.wait() => return Some(status),
+                () = sleep(timeout.saturating_sub(last_request.elapsed()) + delay) => timeout,
+                () = self.memory_is_short.notified() => SHORTEST_TIMEOUT,
+            };
+            *last_request = container.last_request().unwrap_or(*last_request);
+            if last_request.elapsed() >= required && Box::pin(self.unload(&container)).await {
+                return None;
+            }
+        }
+    }
+
+    async fn load(&self) -> Result<Arc<RemoteContainer>, String> {
+        let Placement { workers, group, engine, .. } = &self.placement;
+        let spec = self.spec.lock().clone();
+        let listeners = self.listeners();
+        let container = workers.start(group.clone(), engine.clone(), spec, &listeners).await?;
+        self.set_phase(Phase::Loaded(container.clone()));
+        Ok(container)
+    }
+
+    /// Returns false if the container is in use, or may not idle.
+    async fn unload(&self, container: &Arc<RemoteContainer>) -> bool {
+        // Users take their token, and `stop` sets its mark, before they read the phase.
+        let has_begun = self.residence.send_if_modified(|residence| {
+            let may_begin =
+                self.may_idle.load(SeqCst) && self.users.is_empty() && !self.stopping.initialized();
+            if may_begin {
+                residence.phase = Phase::Unloading(container.clone());
+            }
+            may_begin
+        });
+        if !has_begun {
+            return false;
+        }
+        let components = container.current_components();
+        if !container.unload().await {
+            self.set_phase(Phase::Loaded(container.clone()));
+            return false;
+        }
+        self.spec.lock().components = components;
+        self.outgoing.close_idle_connections();
+        let last = Stats { memory_bytes: 0, instances: 0, ..container.stats().await };
+        self.residence.send_modify(|residence| {
+            *residence = Residence { phase: Phase::Idle, earlier: total(residence.earlier, last) };
+        });
+        true
+    }
+
+    /// Waits until the container is needed. Returns false if it has been stopped instead.
+    async fn wait_for_demand(&self) -> bool {
+        let listeners = self.listeners();
+        let called = async {
+            while self.users.is_empty() {
+                self.wanted.notified().await;
+            }
+        };
+        let stopped = async {
+            let drain = *self.stopping.wait().await;
+            sleep(drain).await;
+            listeners.ignore_handshakes();
+            sleep(LAST_CONNECTION).await;
+        };
+        tokio::select! {
+            biased;
+            () = called => true,
+            () = listeners.wait_for_connection() => true,
+            () = stopped => false,
+        }
+    }
+
+    async fn wake_up(&self) -> Result<Arc<RemoteContainer>, String> {
+        let start = Timestamp::now();
+        let container = self.load().await?;
+        let recorder = &self.outgoing.pod.recorder;
+        recorder.record_container_start(start);
+        recorder.record_wake_up(Period { start, end: Timestamp::now() });
+        Ok(container)
+    }
+
+    fn set_phase(&self, phase: Phase) {
+        self.residence.send_modify(|residence| residence.phase = phase);
+    }
+
+    fn listeners(&self) -> Listeners {
+        self.listeners.lock().clone()
+    }
+
+    fn close_listeners(&self) {
+        *self.listeners.lock() = Listeners::default();
+    }
+
+    /// The container in its worker, without loading it.
+    fn resident(&self) -> Option<Arc<RemoteContainer>> {
+        self.residence.borrow().phase.resident()
+    }
+
+    fn try_acquire(&self) -> Result<InUse, Waiting> {
+        let token = self.users.token();
+        if let Phase::Loaded(container) = &self.residence.borrow().phase {
+            return Ok(InUse { container: container.clone(), wake_up: None, _token: token });
+        }
+        self.wanted.notify_one();
+        Err(Waiting { residence: self.residence.subscribe(), since: Timestamp::now(), token })
+    }
+
+    /// Loads the container if it is idle. `None` if it has exited.
+    async fn acquire(&self) -> Option<InUse> {
+        match self.try_acquire() {
+            Ok(in_use) => Some(in_use),
+            // Boxed, so that all other requests stay small.
+            Err(waiting) => Box::pin(waiting.loaded()).await,
+        }
+    }
+
+    /// Sets whether the container may become idle. One that is idle stays so.
+    ///
+    /// # Errors
+    /// The reason why it never idles.
+    pub fn allow_idling(&self, is_allowed: bool) -> Result<(), &'static str> {
+        self.placement.idle_timeout.map(|_| self.may_idle.store(is_allowed, SeqCst))
+    }
+
+    /// Begins to unload the container before its timeout, unless it has had a request just now. Returns whether it tries.
+    pub fn unload_early(&self) -> bool {
+        let is_unused = |container: Arc<RemoteContainer>| {
+            container.last_request().is_none_or(|time| time.elapsed() >= SHORTEST_TIMEOUT)
+        };
+        let tries = self.may_idle.load(SeqCst) && self.resident().is_some_and(is_unused);
+        if tries {
+            self.memory_is_short.notify_waiters();
+        }
+        tries
+    }
+
+    pub fn is_idle(&self) -> bool {
+        matches!(self.residence.borrow().phase, Phase::Idle)
+    }
+
+    /// Completes when the container is idle, or else when it is loaded.
+    pub async fn wait_until_idle_is(&self, is_idle: bool) {
+        let is_so = |residence: &Residence| match residence.phase {
+            Phase::Idle => is_idle,
+            Phase::Loaded(_) | Phase::Unloading(_) => !is_idle,
+            Phase::Exited(_) => false,
+        };
+        let _ = self.residence.subscribe().wait_for(is_so).await;
+    }
+
+    pub async fn wait(&self) -> ExitStatus {
+        let mut residence = self.residence.subscribe();
+        loop {
+            if let Phase::Exited(status) = &residence.borrow_and_update().phase {
+                return status.clone();
+            }
+            residence.changed().await.expect("the sender is part of this container");
+        }
+    }
+
+    pub async fn stop(&self, grace: Duration) {
+        let (began, drain) = (Instant::now(), DRAIN.min(grace / 10));
+        let _ = self.stopping.set(drain);
+        let was_loaded = matches!(self.residence.borrow().phase, Phase::Loaded(_));
+        if let Some(container) = wait_until_loaded(self.residence.subscribe()).await {
+            if !was_loaded {
+                // The requests that have woken it go first.
+                let _ = tokio::time::timeout(drain, self.users.wait()).await;
+            }
+            self.close_listeners();
+            container.stop(grace.saturating_sub(began.elapsed())).await;
+        }
+        self.wait().await;
+    }
+
+    pub async fn set_limits(&self, limits: Limits) -> Result<(), String> {
+        let in_use = self.acquire().await.ok_or(EXITED)?;
+        in_use.container.set_limits(limits).await?;
+        self.spec.lock().limits = limits;
+        Ok(())
+    }
+
+    /// The usage since the container's first start.
+    pub async fn stats(&self) -> Stats {
+        let (container, earlier) = {
+            let residence = self.residence.borrow();
+            (residence.phase.resident(), residence.earlier)
+        };
+        match container {
+            Some(container) => total(earlier, container.stats().await),
+            None => earlier,
+        }
+    }
+
+    /// What the components import. `name` is that of the container in its pod.
+    pub fn imports(&self, name: &str) -> Vec<ComponentImports> {
+        let spec = self.spec.lock();
+        recording::imports(name, &spec.components, &spec.settings)
+    }
+
+    pub fn kill_for_memory(&self, message: String) {
+        if let Some(container) = self.resident() {
+            container.kill_for_memory(message);
+        }
+    }
+
+    /// Also listens in the pod's new network namespace. Failures become events of the pod.
+    pub fn join_namespace(self: &Arc<Self>, is_of_node: bool) {
+        let bind = if is_of_node { Listeners::bind_localhost } else { Listeners::bind };
+        let ports = self.spec.lock().http_ports.clone();
+        let listeners = bind(&self.outgoing.pod, &ports).unwrap_or_else(|message| {
+            self.warn("FailedToListen", message);
+            Listeners::default()
+        });
+        let this = self.clone();
+        tokio::spawn(async move {
+            let Some(in_use) = this.acquire().await else { return };
+            let joined = async { in_use.container.join_namespace(listeners.duplicate()?).await };
+            if let Err(message) = joined.await {
+                this.warn("FailedToListen", message);
+            } else if this.placement.idle_timeout.is_ok() && !this.stopping.initialized() {
+                this.listeners.lock().extend(listeners);
+            }
+        });
+    }
+
+    /// Closes the connections that were handed to the worker, and all others, after their requests in flight.
+    pub fn close_connections(&self) {
+        if let Some(container) = self.resident() {
+            container.close_connections();
+        }
+    }
+
+    pub fn record_counted_ports(&self, ports: &[u16]) {
+        self.outgoing.pod.traffic.record_counted_ports(ports);
+    }
+
+    /// Also keeps the container loaded until [`Self::end_drain`].
+    pub async fn drain(&self, timeout: Duration) {
+        let Some(in_use) = self.acquire().await else { return };
+        let container = in_use.container.clone();
+        *self.draining.lock() = Some(in_use);
+        container.drain(timeout).await;
+    }
+
+    /// To be called after [`Self::drain`].
+    pub async fn pause_listeners(&self, timeout: Duration) -> bool {
+        match self.resident() {
+            Some(container) => container.pause_listeners(timeout).await,
+            None => true,
+        }
+    }
+
+    pub fn end_drain(&self) {
+        let draining = self.draining.lock().take();
+        if let Some(in_use) = draining {
+            in_use.container.end_drain();
+        }
+    }
+
+    pub fn warn(&self, reason: &'static str, message: String) {
+        self.host.warn(reason, message);
+    }
+
+    pub async fn write_stdin(&self, bytes: &[u8]) -> io::Result<()> {
+        let in_use = self.acquire().await.ok_or(io::ErrorKind::BrokenPipe)?;
+        in_use.container.write_stdin(bytes).await
+    }
+
+    pub async fn close_stdin(&self) {
+        if let Some(container) = self.resident() {
+            container.close_stdin().await;
+        }
+    }
+
+    pub async fn exec(&self, request: ExecRequest) -> Result<Session, PodError> {
+        let in_use = self.acquire().await.ok_or_else(|| PodError::Exited(EXITED.into()))?;
+        in_use.container.exec(request).await
+    }
+}
+
+#[async_trait]
+impl LocalContainer for OnDemandContainer {
+    async fn handle_request(
+        &self,
+        service: Option<&Arc<Traffic>>,
+        client: Option<SocketAddr>,
+        mut arrival: Arrival,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let in_use = self.acquire().await.ok_or_else(|| NetworkError::Refused(EXITED.into()))?;
+        arrival.wake_up = arrival.wake_up.or(in_use.wake_up);
+        in_use.container.handle_request(service, client, arrival, request).await
+    }
+
+    fn serve_connection(
+        &self,
+        service: Option<&Arc<Traffic>>,
+        wake_up: Option<Period>,
+        stream: TcpStream,
+    ) -> Result<(), TcpStream> {
+        let waiting = match self.try_acquire() {
+            Ok(in_use) => return in_use.container.serve_connection(service, wake_up, stream),
+            Err(waiting) => waiting,
+        };
+        let has_exited = matches!(self.residence.borrow().phase, Phase::Exited(_));
+        let permit = WAITING.share(self.outgoing.pod.recorder.namespace()).try_take(1);
+        let Some(permit) = permit.ok().filter(|_| !has_exited) else { return Err(stream) };
+        let service = service.cloned();
+        tokio::spawn(async move {
+            let _permit = permit;
+            if let Some(in_use) = waiting.loaded().await {
+                let _ =
+                    in_use.container.serve_connection(service.as_ref(), wake_up.or(in_use.wake_up), stream);
+            }
+        });
+        Ok(())
+    }
+
+    fn shortcut_target(&self, service: Option<&Arc<Traffic>>) -> Option<(ContainerId, Option<Counter>)> {
+        Some(self.resident()?.shortcut_target(service))
+    }
+}
+
+impl Phase {
+    fn resident(&self) -> Option<Arc<RemoteContainer>> {
+        match self {
+            Self::Loaded(container) | Self::Unloading(container) => Some(container.clone()),
+            Self::Idle | Self::Exited(_) => None,
+        }
+    }
+}
+
+impl Waiting {
+    /// `None` if the container has exited.
+    async fn loaded(self) -> Option<InUse> {
+        let Self { residence, since, token } = self;
+        let container = wait_until_loaded(residence).await?;
+        Some(InUse {
+            container,
+            wake_up: Some(Period { start: since, end: Timestamp::now() }),
+            _token: token,
+        })
+    }
+}
+
+/// `None` if the container has exited.
+async fn wait_until_loaded(mut residence: watch::Receiver<Residence>) -> Option<Arc<RemoteContainer>> {
+    let is_settled = |residence: &Residence| matches!(residence.phase, Phase::Loaded(_) | Phase::Exited(_));
+    let settled = residence.wait_for(is_settled).await.ok()?;
+    settled.phase.resident()
+}
+
+/// The present figures, with the counters of earlier loads added. A worker may report any number.
+fn total(earlier: Stats, present: Stats) -> Stats {
+    Stats {
+        cpu_usage: earlier.cpu_usage.saturating_add(present.cpu_usage),
+        cpu_periods: earlier.cpu_periods.saturating_add(present.cpu_periods),
+        throttled_periods: earlier.throttled_periods.saturating_add(present.throttled_periods),
+        throttled: earlier.throttled.saturating_add(present.throttled),
+        requests: earlier.requests.saturating_add(present.requests),
+        ..present
+    }
+}
+
+fn exit_status(code: i32, reason: ExitReason, message: String) -> ExitStatus {
+    ExitStatus { code, reason, message, finished_at: SystemTime::now() }
+}

@@ -765,6 +765,14 @@ impl Runtime for FakeRuntime {
         Ok(futures::stream::pending().boxed())
     }
 
+    async fn allow_idling(&self, _: &str, _: bool) -> RuntimeResult<Option<String>> {
+        Ok(None)
+    }
+
+    async fn unload_unused(&self) -> RuntimeResult<u64> {
+        Ok(0)
+    }
+
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse> {
         Ok(dataplane::TrafficResponse::default())
     }

@@ -4,6 +4,8 @@
 //! the condition `MemoryPressure`, and pods are evicted one at a time: first those that use more than they request, then by
 //! lowest priority, then by the most bytes beyond the request.
 //!
+//! Before that, the runtime unloads the services that may idle and are not in use. Evicting an idle pod would free nothing.
+//!
 //! Not here: growth that is too quick for an eviction (the runtime's OOM killer, and the kernel's).
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
@@ -30,6 +32,8 @@ const POD_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const TRANSITION: Duration = Duration::from_mins(5);
 /// How long a shortage must last before a pod within its request is evicted. An OOM killer may end it sooner.
 const LASTING: Duration = Duration::from_secs(10);
+/// The shortest time between two requests to unload services. Each delays evictions by [`POLL_INTERVAL`].
+const UNLOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest wait for an evicted pod to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -81,6 +85,7 @@ pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
     // The first and the last time of the most recent shortage.
     let mut short: Option<(Instant, Instant)> = None;
     let mut delay = POLL_INTERVAL;
+    let mut may_unload_at = Instant::now();
     loop {
         let holds = short.is_some_and(|(_, last)| last.elapsed() < TRANSITION);
         context.memory_pressure.send_if_modified(|old| std::mem::replace(old, holds) != holds);
@@ -95,7 +100,13 @@ pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
             delay = POD_POLL_INTERVAL;
             continue;
         };
-        let ongoing = short.filter(|(_, last)| last.elapsed() < 3 * POLL_INTERVAL);
+        if may_unload_at <= Instant::now() {
+            may_unload_at = Instant::now() + UNLOAD_INTERVAL;
+            if context.runtime.unload_unused().await.is_ok_and(|containers| containers > 0) {
+                continue;
+            }
+        }
+        let ongoing = short.filter(|(_, last)| last.elapsed() < 4 * POLL_INTERVAL);
         let since = ongoing.map_or_else(Instant::now, |(since, _)| since);
         context.memory_pressure.send_if_modified(|old| !std::mem::replace(old, true));
         if let Some(pod) = choose(&pods, since.elapsed() >= LASTING) {
@@ -110,11 +121,12 @@ async fn candidates(context: &NodeContext) -> Vec<Candidate> {
     let running = context.workers.reports().into_iter().filter(|report| report.observed.has_running());
     let candidate = |report: Arc<Report>| {
         let (identity, spec) = (&report.pod.identity, report.pod.spec());
-        Some(Candidate {
+        let used = memory.of(&identity.uid, PodMemory::volumes(spec), &context.directories)?;
+        (used > 0 || !report.observed.is_idle()).then(|| Candidate {
             uid: identity.uid.clone(),
             priority: spec.priority.unwrap_or_default(),
             requested: Amounts::new(&pod::requests(spec)).memory.unsigned_abs(),
-            used: memory.of(&identity.uid, PodMemory::volumes(spec), &context.directories)?,
+            used,
         })
     };
     running.filter_map(candidate).collect()

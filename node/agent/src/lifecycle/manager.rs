@@ -34,6 +34,8 @@ const RELIST_EVERY: Duration = Duration::from_mins(1);
 const RELIST_WITHOUT_EVENTS: Duration = Duration::from_secs(1);
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
 const REFRESH_AT_LEAST: Duration = Duration::from_secs(15);
+/// The shortest interval between refreshes of an idle pod's volumes. The kubelet has it for all pods.
+const IDLE_REFRESH_AT_LEAST: Duration = Duration::from_mins(1);
 /// Limits how many pods have their volumes refreshed per second.
 const REFRESHES_PER_SECOND: u64 = 100;
 
@@ -77,6 +79,7 @@ impl PodManager {
         let mut relist_at = Instant::now() + RELIST_WITHOUT_EVENTS;
         let mut has_events = false;
         let mut refresh_at = Instant::now() + REFRESH_AT_LEAST;
+        let mut idle_refresh_at = Instant::now();
         loop {
             self.context.node.metrics.record_sync_loop();
             tokio::select! {
@@ -88,6 +91,7 @@ impl PodManager {
                     RuntimeUpdate::Event(event) => self.on_runtime_event(&event),
                     RuntimeUpdate::Connected => {
                         self.context.node.runtime_connected.notify_one();
+                        self.observe_idle_pods();
                         (has_events, relist_at) = (true, Instant::now());
                     }
                     RuntimeUpdate::Disconnected => (has_events, relist_at) = (false, Instant::now()),
@@ -97,7 +101,7 @@ impl PodManager {
                     self.relist().await;
                     relist_at = Instant::now() + if has_events { RELIST_EVERY } else { RELIST_WITHOUT_EVENTS };
                 }
-                () = tokio::time::sleep_until(refresh_at) => refresh_at = self.refresh(),
+                () = tokio::time::sleep_until(refresh_at) => refresh_at = self.refresh(&mut idle_refresh_at),
             }
         }
         self.tasks.shutdown().await;
@@ -276,13 +280,29 @@ impl PodManager {
         }
     }
 
-    /// Makes all workers refresh their volumes, and returns the time of the next refresh. The interval grows with the
-    /// number of pods.
-    fn refresh(&self) -> Instant {
+    /// Makes the workers of pods that can idle query the runtime. A list does not show a wake-up whose event was missed.
+    fn observe_idle_pods(&self) {
+        let can_idle = |observed: &ObservedPod| observed.containers.iter().any(|it| it.has_idle_timeout);
+        for inbox in self.workers.inboxes() {
+            if inbox.observed().is_some_and(|(_, observed)| can_idle(&observed)) {
+                inbox.push_dirty(0);
+            }
+        }
+    }
+
+    /// Makes workers refresh their volumes, and returns the time of the next refresh. The interval grows with the number of
+    /// pods. Idle pods are left out until `idle_refresh_at`.
+    fn refresh(&self, idle_refresh_at: &mut Instant) -> Instant {
+        let includes_idle = *idle_refresh_at <= Instant::now();
+        if includes_idle {
+            *idle_refresh_at = Instant::now() + IDLE_REFRESH_AT_LEAST;
+        }
         let inboxes = self.workers.inboxes();
         let spread = Duration::from_secs(inboxes.len() as u64 / REFRESHES_PER_SECOND);
         for inbox in &inboxes {
-            inbox.push_refresh();
+            if includes_idle || !inbox.observed().is_some_and(|(_, observed)| observed.is_idle()) {
+                inbox.push_refresh();
+            }
         }
         Instant::now() + REFRESH_AT_LEAST.max(spread)
     }

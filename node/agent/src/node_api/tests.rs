@@ -90,6 +90,7 @@ fn report() -> Report {
         hash: String::new(),
         log_path: "c/0.log".into(),
         size: None,
+        has_idle_timeout: false,
     };
     Report {
         pod: PodView::new(Arc::new(serde_json::from_value(pod).unwrap())).unwrap(),

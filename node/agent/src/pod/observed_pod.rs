@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
+use naru_protocol::{IDLE, WASM_OPTIONS, WasmOptions};
 
 use super::resize::Size;
 use crate::identity::{ANNOTATION_HASH, ANNOTATION_RESTART_COUNT};
@@ -54,6 +55,8 @@ pub struct ContainerRecord {
     pub log_path: String,
     /// The container's limits. `None` if the runtime does not report them.
     pub size: Option<Size>,
+    /// Whether the container was created with an idle timeout.
+    pub has_idle_timeout: bool,
 }
 
 impl ObservedPod {
@@ -79,6 +82,12 @@ impl ObservedPod {
 
     pub fn has_running(&self) -> bool {
         self.containers.iter().any(|record| matches!(record.state, RunState::Running | RunState::Unknown))
+    }
+
+    /// Whether containers run, and all of them are idle.
+    pub fn is_idle(&self) -> bool {
+        let mut running = self.containers.iter().filter(|record| record.is_running());
+        running.clone().next().is_some() && running.all(ContainerRecord::is_idle)
     }
 
     pub fn container(&self, id: &str) -> Option<&ContainerRecord> {
@@ -108,6 +117,8 @@ impl ContainerRecord {
         let metadata = status.metadata.clone().unwrap_or_default();
         let restart_count =
             status.annotations.get(ANNOTATION_RESTART_COUNT).and_then(|text| text.parse().ok());
+        let options = status.annotations.get(WASM_OPTIONS);
+        let options = options.and_then(|json| serde_json::from_str::<WasmOptions>(json).ok());
         Self {
             id: status.id.clone(),
             name: metadata.name,
@@ -129,11 +140,17 @@ impl ContainerRecord {
             hash: status.annotations.get(ANNOTATION_HASH).cloned().unwrap_or_default(),
             log_path: status.log_path.clone(),
             size: status.resources.as_ref().and_then(|of| of.linux.as_ref()).map(Size::from_cri),
+            has_idle_timeout: options.is_some_and(|options| options.idle_timeout.is_some()),
         }
     }
 
     pub fn is_running(&self) -> bool {
         self.state == RunState::Running
+    }
+
+    /// Whether the runtime has unloaded the container until its next request.
+    pub fn is_idle(&self) -> bool {
+        self.is_running() && self.reason == IDLE
     }
 
     /// The time at which the container exited, if it has.

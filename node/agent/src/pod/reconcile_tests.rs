@@ -60,6 +60,7 @@ fn observed(text: &str) -> ObservedPod {
             hash: String::new(),
             log_path: String::new(),
             size: None,
+            has_idle_timeout: false,
         });
     }
     ObservedPod::new(sandboxes, records, 1)

@@ -338,6 +338,17 @@ impl Runtime for GrpcRuntime {
         Ok(stream.map_err(RuntimeError::from).boxed())
     }
 
+    async fn allow_idling(&self, id: &str, is_allowed: bool) -> RuntimeResult<Option<String>> {
+        let request = dataplane::AllowIdlingRequest { container_id: id.into(), is_allowed };
+        let refusal = self.data_plane.clone().allow_idling(request).await?.into_inner().refusal;
+        Ok((!refusal.is_empty()).then_some(refusal))
+    }
+
+    async fn unload_unused(&self) -> RuntimeResult<u64> {
+        let request = dataplane::UnloadUnusedRequest {};
+        Ok(self.data_plane.clone().unload_unused(request).await?.into_inner().containers)
+    }
+
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse> {
         Ok(self.data_plane.clone().traffic(dataplane::TrafficRequest {}).await?.into_inner())
     }

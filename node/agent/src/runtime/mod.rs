@@ -137,6 +137,10 @@ pub trait Runtime: Send + Sync + 'static {
         &self,
         grants: mpsc::Receiver<dataplane::KeyValueGrant>,
     ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::KeyValueRequest>>>;
+    /// Sets whether a running container may idle in place. Returns the reason if it never does.
+    async fn allow_idling(&self, id: &str, is_allowed: bool) -> RuntimeResult<Option<String>>;
+    /// Begins to unload the containers that may idle and are not in use. Returns their number.
+    async fn unload_unused(&self) -> RuntimeResult<u64>;
     /// The request counts of pods.
     async fn traffic(&self) -> RuntimeResult<dataplane::TrafficResponse>;
     /// The metrics of requests, as text of OpenMetrics without its last line.

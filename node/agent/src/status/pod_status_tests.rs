@@ -113,6 +113,7 @@ fn record(name: &str, state: RunState, exit_code: i32, index: usize) -> Containe
         hash: String::new(),
         log_path: String::new(),
         size: None,
+        has_idle_timeout: false,
     }
 }
 

@@ -5,6 +5,7 @@
 //! begins with what the runtime really has.
 
 mod actions; // Carries out the plan.
+mod idling; // Lets ready containers idle.
 mod images; // Gets the images of containers.
 mod observation; // Queries the runtime.
 mod probes; // Starts and stops probes.
@@ -74,6 +75,8 @@ pub struct Worker {
     /// The results of image pulls made before the sandbox was created. Each is kept until its container starts.
     early_pulls: Vec<images::EarlyPull>,
     probers: HashMap<(String, ProbeKind), AbortOnDropHandle<()>>,
+    /// The last value that the runtime got from [`Self::update_idling`], by container id.
+    may_idle: HashMap<String, bool>,
     /// The back-off and next retry time of each failed action, by action key.
     holds: HashMap<String, (Backoff, Timestamp)>,
     /// Containers whose preStop hook has run.
@@ -129,6 +132,7 @@ impl Worker {
             volumes_fresh_at: None,
             early_pulls: Vec::new(),
             probers: HashMap::new(),
+            may_idle: HashMap::new(),
             holds: HashMap::new(),
             pre_stopped: HashSet::new(),
             backoff_told: HashMap::new(),
@@ -276,6 +280,7 @@ impl Worker {
             self.shutdown = None;
         } else {
             self.report(status);
+            self.update_idling().await;
             self.leave_out_held(&mut plan, now);
             if self.desired.is_some() {
                 plan.requeue_in(RESIZE_AGAIN_AFTER);

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Worker {
-    /// Starts probes that are due, and stops those that are finished or whose container is gone.
+    /// Starts probes that are due, and stops those that are finished or whose container is gone or idle.
     pub(super) fn update_probes(&mut self) {
         let is_terminating = self.memory.termination.is_some();
         let mut wanted = Vec::new();
@@ -23,6 +23,11 @@ impl Worker {
             };
             let results = self.memory.probes.get(&record.id).copied().unwrap_or_default();
             let is_starting = container.startup_probe.is_some() && results.startup != Some(true);
+            let is_ready = container.readiness_probe.is_none() || results.readiness == Some(true);
+            // A container that is not ready gets no request that would wake it, so its probes do that.
+            if record.is_idle() && is_ready && !is_starting {
+                continue;
+            }
             for kind in ProbeKind::ALL {
                 let is_its_turn = (kind == ProbeKind::Startup) == is_starting;
                 let is_allowed = !is_terminating || kind == ProbeKind::Readiness;

@@ -1,8 +1,9 @@
 //! The first request to a WebAssembly Deployment that sleeps at zero replicas, where its time goes, and what a thousand sleeping
-//! services cost.
+//! services cost. Then the same for applications that idle in place.
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -19,13 +20,17 @@ use kube::{
 };
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, descendants, private_mib, report},
-    eventually, web,
+    bench::{Samples, Table, cpu_seconds, descendants, private_mib, report},
+    eventually, guest, sample, web,
 };
 use parking_lot::Mutex;
 
 const RUNS: usize = 40;
 const SLEEPING: usize = 1000;
+/// The number of different applications that idle in place, with a small component and with a larger one.
+const IDLE: (usize, usize) = (2000, 200);
+/// The time over which their CPU time is measured. The agent's periodic work repeats within it.
+const CPU_WINDOW: Duration = Duration::from_mins(2);
 
 /// The first time at which each step of a Deployment was seen.
 type Steps = Arc<Mutex<BTreeMap<(String, &'static str), Instant>>>;
@@ -72,6 +77,13 @@ fn app(labels: Option<&BTreeMap<String, String>>) -> String {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    let mut table = Table::new(&["what", "p50", "p99", "target"]);
+    at_zero_replicas(&mut table).await;
+    in_place(&mut table).await;
+    report("wake", "cargo bench -p naru-tests --bench wake", &table);
+}
+
+async fn at_zero_replicas(table: &mut Table) {
     let cluster = Cluster::start();
     cluster.import_samples(&["hello"]);
     let (kubectl, client) = (cluster.kubectl(), cluster.client().await);
@@ -128,8 +140,6 @@ async fn main() {
         }
     }
 
-    let mut table = Table::new(&["what", "p50", "p99", "target"]);
-    let ms = |value: f64| format!("{value:.1} ms");
     table.row(&[
         "first request to a Deployment at zero".into(),
         ms(total.median()),
@@ -161,7 +171,98 @@ async fn main() {
         String::new(),
         String::new(),
     ]);
-    report("wake", "cargo bench -p naru-tests --bench wake", &table);
+}
+
+async fn in_place(table: &mut Table) {
+    let cluster = Cluster::start();
+    let (kubectl, http) = (cluster.kubectl(), cluster.http());
+    let memory =
+        || descendants(cluster.pid()).into_iter().chain([cluster.pid()]).map(private_mib).sum::<f64>();
+    // The first application starts the gateway and the engines.
+    deploy_and_call(&cluster, &sample("hello"), "first").await;
+    let (mut urls, mut count) = (Vec::new(), 1);
+    wait_until_idle(&kubectl, count).await;
+    for (name, file, number) in [("small", sample("hello"), IDLE.0), ("larger", guest("spin7"), IDLE.1)] {
+        let before = memory();
+        for index in 0..number {
+            urls.push(deploy_and_call(&cluster, &file, &format!("{name}{index}")).await);
+        }
+        count += number;
+        wait_until_idle(&kubectl, count).await;
+        let cpu = cpu_seconds(cluster.pid());
+        tokio::time::sleep(CPU_WINDOW).await;
+        let percent = (cpu_seconds(cluster.pid()) - cpu) * 100.0 / CPU_WINDOW.as_secs_f64();
+        let kib = (memory() - before) * 1024.0 / number as f64;
+        let size = std::fs::metadata(&file).expect("it is built").len() / 1000;
+        let what = format!("each of {number} idle applications of {size} kB, in all processes");
+        table.row(&[what, format!("{kib:.0} KiB"), String::new(), "≤ 200 KiB".into()]);
+        let what = format!("CPU time of all processes with {count} idle applications");
+        table.row(&[what, format!("{percent:.1} % of a core"), String::new(), "≤ 2 %".into()]);
+    }
+
+    let isolated = (0..RUNS).map(|index| {
+        format!(
+            "{{apiVersion: v1, kind: Pod, metadata: {{name: solo{index}, annotations: {{wasm.naru.dev/idle-timeout: 1s}}}}, \
+             spec: {{runtimeClassName: naru-isolated, containers: [{{name: web, image: 'hello:v1'}}]}}}}\n---\n"
+        )
+    });
+    cluster.import_samples(&["hello"]);
+    kubectl.apply(&isolated.collect::<String>());
+    wait_until_idle(&kubectl, count + RUNS).await;
+    let own = |index| format!("http://{}:8080/", kubectl.pod_field(&format!("solo{index}"), ".status.podIP"));
+    urls.truncate(RUNS);
+    for (what, urls, target) in [
+        ("first request to an idle application", urls, "≤ 5 ms"),
+        ("… to an idle pod whose worker has exited", (0..RUNS).map(own).collect(), "≤ 50 ms"),
+    ] {
+        let mut times = Samples::default();
+        for url in urls {
+            let began = Instant::now();
+            let response = request(&http, &url).send().await.expect("a response");
+            times.push(began.elapsed().as_secs_f64() * 1000.0);
+            assert!(response.status().is_success());
+            tokio::time::sleep(Duration::from_millis(100)).await; // Let the agent handle the wake-up.
+        }
+        table.row(&[what.into(), ms(times.median()), ms(times.quantile(0.99)), target.into()]);
+    }
+}
+
+/// Deploys a component that differs from `file` by a custom section, and sends it a request. Returns its URL.
+async fn deploy_and_call(cluster: &Cluster, file: &Path, name: &str) -> String {
+    let length = u8::try_from(name.len()).expect("a short name");
+    let section = [&[0, length + 1, length][..], name.as_bytes()].concat();
+    let copy = cluster.temp_dir().join("application.wasm");
+    std::fs::write(&copy, [std::fs::read(file).expect("it is built"), section].concat()).expect("a file");
+    let copy = copy.to_string_lossy();
+    let output = cluster.naru(&["deploy", &copy, "--name", name, "--idle-timeout=5s", "--no-storage"]).ok();
+    let url = output.lines().last().expect("a URL").to_owned();
+    request(&cluster.http(), &url).send().await.expect("a response");
+    url
+}
+
+/// A GET that does not ask the host's resolver for a name under `.localhost`.
+fn request(http: &reqwest::Client, url: &str) -> reqwest::RequestBuilder {
+    let mut url = reqwest::Url::parse(url).expect("a URL");
+    let host = url.host_str().expect("a host").to_owned();
+    if host.ends_with(".localhost") {
+        url.set_host(Some("127.0.0.1")).expect("an address");
+    }
+    http.get(url).header("host", host)
+}
+
+async fn wait_until_idle(kubectl: &naru_tests::Kubectl, count: usize) {
+    eventually("all pods are idle", async || {
+        let list = kubectl.run(&["get", "--raw", "/apis/telemetry.naru.dev/v1alpha1/workloads"]).ok();
+        let list: serde_json::Value = serde_json::from_str(&list).expect("JSON");
+        let items = list["items"].as_array().expect("a list").iter();
+        let idle: u64 = items.filter_map(|item| item["idlePods"].as_u64()).sum();
+        if idle == count as u64 { Ok(()) } else { Err(idle) }
+    })
+    .await;
+}
+
+fn ms(value: f64) -> String {
+    format!("{value:.1} ms")
 }
 
 /// The addresses of all Services, once the given number of them are known to sleep.

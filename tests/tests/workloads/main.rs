@@ -10,6 +10,7 @@ mod gateway;
 mod gateway_tls;
 mod guests;
 mod host_ports;
+mod idle_pods;
 mod images;
 mod ingress;
 mod jobs;

@@ -171,9 +171,14 @@ impl PolicyTable {
         self.parts.contains_key(&pod_part(uid))
     }
 
+    /// The entry with this name.
+    pub fn part(&self, name: &str) -> Option<&Part> {
+        self.parts.get(name).map(|part| &**part)
+    }
+
     /// The rules of a policy, by entry name.
     pub fn rules(&self, name: &str) -> &[Rule] {
-        match self.parts.get(name).map(|part| &**part) {
+        match self.part(name) {
             Some(Part::Rules(rules)) => rules,
             _ => &[],
         }
@@ -181,7 +186,7 @@ impl PolicyTable {
 
     /// The peers of a rule, by entry name.
     pub fn peers(&self, name: &str) -> Option<&AddressSet> {
-        match self.parts.get(name).map(|part| &**part) {
+        match self.part(name) {
             Some(Part::Peers(peers)) => Some(peers),
             _ => None,
         }

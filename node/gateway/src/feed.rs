@@ -7,7 +7,7 @@ use std::{
 
 use futures::{Stream, StreamExt as _};
 use naru_network::RoutesDatagrams;
-use naru_protocol::dataplane::{Certificate, RoutesRequest, routes_request::Update};
+use naru_protocol::dataplane::{Certificate, RoutesRequest, RoutingPart, routes_request::Update};
 use naru_routing::{ObjectKey, Part, read_certificate};
 use tonic::Status;
 
@@ -22,6 +22,7 @@ use super::{
 /// The last table that the agent sent.
 #[derive(Default)]
 pub struct ReceivedTable {
+    parts: BTreeMap<String, ReadyPart>,
     identities: HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
     /// The node ports that the gateways serve.
     node_ports: HashSet<u16>,
@@ -31,10 +32,10 @@ pub struct ReceivedTable {
 
 impl Gateways {
     /// Applies a stream of updates until it ends. The previous table stays in force until the first `Synced`; entries
-    /// that the stream has not repeated by then are removed.
+    /// that the stream has not repeated by then are removed. An entry that this version cannot read stays as it is.
     ///
     /// # Errors
-    /// The stream broke, sent invalid data, or was superseded by a newer one.
+    /// The stream broke, or was superseded by a newer one.
     pub async fn follow(
         &self,
         mut stream: impl Stream<Item = Result<RoutesRequest, Status>> + Unpin,
@@ -48,10 +49,9 @@ impl Gateways {
         while let Some(request) = stream.next().await {
             match request?.update {
                 Some(Update::Upsert(part)) => {
-                    let decoded = serde_json::from_slice::<Part>(&part.json);
-                    let decoded = decoded
-                        .map_err(|error| Status::invalid_argument(format!("{}: {error}", part.name)))?;
-                    parts.insert(part.name, ReadyPart::new(decoded, &self.shared.pools));
+                    if let Some(ready) = self.read(&part) {
+                        parts.insert(part.name, ready);
+                    }
                 }
                 Some(Update::Delete(name)) => _ = parts.remove(&name),
                 Some(Update::Certificate(certificate)) => self.add(certificate, &mut identities),
@@ -63,6 +63,16 @@ impl Gateways {
             }
         }
         Ok(())
+    }
+
+    fn read(&self, part: &RoutingPart) -> Option<ReadyPart> {
+        match serde_json::from_slice::<Part>(&part.json) {
+            Ok(decoded) => Some(ReadyPart::new(decoded, &self.shared.pools)),
+            Err(error) => {
+                tracing::warn!(entry = part.name, %error, "this runtime cannot read a change of routes");
+                self.known().parts.get(&part.name).cloned()
+            }
+        }
     }
 
     fn add(
@@ -94,6 +104,7 @@ impl Gateways {
         if known.stream != number {
             return Err(Status::aborted("a newer agent feeds the gateways"));
         }
+        parts.clone_into(&mut known.parts);
         identities.clone_into(&mut known.identities);
         let usable =
             identities.iter().map(|(key, (_, identity))| (key.clone(), Arc::clone(identity))).collect();
@@ -120,5 +131,62 @@ impl Gateways {
 
     fn known(&self) -> parking_lot::MutexGuard<'_, ReceivedTable> {
         self.shared.known.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use http::Request;
+    use naru_network::{Network, Traffic};
+    use naru_protocol::dataplane::Synced;
+    use naru_records::Arrival;
+    use serde_json::json;
+
+    use super::*;
+    use crate::{Body, LocalServices, ResponseFuture};
+
+    struct NoServices;
+
+    impl LocalServices for NoServices {
+        fn serves(&self, _: SocketAddr) -> bool {
+            false
+        }
+
+        fn call(
+            &self,
+            _: SocketAddr,
+            _: &Arc<Traffic>,
+            _: Arrival,
+            request: Request<Body>,
+        ) -> Result<ResponseFuture, Request<Body>> {
+            Err(request)
+        }
+    }
+
+    #[tokio::test]
+    async fn an_entry_of_a_later_version_stays_as_it_is_and_the_others_are_applied() {
+        let gateways = Gateways::new(Network::new(), Arc::new(NoServices), "unused".into());
+        let listener = |name: &str, node_port: u16, protocol: &str| {
+            let listener = json!({ "Listener": {
+                "port": 80, "node_port": node_port, "protocol": protocol, "hostname": "", "certificates": [],
+                "options": naru_routing::Options::default(),
+            } });
+            Update::Upsert(RoutingPart { name: name.to_owned(), json: listener.to_string().into_bytes() })
+        };
+        let first = vec![listener("changed", 30_001, "Http")];
+        let second = vec![
+            listener("changed", 30_002, "Quic"),
+            listener("new", 30_003, "Quic"),
+            listener("other", 30_004, "Http"),
+        ];
+        for updates in [first, second] {
+            let updates = updates.into_iter().chain([Update::Synced(Synced { id: 1 })]);
+            let requests =
+                futures::stream::iter(updates).map(|update| RoutesRequest { update: Some(update) });
+            gateways.follow(requests.map(Ok)).await.unwrap();
+        }
+        assert_eq!(gateways.known().node_ports, HashSet::from([30_001, 30_004]));
     }
 }

@@ -99,8 +99,9 @@ pub struct Target {
 }
 
 /// A table entry, prepared once. The rules of a route keep their counts and compiled expressions while other entries change.
+#[derive(Clone)]
 pub struct ReadyPart {
-    part: Part,
+    part: Arc<Part>,
     rules: Vec<Arc<Rule>>,
     /// The client certificate validator, if this is a listener that has one.
     validator: Result<Option<Arc<Validator>>, String>,
@@ -123,7 +124,7 @@ impl ReadyPart {
         if let Err(error) = &validator {
             tracing::warn!(error, "a listener cannot check its clients, and serves nobody");
         }
-        Self { part, rules, validator }
+        Self { part: Arc::new(part), rules, validator }
     }
 
     /// The route's name, if this is a route with rules.
@@ -136,7 +137,7 @@ impl Router {
     pub fn new(parts: &BTreeMap<String, ReadyPart>, identities: &HashMap<ObjectKey, Arc<Identity>>) -> Self {
         let mut listeners: HashMap<&str, (&naru_routing::Listener, Listener)> = HashMap::new();
         for (name, part) in parts {
-            let (Part::Listener(of), Ok(validator)) = (&part.part, &part.validator) else { continue };
+            let (Part::Listener(of), Ok(validator)) = (&*part.part, &part.validator) else { continue };
             let mut listener = Listener {
                 protocol: of.protocol,
                 validator: validator.clone(),
@@ -156,7 +157,7 @@ impl Router {
             listeners.insert(name, (of, listener));
         }
         for ReadyPart { part, rules, .. } in parts.values() {
-            let Part::Route(route) = part else { continue };
+            let Part::Route(route) = &**part else { continue };
             for attachment in &route.attachments {
                 if let Some((_, listener)) = listeners.get_mut(attachment.listener.as_str()) {
                     listener.add(route, rules, &attachment.hostnames);

@@ -156,7 +156,7 @@ impl Feed<'_> {
                     }
                 }
                 Update::ResetPolicies(_) => self.policies.reset(),
-                Update::UpsertPolicy(part) => self.policies.upsert(part)?,
+                Update::UpsertPolicy(part) => self.policies.upsert(part),
                 Update::DeletePolicy(name) => self.policies.delete(name),
             }
         }

@@ -7,7 +7,7 @@
 //! **Invariant:** a pod's rules hold for its address before anything of it runs ([`Network::start_policies`]).
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
@@ -15,10 +15,9 @@ use std::{
 use naru_host_network::Namespace;
 use naru_model::{
     loopback::{self, Block},
-    network_policy::{self, Part, PolicyTable},
+    network_policy::{self, Part, PodRules, PolicyTable, pod_part},
 };
 use naru_protocol::dataplane::PolicyPart;
-use tonic::Status;
 
 use super::{Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Family};
 
@@ -38,9 +37,36 @@ pub(super) struct Policies {
 pub(super) struct PolicyChanges {
     /// Whether these changes replace the whole table.
     is_whole: bool,
-    parts: Vec<(String, Option<Part>)>,
+    parts: Vec<(String, PartChange)>,
     /// The chunks received so far of an incomplete table entry.
     begun: Vec<u8>,
+}
+
+enum PartChange {
+    Set(Part),
+    Remove,
+    /// The entry is from a later version.
+    Unreadable,
+}
+
+impl PartChange {
+    /// The entry after this change. An unreadable one stays as it is in `table`. If it is new, it allows nothing.
+    fn resolve(self, name: &str, table: &PolicyTable) -> Option<Part> {
+        let strictest = || match name.strip_prefix(pod_part("").as_str()) {
+            Some(uid) => Part::Pod(PodRules {
+                uid: uid.to_owned(),
+                addresses: Vec::new(),
+                ingress: Some(BTreeSet::new()),
+                egress: Some(BTreeSet::new()),
+            }),
+            None => Part::Rules(Vec::new()),
+        };
+        match self {
+            Self::Set(part) => Some(part),
+            Self::Remove => None,
+            Self::Unreadable => Some(table.part(name).cloned().unwrap_or_else(strictest)),
+        }
+    }
 }
 
 impl From<Protocol> for network_policy::Protocol {
@@ -70,21 +96,23 @@ impl PolicyChanges {
         *self = Self { is_whole: true, ..Self::default() };
     }
 
-    /// # Errors
-    /// The entry is of another version, or malformed.
-    pub(super) fn upsert(&mut self, part: PolicyPart) -> Result<(), Status> {
+    pub(super) fn upsert(&mut self, part: PolicyPart) {
         self.begun.extend(part.json);
         if part.has_more {
-            return Ok(());
+            return;
         }
-        let decoded = serde_json::from_slice(&std::mem::take(&mut self.begun));
-        let decoded = decoded.map_err(|error| Status::invalid_argument(format!("{}: {error}", part.name)))?;
-        self.parts.push((part.name, Some(decoded)));
-        Ok(())
+        let change = match serde_json::from_slice(&std::mem::take(&mut self.begun)) {
+            Ok(decoded) => PartChange::Set(decoded),
+            Err(error) => {
+                tracing::warn!(entry = part.name, %error, "this runtime cannot read a change of NetworkPolicies");
+                PartChange::Unreadable
+            }
+        };
+        self.parts.push((part.name, change));
     }
 
     pub(super) fn delete(&mut self, name: String) {
-        self.parts.push((name, None));
+        self.parts.push((name, PartChange::Remove));
     }
 }
 
@@ -187,10 +215,15 @@ impl Network {
     pub(super) async fn apply_policies(&self, changes: PolicyChanges) -> Option<String> {
         if !changes.is_empty() {
             self.change_policies(|table| {
+                let resolve = |(name, change): (String, PartChange)| {
+                    let part = change.resolve(&name, table);
+                    (name, part)
+                };
+                let parts: Vec<_> = changes.parts.into_iter().map(resolve).collect();
                 if changes.is_whole {
                     table.clear();
                 }
-                table.change(changes.parts);
+                table.change(parts);
             });
             self.policies_mut().is_told = true;
         }

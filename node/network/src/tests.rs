@@ -677,6 +677,19 @@ async fn policies_hold_from_the_next_sync_until_an_agent_sends_others() {
     let mut plane = Plane::feed(network.clone(), plane.node).await;
     plane.apply([]).await;
     assert!(!is_allowed(client));
+
+    // Of a later version's entries, a known one stays as it is, and a new one isolates its pod.
+    let new_pod = std::net::Ipv4Addr::new(192, 0, 2, 7);
+    network.start_policies("new", new_pod).await.unwrap();
+    plane.send(Update::ResetPolicies(PoliciesReset {})).await;
+    for name in ["pod back", "pod new"] {
+        let part = PolicyPart { name: name.to_owned(), json: b"{\"Later\":1}".to_vec(), has_more: false };
+        plane.send(Update::UpsertPolicy(part)).await;
+    }
+    plane.apply([]).await;
+    let reaches_client = |pod: IpAddr| network.may_connect(pod, Protocol::Tcp, SocketAddr::new(client, 80));
+    assert!(!is_allowed(client) && reaches_client(server.ip()) && !reaches_client(new_pod.into()));
+
     plane.send(Update::ResetPolicies(PoliciesReset {})).await;
     plane.apply([]).await;
     assert!(is_allowed(client));

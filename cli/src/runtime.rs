@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     args::{CNI_CONF_DIR, RuntimeArgs},
-    cluster, log_file, signals,
+    cluster, log_file, output, signals,
 };
 
 pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
@@ -22,6 +22,9 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(data_dir)?;
     let socket = args.socket.unwrap_or_else(|| data_dir.join("runtime.sock"));
     let mut settings = RuntimeSettings::new(socket, data_dir);
+    if let Some(commit) = output::build().commit.get(..8) {
+        settings.version = format!("{}+{commit}", settings.version);
+    }
     settings.exit_with_parent = args.exit_with_parent;
     settings.agent_dir = args.agent_dir;
     settings.host_address = args.host_address;
@@ -43,10 +46,12 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     settings.reserved_ports = args.guests.reserved_ports;
     settings.oci_runtime = args.linux.oci_runtime;
     let (terminate, mut naru_down) = (signals::shutdown_token()?, signal(SignalKind::user_defined1())?);
+    let mut replacement = signal(SignalKind::user_defined2())?;
     let shutdown = async move {
         tokio::select! {
             () = terminate.cancelled() => Shutdown::Process,
             _ = naru_down.recv() => Shutdown::Node,
+            _ = replacement.recv() => Shutdown::Replacement,
         }
     };
     serve(settings, shutdown).await.context("the runtime cannot run")

@@ -32,6 +32,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time that a connection has to close after a graceful shutdown begins.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that a new connection has for its first request when the gateways are drained.
+const FIRST_REQUEST_TIME: Duration = Duration::from_secs(1);
 /// The maximum size of a request's headers, in bytes.
 const MAX_HEADERS: usize = 64 << 10;
 /// The maximum number of concurrent requests on a connection.
@@ -90,7 +92,7 @@ impl ServesConnections for Entrance {
             connection,
             permits: Arc::default(),
         };
-        tokio::spawn(serve(self.gateways.clone(), client, stream));
+        self.gateways.shared.connection_tasks.spawn(serve(self.gateways.clone(), client, stream));
         Ok(())
     }
 }
@@ -190,7 +192,7 @@ async fn serve_http(
         .max_header_list_size(MAX_HEADERS as u32)
         .max_concurrent_streams(MAX_STREAMS);
     let (address, connection) = (client.address, Arc::clone(&client.connection));
-    let outdated = Arc::clone(&client.outdated);
+    let (outdated, draining) = (Arc::clone(&client.outdated), gateways.shared.draining.clone());
     let client = Arc::new(client);
     let linger = Linger::default();
     let (stream, on_request) = (LingeringStream::new(stream, linger.clone()), linger.clone());
@@ -213,6 +215,12 @@ async fn serve_http(
         tokio::select! {
             () = connection.idle(TIMEOUT, IDLE_TIMEOUT) => {}
             () = outdated.notified() => {}
+            () = draining.cancelled() => {
+                // Clients repeat a request that finds a reused connection closed, but not one on a new connection.
+                if !connection.is_used() {
+                    tokio::time::sleep(FIRST_REQUEST_TIME).await;
+                }
+            }
         }
     }));
     let mut served = pin!(server.serve_connection_with_upgrades(TokioIo::new(stream), service));

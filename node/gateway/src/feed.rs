@@ -126,6 +126,7 @@ impl Gateways {
             network.serve_node_port(*new, Some(Arc::new(entrance)));
         }
         known.node_ports = wanted;
+        network.record_routes_applied();
         Ok(())
     }
 

@@ -56,6 +56,7 @@ use parking_lot::Mutex;
 use route_counters::RouteCounters;
 use router::Router;
 use shares::GatewayPools;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use backend::innermost;
 pub use route_check::{ROUTE_CHECK, ROUTE_CHECK_WEIGHTS};
@@ -105,6 +106,9 @@ struct GatewayInner {
     routes: RouteCounters,
     access_log: Arc<AccessLog>,
     connections: Connections,
+    connection_tasks: TaskTracker,
+    /// Cancelled when connections must close after their requests in flight.
+    draining: CancellationToken,
     pools: GatewayPools,
     /// The last table that the agent sent. Locked while a change is applied, never over `.await`.
     known: Mutex<ReceivedTable>,
@@ -120,10 +124,19 @@ impl Gateways {
             routes: RouteCounters::default(),
             access_log: Arc::new(AccessLog::new(dir)),
             connections: Connections::with_limit(connection::MAX_CONNECTIONS),
+            connection_tasks: TaskTracker::new(),
+            draining: CancellationToken::new(),
             pools: GatewayPools::default(),
             known: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Closes HTTP connections after their requests in flight, and waits until all connections have ended.
+    pub async fn drain(&self) {
+        self.shared.draining.cancel();
+        self.shared.connection_tasks.close();
+        self.shared.connection_tasks.wait().await;
     }
 
     /// The request counts of each route so far.

@@ -178,7 +178,8 @@ impl Feed<'_> {
         }
         // First of all, so that nobody finds a new endpoint before it is protected.
         let refused = self.network.apply_policies(std::mem::take(&mut self.synced_policies)).await;
-        let mut errors = self.network.commit(self.settings.take(), std::mem::take(&mut self.changes));
+        let mut errors =
+            self.network.commit_from_agent(self.settings.take(), std::mem::take(&mut self.changes));
         errors.extend(refused);
         errors.extend(self.network.update_nftables().await);
         Ok(errors)

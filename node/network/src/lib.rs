@@ -18,6 +18,7 @@ mod addresses; // Pod addresses.
 pub mod dns; // DNS on a socket, for Linux containers.
 mod feed; // Updates from the agent.
 mod frontend; // One service port and its endpoints.
+mod hand_over; // Listening sockets that outlive this process.
 mod health; // Health checks of load balancers.
 mod listeners; // Listening sockets.
 mod nftables; // Services that nftables forwards.
@@ -46,6 +47,7 @@ use std::{
 
 use addresses::AddressPool;
 use ahash::AHashMap;
+use hand_over::HandOver;
 use listeners::Listeners;
 use naru_host_network::Namespace;
 use naru_records::Period;
@@ -63,6 +65,7 @@ use upstream_dns::UpstreamDns;
 
 pub use addresses::AddressError;
 pub use frontend::Frontend;
+pub use hand_over::ListenerKeeper;
 pub use nftables::RulesCheck;
 pub use reserved_ports::PortScanner;
 pub use resolver::DnsView;
@@ -132,6 +135,7 @@ struct NetworkInner {
     udp_on_node: RwLock<AHashMap<u16, Arc<dyn RoutesDatagrams>>>,
     /// Locked while sockets are opened and closed, never over `.await`.
     listeners: Mutex<Listeners>,
+    hand_over: HandOver,
     /// In network mode `host`: the node's address, and the cluster's address ranges per IP family.
     host: OnceLock<(Ipv4Addr, Vec<Family>)>,
     /// Not set while nftables cannot be used.
@@ -442,9 +446,11 @@ impl Network {
         self.update_nftables().await;
     }
 
-    /// Closes all listeners; established connections stay open.
+    /// Closes all listeners, unless they are handed over. Established connections stay open.
     pub fn close(&self) {
-        self.listeners().close(self);
+        if !self.is_handed_over() {
+            self.listeners().close(self);
+        }
     }
 
     /// Pods may reach each other, services, nodes, and addresses outside the host. Of the loopback addresses, which the

@@ -34,6 +34,8 @@ pub(super) struct Listeners {
     running: HashMap<Listen, Running>,
     /// The sockets that the last attempt could not open.
     failed: HashMap<Listen, BindFailure>,
+    /// The TCP sockets of the last runtime process that nothing has claimed yet.
+    inherited: HashMap<SocketAddr, Socket>,
 }
 
 #[derive(Debug)]
@@ -113,6 +115,11 @@ impl Listeners {
         };
         let opened = if is_reserved || wanted.is_published && self.is_left_to_host(listen) {
             Err(io::ErrorKind::AddrInUse.into())
+        } else if listen.protocol == Protocol::Tcp
+            && let Some(socket) = self.inherited.remove(&listen.address)
+        {
+            let is_local = !socket.freebind_v4().unwrap_or(false);
+            accept_from(network, listen, socket, is_local)
         } else {
             open(network, listen, wanted.is_shared, may_be_foreign)
         };
@@ -120,6 +127,7 @@ impl Listeners {
             Ok(running) => {
                 self.running.insert(listen, running);
                 self.failed.remove(&listen);
+                network.shared.hand_over.changed.notify_one();
                 return;
             }
             Err(error) => error,
@@ -175,6 +183,24 @@ impl Listeners {
 
     pub(super) fn is_open(&self, listen: Listen) -> bool {
         self.running.contains_key(&listen)
+            || listen.protocol == Protocol::Tcp && self.inherited.contains_key(&listen.address)
+    }
+
+    /// Keeps these sockets, to use them instead of opening new ones.
+    pub(super) fn inherit(&mut self, sockets: HashMap<SocketAddr, Socket>) {
+        self.inherited = sockets;
+    }
+
+    /// Closes the inherited sockets that nothing has claimed, for all processes that have them.
+    pub(super) fn close_inherited(&mut self) {
+        for socket in std::mem::take(&mut self.inherited).into_values() {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    pub(super) fn tcp_sockets(&self) -> HashMap<SocketAddr, Arc<TcpListener>> {
+        let sockets = self.running.iter();
+        sockets.filter_map(|(listen, running)| Some((listen.address, running.tcp.clone()?))).collect()
     }
 
     pub(super) fn close(&mut self, network: &Network) {
@@ -198,6 +224,7 @@ impl Running {
             }
         }
         let _ = socket.shutdown(Shutdown::Both);
+        network.shared.hand_over.changed.notify_one();
     }
 }
 
@@ -246,16 +273,25 @@ fn open(network: &Network, listen: Listen, is_shared: bool, may_be_foreign: bool
         }
         bound => bound.map(|()| true)?,
     };
-    let network = network.clone();
     if protocol == Protocol::Udp {
         let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-        let task = keep(network, move |network| udp::serve(network, Arc::clone(&socket), listen));
+        let task = keep(network.clone(), move |network| udp::serve(network, Arc::clone(&socket), listen));
         return Ok(Running { task, tcp: None, is_local });
     }
     socket.listen(BACKLOG)?;
+    accept_from(network, listen, socket, is_local)
+}
+
+fn accept_from(network: &Network, listen: Listen, socket: Socket, is_local: bool) -> io::Result<Running> {
     let listener = Arc::new(TcpListener::from_std(socket.into())?);
     let accepting = Arc::clone(&listener);
-    let task = keep(network, move |network| tcp::accept(network, Arc::clone(&accepting), listen));
+    let task = keep(network.clone(), move |network| {
+        let listener = Arc::clone(&accepting);
+        async move {
+            let accept = || tcp::accept(network.clone(), Arc::clone(&listener), listen);
+            network.shared.hand_over.while_accepting(accept).await;
+        }
+    });
     Ok(Running { task, tcp: Some(listener), is_local })
 }
 

@@ -27,6 +27,7 @@ const MAX_CHECKPOINT_TIMEOUT: Duration = Duration::from_hours(24);
 type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) struct CriPods {
+    pub version: String,
     pub pods: Arc<Pods>,
     pub workers: Arc<Workers>,
     pub streaming: Arc<StreamingServer>,
@@ -42,7 +43,7 @@ impl RuntimeService for CriPods {
         respond(cri::VersionResponse {
             version: "0.1.0".to_owned(),
             runtime_name: "naru".to_owned(),
-            runtime_version: env!("CARGO_PKG_VERSION").to_owned(),
+            runtime_version: self.version.clone(),
             runtime_api_version: "v1".to_owned(),
         })
     }

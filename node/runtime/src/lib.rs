@@ -54,7 +54,7 @@ mod wasm; // Runs WebAssembly containers.
 use std::{
     fs, io,
     net::Ipv4Addr,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -84,12 +84,16 @@ use tonic::transport::Server;
 use wasm::{Wasm, worker::Workers};
 
 pub use error::RuntimeError;
-pub use process::until_exit;
+pub use naru_network::ListenerKeeper;
+pub use process::{raise_file_limit, until_exit};
 pub use settings::RuntimeSettings;
 pub use wasm::{spin::locked_application, worker::seccomp_error};
 
 /// The grace period of containers that still run when the process shuts down.
 const LAST_GRACE: Duration = Duration::from_secs(2);
+/// With a successor: the time limit for requests in the gateways and the Service proxy, and then the grace period of containers.
+/// New connections wait meanwhile.
+const HAND_OVER_GRACE: Duration = Duration::from_secs(5);
 /// The time that in-flight calls get to finish when the process shuts down.
 const LAST_CALLS: Duration = Duration::from_secs(1);
 /// The time limit for the runtime of a dead parent to exit: twice the two limits above.
@@ -106,6 +110,8 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 pub enum Shutdown {
     /// This process. Another may follow it.
     Process,
+    /// This process, which another will follow even if it belongs to its parent.
+    Replacement,
     /// All containers, with their mounts and firewall rules: no runtime will follow.
     Node,
 }
@@ -113,7 +119,8 @@ pub enum Shutdown {
 /// Serves until `shutdown` or, if so set, until the parent process exits. WebAssembly containers stop then, too.
 ///
 /// Linux containers keep running, and the next call with the same directory adopts them. They are only stopped by
-/// [`Shutdown::Node`], or by any shutdown of a runtime that belongs to its parent process: it will not come back.
+/// [`Shutdown::Node`], or by [`Shutdown::Process`] of a runtime that belongs to its parent process: it will not come back.
+/// Otherwise, listening sockets stay open if a [`ListenerKeeper`] has them, and requests in flight get time to finish.
 pub async fn serve(
     settings: RuntimeSettings,
     shutdown: impl Future<Output = Shutdown> + Send + 'static,
@@ -148,6 +155,7 @@ pub async fn serve(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_service(RuntimeServiceServer::new(CriPods {
+            version: settings.version.clone(),
             pods: Arc::clone(&pods),
             workers: Arc::clone(&wasm.workers),
             streaming: StreamingServer::new(Arc::clone(&pods), closing.clone()),
@@ -157,7 +165,7 @@ pub async fn serve(
         .add_service(ImageServiceServer::new(CriImages { pods: Arc::clone(&pods), dir: images_dir.clone() }))
         .add_service(DataPlaneServer::new(DataPlaneService {
             pods: Arc::clone(&pods),
-            gateways,
+            gateways: gateways.clone(),
             warnings: wasm.warnings.clone(),
             key_value: wasm.key_value.clone(),
             host: host.clone(),
@@ -168,11 +176,25 @@ pub async fn serve(
 
     let mut server = std::pin::pin!(server);
     let mut is_node_down = false;
+    // The agent is served during the wait, since requests may need it.
+    let shutdown = async {
+        let scope = shutdown.await;
+        let may_be_followed = match scope {
+            Shutdown::Process => settings.exit_with_parent.is_none(),
+            Shutdown::Replacement => true,
+            Shutdown::Node => false,
+        };
+        if may_be_followed && pods.network.hand_over() {
+            tracing::info!("new connections wait for the next runtime");
+            let _ = tokio::time::timeout(HAND_OVER_GRACE, finish_requests(&pods.network, &gateways)).await;
+        }
+        (scope, may_be_followed)
+    };
     let keeps_linux = tokio::select! {
         result = &mut server => return Ok(result?),
-        shutdown = shutdown => {
-            is_node_down = shutdown == Shutdown::Node;
-            !is_node_down && settings.exit_with_parent.is_none()
+        (scope, may_be_followed) = shutdown => {
+            is_node_down = scope == Shutdown::Node;
+            may_be_followed
         }
         () = parent_is_gone(settings.exit_with_parent) => {
             tracing::info!("the parent process is gone");
@@ -186,8 +208,9 @@ pub async fn serve(
         never = metrics::measure_disks(&pods), if settings.kubelet_address.is_some() => match never {},
     };
     closing.cancel();
+    let grace = if pods.network.is_handed_over() { HAND_OVER_GRACE } else { LAST_GRACE };
     let (ended, ()) =
-        tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(LAST_GRACE, keeps_linux));
+        tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(grace, keeps_linux));
     wasm.workers.shut_down().await;
     if let Some(host) = host.filter(|_| is_node_down)
         && let Err(error) = host.release().await
@@ -203,6 +226,20 @@ pub async fn serve(
         result?;
     }
     Ok(())
+}
+
+/// Waits until no request passes through the gateways or the Service proxy.
+async fn finish_requests(network: &Network, gateways: &Gateways) {
+    gateways.drain().await;
+    // Polled, so that the counters need not notify anybody.
+    while network.traffic_of_services().iter().any(|service| service.counts.active > 0) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The path at which a runtime expects the [`ListenerKeeper`] of the agent with this data directory.
+pub fn keeper_socket(agent_dir: &Path) -> PathBuf {
+    agent_dir.join("listeners.sock")
 }
 
 /// Queries the runtime that serves `socket` for the reason why it cannot run Linux containers. `None` if it can.
@@ -231,6 +268,9 @@ async fn open(
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
     network.reserve_ports(settings.reserved_ports.iter().copied());
+    if let Some(agent_dir) = &settings.agent_dir {
+        network.inherit_listeners(keeper_socket(agent_dir)).await;
+    }
     if settings.allow_link_local {
         network.allow_link_local();
     }

@@ -577,8 +577,8 @@ impl Pods {
         let ending = self.containers().into_iter();
         let ending = ending.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
         futures::future::join_all(ending.map(|container| terminate(container, grace))).await;
-        if keeps_linux && sandboxes.clone().next().is_some() {
-            return; // Connections to these pods keep working, too.
+        if keeps_linux && (self.network.is_handed_over() || sandboxes.clone().next().is_some()) {
+            return; // The rules stay: connections keep reaching these pods, and the sockets that are handed over.
         }
         // Network namespaces, cgroups and mounts outlive the process.
         let removals = sandboxes.map(|sandbox| async move {

@@ -145,7 +145,7 @@ pub(super) fn hide_inherited_descriptors() {
 }
 
 /// Raises the limit of open files as far as the system allows: each pod takes a socket or two.
-pub(super) fn raise_file_limit() {
+pub fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum
         && let Err(error) =

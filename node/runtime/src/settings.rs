@@ -10,12 +10,14 @@ use naru_oci_fallback::Limits;
 /// Settings of the runtime process.
 #[derive(Debug, Clone)]
 pub struct RuntimeSettings {
+    /// The version that CRI reports, which shows in the node's status.
+    pub version: String,
     /// The Unix socket that serves CRI v1 and the data plane.
     pub socket: PathBuf,
     /// Images and compiled modules.
     pub data_dir: PathBuf,
     /// The data directory of the agent that uses this runtime. Whichever of the two exits last removes the agent's
-    /// in-memory files.
+    /// in-memory files. The keeper of listening sockets is there, too.
     pub agent_dir: Option<PathBuf>,
     /// Exit when the parent process, which has this id, has exited.
     pub exit_with_parent: Option<i32>,
@@ -57,6 +59,7 @@ pub struct RuntimeSettings {
 impl RuntimeSettings {
     pub fn new(socket: impl Into<PathBuf>, data_dir: impl Into<PathBuf>) -> Self {
         Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             socket: socket.into(),
             data_dir: data_dir.into(),
             agent_dir: None,

@@ -8,7 +8,10 @@ use std::{
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
-    sync::LazyLock,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::{Duration, Instant},
 };
 
@@ -60,6 +63,10 @@ impl Runtime {
         Ok(Self { spec, child })
     }
 
+    pub fn spec(&self) -> &RuntimeSpec {
+        &self.spec
+    }
+
     pub async fn wait_for_socket(&mut self) -> anyhow::Result<()> {
         let ready = wait_for_socket(&self.spec.socket, &mut self.child).await;
         ready.with_context(|| format!("see {}", self.spec.log().display()))
@@ -88,15 +95,17 @@ impl Runtime {
             if started.elapsed() > STABLE_AFTER {
                 delay = BACKOFF.initial;
             }
-            supervisor.count(TASK);
-            let log = self.spec.log().display().to_string();
-            tracing::error!(
-                node,
-                status,
-                log,
-                ?delay,
-                "the runtime exited unexpectedly and is started again"
-            );
+            if !self.spec.is_exit_expected.swap(false, SeqCst) {
+                supervisor.count(TASK);
+                let log = self.spec.log().display().to_string();
+                tracing::error!(
+                    node,
+                    status,
+                    log,
+                    ?delay,
+                    "the runtime exited unexpectedly and is started again"
+                );
+            }
             // Back off, so that a runtime that exits at once does not use up the CPU. Dropping this future cancels the
             // wait.
             tokio::time::sleep(delay).await;
@@ -145,6 +154,7 @@ pub fn keep_runtime(spec: RuntimeSpec, supervisor: &Supervisor) {
             loop {
                 let started = Instant::now();
                 match until_exited(&spec).await {
+                    Ok(()) if spec.is_exit_expected.swap(false, SeqCst) => continue,
                     Ok(()) => tracing::error!(log = %spec.log().display(), "the runtime exited unexpectedly"),
                     Err(error) => tracing::error!("{error:#}"),
                 }
@@ -170,7 +180,7 @@ async fn until_exited(spec: &RuntimeSpec) -> anyhow::Result<()> {
     };
     tokio::select! {
         exited = runtime.exited() => exited,
-        () = until_hung(runtime.pid, spec) => runtime.stop(Duration::ZERO).await,
+        () = until_hung(runtime.pid, spec) => runtime.stop(Signal::KILL, Duration::ZERO).await,
     }
 }
 
@@ -203,10 +213,15 @@ impl RuntimeProcess {
         until_exit(self.pid.cast_signed()).await.context("the runtime cannot be watched")
     }
 
-    /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`. [`keep_runtime`] starts the next one.
-    pub async fn stop(&self, grace: Duration) -> anyhow::Result<()> {
+    /// The file that the process runs, even if it has been deleted.
+    pub fn binary(&self) -> PathBuf {
+        format!("/proc/{}/exe", self.pid).into()
+    }
+
+    /// Stops the runtime with `signal`, and kills it if it still runs after `grace`. [`keep_runtime`] starts the next one.
+    pub async fn stop(&self, signal: Signal, grace: Duration) -> anyhow::Result<()> {
         // Signals fail only if the process has exited.
-        let _ = pidfd_send_signal(&self.handle, Signal::TERM);
+        let _ = pidfd_send_signal(&self.handle, signal);
         if let Ok(exited) = tokio::time::timeout(grace, self.exited()).await {
             return exited;
         }
@@ -233,6 +248,8 @@ pub struct RuntimeSpec {
     pub network_plugins: Option<Plugins>,
     /// The thresholds at which the agent evicts pods.
     pub eviction: EvictionThresholds,
+    /// Set before a runtime is stopped on purpose, so that its exit does not count as a failure. Clones share it.
+    pub is_exit_expected: Arc<AtomicBool>,
 }
 
 impl RuntimeSpec {

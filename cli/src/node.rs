@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,7 +24,9 @@ use crate::{
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     cluster, join, kubelet_dir,
     node_credentials::NodeCredentials,
-    output, pod_shutdown, signals, systemd,
+    output,
+    own_runtime::OwnRuntime,
+    pod_shutdown, signals, systemd,
 };
 
 /// Timeout for querying whether the runtime can run Linux containers.
@@ -39,6 +42,7 @@ const CONTACT_BACKOFF: BackoffSchedule =
 
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
+    naru_runtime::raise_file_limit(); // For the copies of the runtime's listening sockets.
     while !shutdown.is_cancelled() {
         serve(args.clone(), &shutdown).await?;
     }
@@ -75,6 +79,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
         guests: args.guests.clone(),
         oci_runtime: args.linux.oci_runtime,
         eviction: args.eviction.eviction_hard,
+        is_exit_expected: Arc::default(),
     };
     ensure_runtime(&runtime).await?;
     if addresses.on_host.is_some() {
@@ -100,6 +105,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
         settings.more_node_port_addresses = crate::host_addresses::follow(address, &supervisor).await?;
         settings.published.ingresses = !args.ingress.no_host_ingress;
     }
+    settings.own_runtime = Some(OwnRuntime::start(runtime.clone(), &supervisor));
     keep_runtime(runtime, &supervisor);
     settings.client_certificate = Some(credentials.clone());
     settings.client_renewal_errors = credentials.renewal_errors.clone();

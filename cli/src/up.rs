@@ -38,7 +38,9 @@ use crate::{
     loopback, manifests,
     node::host_name,
     other_clusters::OtherClusters,
-    output, pod_shutdown,
+    output,
+    own_runtime::OwnRuntime,
+    pod_shutdown,
     server::{Contact, Member, NodeSettings},
     signals,
 };
@@ -203,6 +205,7 @@ impl Running {
             }
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
+            settings.own_runtime = Some(OwnRuntime::start(runtime.spec().clone(), &self.supervisor));
             self.agent_dirs.push(node.data_dir.clone());
             self.pod_shutdowns.push(settings.pod_shutdown.clone());
             self.agents.spawn(naru_agent::run(settings, self.supervisor.clone()));
@@ -356,6 +359,7 @@ impl NodePlan {
             load_balancer_range: balancers,
             network_plugins: None,
             eviction: args.eviction.eviction_hard,
+            is_exit_expected: Arc::default(),
         }
     }
 }

@@ -1,7 +1,10 @@
-//! The version of Kubernetes that `/version` reports.
+//! The version of Kubernetes that `/version` reports, and the versions of Naru itself.
 
 /// The minor version of Kubernetes whose API is served.
 pub const MINOR: &str = "37";
+
+/// The Lease in `kube-node-lease` that all nodes share. Its holder may replace its runtime by one of another version.
+pub const RUNTIME_UPGRADE_LEASE: &str = "runtime-upgrade.naru.dev";
 
 /// How a binary was built. Unknown fields are "".
 #[derive(Debug, Clone, Default)]

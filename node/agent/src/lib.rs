@@ -40,6 +40,7 @@ mod node_status; // Registers the node, and renews its Lease.
 mod pod; // The model of a pod, and pure decisions.
 mod runtime; // The container runtime.
 mod runtime_requests; // Events and tokens for the runtime.
+mod runtime_upgrade; // Replaces a runtime of another build.
 mod services;
 mod settings;
 mod shutdown; // Stops all pods before the node stops.
@@ -67,6 +68,8 @@ use node_api::NodeApi;
 use node_status::{NodeStatus, host_allocatable};
 use runtime::{GrpcRuntime, Runtime};
 use runtime_requests::RuntimeRequests;
+use runtime_upgrade::RuntimeUpgrade;
+pub use runtime_upgrade::{RuntimeBuild, UpgradableRuntime};
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings, NodeApiPort, PublishedGateways, Reserved};
 pub use shutdown::PodShutdown;
@@ -120,6 +123,12 @@ pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), 
     start_feeds(&settings, &node, &network, &client, single_object_client);
     let requests = RuntimeRequests::new(&settings, node.clone());
     supervisor.keep_endless("runtime requests", move || requests.clone().run());
+    if let Some(process) = settings.own_runtime.clone() {
+        let (node, client) = (node.clone(), client.clone());
+        supervisor.keep_endless("runtime upgrade", move || {
+            RuntimeUpgrade::new(node.clone(), process.clone(), client.clone()).run()
+        });
+    }
     start_storage(&node, &storage, &client);
     start_memory_eviction(&settings, node.clone());
     let workers =

@@ -12,6 +12,7 @@ use crate::{
     metrics::AgentMetrics,
     pod::{Admission, Workers},
     runtime::Runtime,
+    runtime_upgrade::PendingUpgrade,
     status::Events,
 };
 
@@ -30,6 +31,8 @@ pub struct NodeContext {
     pub admission: Admission,
     /// Whether the node is short of memory, or was a few minutes ago.
     pub memory_pressure: watch::Sender<bool>,
+    /// `Some` while the runtime is of another build than the agent.
+    pub pending_upgrade: watch::Sender<Option<PendingUpgrade>>,
     /// The workers of all pods on this node.
     pub workers: Workers,
 }
@@ -55,6 +58,7 @@ impl NodeContext {
             cluster,
             admission: Admission::default(),
             memory_pressure: watch::Sender::default(),
+            pending_upgrade: watch::Sender::default(),
             workers: Workers::default(),
         }
     }

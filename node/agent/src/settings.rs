@@ -12,7 +12,7 @@ use naru_model::EvictionThresholds;
 use rustls::client::ResolvesClientCert;
 use tokio::sync::watch;
 
-use crate::{cluster::ApiServers, shutdown::PodShutdown};
+use crate::{cluster::ApiServers, runtime_upgrade::UpgradableRuntime, shutdown::PodShutdown};
 
 /// The settings of one agent. Several agents may run in one process, each with its own data directory and runtime
 /// socket.
@@ -41,6 +41,8 @@ pub struct AgentSettings {
     pub kubelet_dir: PathBuf,
     /// The runtime's CRI socket. It need not exist yet.
     pub runtime_socket: PathBuf,
+    /// The runtime's process, if the agent is to replace one of another build.
+    pub own_runtime: Option<Arc<dyn UpgradableRuntime>>,
     /// The address of the node API (logs, exec, metrics).
     pub api_address: IpAddr,
     /// The port of the node API. The Node object names it.
@@ -113,6 +115,7 @@ impl AgentSettings {
             kubelet_dir: data_dir.join("kubelet"),
             data_dir,
             runtime_socket,
+            own_runtime: None,
             log_dir: None,
             api_address: IpAddr::from([127, 0, 0, 1]),
             api_port: NodeApiPort::Free,

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
+    io::Write as _,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -54,10 +55,14 @@ impl SplitCluster {
     }
 
     fn start_node_from(&mut self, binary: &Path, name: &'static str) {
+        self.start_node_with(binary, name, ["--kubeconfig", "server/kubeconfig"]);
+    }
+
+    fn start_node_with(&mut self, binary: &Path, name: &'static str, [flag, file]: [&str; 2]) {
         prepared::restore_modules(&self.dir.path().join(name));
-        let kubeconfig = self.kubeconfig();
+        let file = self.dir.path().join(file);
         // The data directory is relative to that of `spawn`.
-        let args = ["node", "--kubeconfig", text(&kubeconfig), "--name", name, "--data-dir", name];
+        let args = ["node", flag, text(&file), "--name", name, "--data-dir", name];
         self.nodes.insert(name, spawn_from(binary, self.dir.path(), name, &[&args[..], &ANY_DISK].concat()));
     }
 
@@ -307,6 +312,108 @@ async fn after_an_upgrade_a_node_starts_its_runtime_from_the_new_binary() {
     let new = async || cluster.runtime_pid("amber").filter(|pid| *pid != old).ok_or("there is none");
     let new = eventually("the node starts another runtime", new).await;
     assert_eq!(std::fs::read_link(format!("/proc/{new}/exe")).unwrap(), installed);
+}
+
+const INGRESS: &str = "\
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
+";
+
+/// A pod that an upgrade waits for, and the turn of a node that does not exist.
+const UPGRADE_DELAYS: &str = "\
+apiVersion: v1
+kind: Pod
+metadata: {name: job}
+spec: {restartPolicy: Never, containers: [{name: main, image: 'hello:v1'}]}
+---
+apiVersion: coordination.k8s.io/v1
+kind: Lease
+metadata: {name: runtime-upgrade.naru.dev, namespace: kube-node-lease}
+spec: {holderIdentity: birch}
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_build() {
+    let mut cluster = SplitCluster::start(&[], &[]);
+    let (kubectl, built) = (cluster.kubectl(), naru_binary().canonicalize().unwrap());
+    let bin = tempfile::tempdir_in(built.parent().unwrap()).unwrap();
+    let (installed, other_build) = (bin.path().join("naru"), bin.path().join("other"));
+    std::fs::copy(&built, &other_build).unwrap();
+    File::options().append(true).open(&other_build).unwrap().write_all(b"x").unwrap();
+    let install = |build: &Path| {
+        let _ = std::fs::remove_file(&installed);
+        std::os::unix::fs::symlink(build, &installed).unwrap();
+    };
+    // The node has only the rights of a node.
+    let credentials = ["--bootstrap-kubeconfig", "server/bootstrap-kubeconfig"];
+    install(&built);
+    cluster.start_node_with(&installed, "amber", credentials);
+    cluster.wait_for_nodes(1).await;
+    cluster.import("hello");
+    let volume = "      volumes: [{name: scratch, emptyDir: {}}]\n      containers:";
+    let mount = "volumeMounts: [{name: scratch, mountPath: /scratch}], ports: [{containerPort";
+    kubectl.apply(&web(1).replace("      containers:", volume).replace("ports: [{containerPort", mount));
+    kubectl.apply(INGRESS);
+    let of_gateway = ["service/ingress-naru", "-n", "kube-system"];
+    kubectl.run(&[&["wait", "--for=create", "--timeout=60s"][..], &of_gateway].concat()).ok();
+    let port = kubectl
+        .run(&[&["get", "-o", "jsonpath={.spec.ports[?(@.port==80)].nodePort}"][..], &of_gateway].concat());
+    let address = kubectl.field("node/amber", r#".status.addresses[?(@.type=="InternalIP")].address"#);
+    let (client, url) = (new_client().build().unwrap(), format!("http://{address}:{}/", port.ok()));
+    eventually("the gateway serves", async || get(&client, &url).await).await;
+    let pods_dir = cluster.dir.path().join("amber/pods");
+    let scratch = linux::run("find", &[text(&pods_dir), "-name", "scratch", "-print", "-quit"]);
+    assert!(!scratch.trim().is_empty(), "the pod has no volume");
+    let scratch = Path::new(scratch.trim()).join("file");
+    std::fs::write(&scratch, "kept").unwrap();
+    let is_told = async |part: &str| {
+        eventually(&format!("an event says {part:?}"), async || {
+            let selector = "--field-selector=involvedObject.kind=Node";
+            let events = kubectl.run(&["get", "events", selector, "-o", "jsonpath={.items[*].message}"]).ok();
+            if events.contains(part) { Ok(()) } else { Err(events) }
+        })
+        .await;
+    };
+    let condition =
+        || kubectl.field("node/amber", r#".status.conditions[?(@.type=="RuntimeOutdated")].reason"#);
+
+    // The next runtime is of another build, and so would be the one after it.
+    install(&other_build);
+    let killed = cluster.runtime_pid("amber").expect("a runtime");
+    signal(killed, rustix::process::Signal::KILL);
+    let is_gone = async || {
+        if std::fs::read_link(format!("/proc/{killed}/exe")).is_ok() { Err("it runs") } else { Ok(()) }
+    };
+    eventually("the runtime has exited", is_gone).await;
+    get(&client, &url).await.expect("the first request after the kill is served");
+    let load = Load::start(client, url);
+    is_told("the installed binary is not the agent's own").await;
+    let outdated = cluster.runtime_pid("amber").expect("a runtime");
+
+    kubectl.apply(UPGRADE_DELAYS);
+    kubectl.run(&["wait", "--for=condition=Ready", "pod/job", "--timeout=60s"]).ok();
+    cluster.kill_node("amber");
+    install(&built);
+    cluster.start_node_with(&installed, "amber", credentials);
+    is_told("when pod default/job has finished").await;
+    let has_reason = async |reason: &str| {
+        let now = async || Some(condition()).filter(|now| now != reason).map_or(Ok(()), Err);
+        eventually(&format!("the node's condition has the reason {reason}"), now).await;
+    };
+    has_reason("WaitingForJobs").await;
+    assert_eq!(cluster.runtime_pid("amber"), Some(outdated));
+    kubectl.run(&["delete", "pod/job", "--grace-period=1"]).ok();
+    is_told("after that of node birch").await;
+    kubectl.run(&["delete", "lease/runtime-upgrade.naru.dev", "-n", "kube-node-lease"]).ok();
+    is_told("the outdated container runtime was replaced").await;
+    has_reason("NoUpgradePending").await;
+    let runtime = cluster.runtime_pid("amber").expect("a runtime");
+    assert_eq!(std::fs::read_link(format!("/proc/{runtime}/exe")).unwrap(), built);
+    load.goes_on("by the new runtime").await;
+    load.finish().await;
+    assert_eq!(std::fs::read_to_string(scratch).unwrap(), "kept");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

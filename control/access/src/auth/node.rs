@@ -15,6 +15,7 @@ use naru_model::{
     Object as _, PodBrief,
     node_volumes::{self, NODE_LABEL, node_label},
     storage::{claim_ref, volume_name},
+    version::RUNTIME_UPGRADE_LEASE,
 };
 use naru_routing::{GATEWAY_GROUP, ObjectKey, Objects, floating_address};
 use naru_store::{Entry, Key, Scope, Snapshot, Store};
@@ -119,7 +120,8 @@ pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -
             let is_fine = matches!(attributes.verb, "get" | "create" | "update" | "patch" | "delete");
             if attributes.namespace != "kube-node-lease" {
                 Err("can only access leases in the \"kube-node-lease\" system namespace".into())
-            } else if attributes.verb != "create" && attributes.name != node {
+            } else if attributes.verb != "create" && ![node, RUNTIME_UPGRADE_LEASE].contains(&attributes.name)
+            {
                 Err("can only access node lease with the same name as the requesting node".into())
             } else {
                 unless(is_fine, "can only get, create, update, patch, or delete a node lease")
@@ -476,6 +478,8 @@ mod tests {
             (&amber, "update leases kube-node-lease amber", true),
             (&amber, "update leases kube-node-lease birch", false),
             (&amber, "update leases default amber", false),
+            (&amber, "patch leases kube-node-lease runtime-upgrade.naru.dev", true),
+            (&amber, "patch leases default runtime-upgrade.naru.dev", false),
             (&amber, "patch leases naru-floating-addresses 10.0.0.100", true),
             (&amber, "create leases naru-floating-addresses -", false),
             (&amber, "delete leases naru-floating-addresses 10.0.0.100", false),

@@ -56,7 +56,9 @@ pub(super) fn admit_create(
             }
             refuse(format!("node {node:?} is not allowed to set the following labels: {labels}"))
         }
-        "leases.coordination.k8s.io" if object.name() != node => {
+        "leases.coordination.k8s.io"
+            if ![node, naru_model::version::RUNTIME_UPGRADE_LEASE].contains(&object.name()) =>
+        {
             refuse("can only access node lease with the same name as the requesting node".into())
         }
         "csinodes.storage.k8s.io" if object.name() != node => {

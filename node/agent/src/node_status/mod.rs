@@ -32,6 +32,7 @@ use crate::{
     cluster::{ApiServers, ClusterError, ClusterResult, KubeClient},
     node::NodeContext,
     pod::resources::Allocatable,
+    runtime_upgrade,
     settings::AgentSettings,
     status::EventKind,
     volumes::NodeStorage,
@@ -47,6 +48,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// The delay after a status could not be written.
 const REPORT_RETRY: Duration = Duration::from_secs(1);
 const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which a ready node stays so without its runtime. Otherwise each restart of the runtime would take the node out of the
+/// gateways' endpoints, which closes the sockets in which connections wait for the next runtime.
+const RUNTIME_RESTART_TIME: Duration = Duration::from_secs(10);
 const MAX_IMAGES: usize = 50;
 /// How long Lease renewals may fail before the agent switches API servers. The node is considered unreachable after 50
 /// seconds.
@@ -77,6 +81,7 @@ pub struct NodeStatus {
     configured_cidr: Option<String>,
     told: Option<ApiNodeStatus>,
     was_ready: Option<bool>,
+    unready_since: Option<Instant>,
     /// Cancelled when the host shuts down.
     host_shutdown: CancellationToken,
     servers: Option<ApiServers>,
@@ -110,6 +115,7 @@ impl NodeStatus {
             configured_cidr: None,
             told: None,
             was_ready: None,
+            unready_since: None,
             servers: settings.api_servers.clone(),
         }
     }
@@ -133,6 +139,7 @@ impl NodeStatus {
         let (context, storage) = (self.context.clone(), self.storage.clone());
         let (mut memory_pressure, host_shutdown) =
             (context.memory_pressure.subscribe(), self.host_shutdown.clone());
+        let mut pending_upgrade = context.pending_upgrade.subscribe();
         loop {
             let was_shutting_down = host_shutdown.is_cancelled();
             let is_due = Instant::now() >= report_at;
@@ -147,6 +154,7 @@ impl NodeStatus {
                 () = storage.volumes.changed.notified() => (),
                 () = storage.disk.changed.notified() => (),
                 Ok(()) = memory_pressure.changed() => (),
+                Ok(()) = pending_upgrade.changed() => (),
                 () = host_shutdown.cancelled(), if !was_shutting_down => (),
                 Some(event) = watch.next() => match event {
                     Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => self.on_node(&node).await,
@@ -247,6 +255,12 @@ impl NodeStatus {
         }
         let status = self.status().await;
         let is_ready = is_ready(&status);
+        self.unready_since = (!is_ready).then(|| self.unready_since.unwrap_or_else(Instant::now));
+        let may_be_restarting =
+            self.unready_since.is_some_and(|since| since.elapsed() < RUNTIME_RESTART_TIME);
+        if may_be_restarting && self.was_ready == Some(true) && !self.host_shutdown.is_cancelled() {
+            return UNREADY_POLL_INTERVAL;
+        }
         if self.was_ready != Some(is_ready) {
             let reason = if is_ready { "NodeReady" } else { "NodeNotReady" };
             let message = format!("Node {} status is now: {reason}", self.name);
@@ -337,6 +351,16 @@ impl NodeStatus {
             .iter()
             .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
             .collect();
+        let outdated = runtime_upgrade::CONDITION;
+        conditions.push(match &*self.context.pending_upgrade.borrow() {
+            Some(pending) => self.condition(outdated, true, pending.reason, &pending.message),
+            None => self.condition(
+                outdated,
+                false,
+                "NoUpgradePending",
+                "no upgrade of the container runtime is pending",
+            ),
+        });
         conditions.push(match ready {
             Ok(()) => self.condition("Ready", true, "KubeletReady", "kubelet is posting ready status"),
             Err(reason) => self.condition("Ready", false, "KubeletNotReady", &reason),

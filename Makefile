@@ -23,7 +23,7 @@ SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
   fresh-host torture fuzz bench lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging stand-ins vendored \
-  demo-with-kubectl
+  demo-with-kubectl previous-build
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -93,7 +93,10 @@ e2e: ## end-to-end tests of both tiers, with the real binary and real clients; c
 
 soak: setup-system ## the end-to-end tests at their full lengths, on an optimised binary; then vm-test and fresh-host
 	@NARU_SOAK=1 NEXTEST_PROFILE=soak tools/gate.sh $(BOTH_TIERS) NARU=$(CARGO_TARGET_DIR)/release/naru \
-	  TESTS='package(naru-tests) & ($(TESTS))' release $(SYSTEM_STEPS) schemathesis vm-test fresh-host
+	  TESTS='package(naru-tests) & ($(TESTS))' release previous-build $(SYSTEM_STEPS) schemathesis vm-test fresh-host
+
+previous-build: setup
+	@tools/previous-build.sh $(NARU_TOOLS)
 
 # `make soak` has built its own binary.
 vm-test: $(if $(NARU_SOAK),,build) samples tools ## the .deb on an emulated Debian with systemd, cgroup v2 and firewalls; needs root

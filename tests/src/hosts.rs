@@ -119,7 +119,16 @@ impl Network {
         }
         File::open(dir.path()).and_then(|dir| dir.sync_all()).expect("the links are flushed");
         let (name, address) = (name.to_owned(), self.next_address(segment));
-        let mut host = Host { name, address, disk, dir, _logs: logs, init: None, programs: BTreeMap::new() };
+        let mut host = Host {
+            name,
+            address,
+            binary: naru_binary(),
+            disk,
+            dir,
+            _logs: logs,
+            init: None,
+            programs: BTreeMap::new(),
+        };
         host.boot();
         host
     }
@@ -170,6 +179,8 @@ pub struct Host {
     /// The host name, which is also the name of its node.
     pub name: String,
     pub address: Ipv4Addr,
+    /// The build of `naru` that is started from now on.
+    pub binary: PathBuf,
     /// Mounted on `dir`, and so declared and dropped before it.
     disk: Option<Disk>,
     dir: TempDir,
@@ -265,7 +276,7 @@ impl Host {
         let is_running = self.programs.get(name).is_some_and(|program| program.process.is_some());
         assert!(!is_running, "naru {name} runs already on {}", self.name);
         let log = File::options().create(true).append(true).open(self.log_file(name)).expect("a log file");
-        let mut command = Command::new(naru_binary());
+        let mut command = Command::new(&self.binary);
         command
             .args(arguments)
             .current_dir(self.dir())
@@ -382,7 +393,7 @@ impl Host {
 
     /// Runs `naru ARGS` on this host. It is terminated after a minute, with the exit code 124.
     pub fn naru<S: AsRef<str>>(&self, args: &[S]) -> CommandOutput {
-        let binary = naru_binary().display().to_string();
+        let binary = self.binary.display().to_string();
         let args = args.iter().map(AsRef::as_ref);
         self.run("timeout", &["60", &binary].into_iter().chain(args).collect::<Vec<_>>())
     }

@@ -56,11 +56,14 @@ follow_advice() {
 
 main_pids() { systemctl show --property MainPID --value naru-server naru-node | xargs; }
 runs_installed_binary() { matches '^/usr/bin/naru./usr/bin/naru$' readlink $(printf '/proc/%s/exe ' $(main_pids)); }
+runtime_binary() { readlink "/proc/$(cat /var/lib/naru/nodes/vm/runtime/runtime.pid)/exe"; }
+linux_containers() { kubectl get pods web db --output 'jsonpath={..containerStatuses[*].containerID} {..restartCount}'; }
 prints_nothing() { ! "$@" 2>&1 | grep .; }
 
 install_package() {
   check 'the package installs' 0 dpkg --install naru.deb || return
   check 'the installation starts nothing' 0 matches '^0 0$' main_pids
+  printf x >>/usr/bin/naru # Makes it another build than that of the upgrade.
   echo 'NARU_NODE_FLAGS=--shutdown-grace-period 70s' >>/etc/naru.env
   check 'the units start' 0 timeout 600 systemctl enable --now naru-server naru-node || return
   check 'the API is ready when the unit is' 0 kubectl get --raw /readyz
@@ -77,13 +80,15 @@ install_package() {
 
 # To dpkg, installing the same version again is an upgrade: it replaces the files, and runs the same scripts.
 upgrade_package() {
-  local restarts_before
-  restarts_before=$(restarts)
+  local before
+  before=$(linux_containers)
   check 'the package upgrades' 0 dpkg --install naru.deb
   check 'the units run the new binary' 60 runs_installed_binary
   check 'the settings are kept' 0 pgrep --full 'naru node .*--shutdown-grace-period 70s'
+  check 'the runtime is replaced' 300 matches '^/usr/bin/naru$' runtime_binary
+  check 'an event tells of it' 300 matches Normal kubectl get events --field-selector reason=RuntimeReplaced
   check 'Services respond after the upgrade' 120 services_respond
-  check 'the upgrade restarts no container' 0 matches "^$restarts_before\$" restarts
+  check 'the upgrade restarts no Linux container' 0 matches "^$before\$" linux_containers
   check 'no unit has failed in the upgrade' 0 units_are_clean
 }
 

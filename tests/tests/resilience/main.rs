@@ -9,3 +9,4 @@ mod several_hosts;
 mod snapshot;
 mod store_crash;
 mod torture;
+mod upgrade;

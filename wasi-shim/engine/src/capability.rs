@@ -53,7 +53,7 @@ impl Extensions {
 }
 
 impl Guest {
-    /// This instance's state of a capability. Only for components.
+    /// This instance's state of a capability.
     pub fn state<C: Capability>(&mut self) -> &mut C::Instance {
         self.state_and_table::<C>().0
     }

@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::unix::fs::symlink,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -17,7 +17,7 @@ use rustix::fs::{CWD, FileType, Mode, RenameFlags, makedev, mknodat, renameat_wi
 use crate::common::{Node, get, mount, within};
 
 /// Creates a directory with the files `one` and `two`, which contain their names.
-fn volume(node: &Node) -> std::path::PathBuf {
+fn volume(node: &Node) -> PathBuf {
     let volume = node.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
     for name in ["one", "two"] {
@@ -77,12 +77,15 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
         .start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts.clone())
         .await;
     assert_eq!(get(&service, "/write-file/data/one").await.0, 404);
+
+    // With no mount around it, the guest has a handle to the file's mount.
+    let mounts = vec![alone(&volume, "one", "/data/one")];
     let (service, _) = node
         .start(node.guest("service03").await, |spec| spec.components[0].program.mounts = mounts.clone())
         .await;
     assert_eq!(get(&service, "/mounted").await, (200, "3 one".into()));
 
-    // WASI 0.1, with the mounts as directory descriptors 3 and 4. Prints the file and exits with its size.
+    // WASI 0.1, with the mount as directory descriptor 3. Prints the file and exits with its size.
     let text = r#"(module
         (import "wasi_snapshot_preview1" "path_open"
             (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
@@ -95,12 +98,12 @@ async fn a_file_is_mounted_by_itself_also_inside_of_another_mount() {
         (data (i32.const 0) ".")
         (data (i32.const 8) "\00\02\00\00\03\00\00\00")
         (func (export "_start")
-            (call $open (i32.const 4) (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 0) (i64.const 2) (i64.const 0)
+            (call $open (i32.const 3) (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 0) (i64.const 2) (i64.const 0)
                 (i32.const 0) (i32.const 16))
             (if (then (unreachable)))
             (drop (call $read (i32.load (i32.const 16)) (i32.const 8) (i32.const 1) (i32.const 20)))
             (drop (call $write (i32.const 1) (i32.const 8) (i32.const 1) (i32.const 20)))
-            (drop (call $stat (i32.const 4) (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 64)))
+            (drop (call $stat (i32.const 3) (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 64)))
             (call $exit (i32.load (i32.const 96)))))"#;
     let (status, log) = node.run(text, |spec| spec.components[0].program.mounts = mounts).await;
     assert_eq!((status.code, log.as_str()), (3, "one"), "{}", status.message);
@@ -133,6 +136,178 @@ async fn a_path_leads_out_of_a_mount_only_to_another_mount() {
     let (service, _) =
         node.start(node.guest("service03").await, |spec| spec.components[0].program.mounts = mounts).await;
     assert_eq!(get(&service, "/open/..").await, (200, "Ok(())".into()));
+}
+
+/// A root directory, a volume at `/var/lib/x`, and the file `one` of another volume at `/f`. Returns the mounts, and the
+/// directories of the two volumes.
+fn nested_mounts(node: &Node) -> (Vec<Mount>, PathBuf, PathBuf) {
+    let (files, root, data) = (volume(node), node.dir.path().join("root"), node.dir.path().join("data"));
+    for dir in [root.join("var/lib/x"), root.join("tmp"), root.join("dev"), data.clone()] {
+        fs::create_dir_all(dir).unwrap();
+    }
+    fs::write(root.join("f"), "").unwrap();
+    for (link, target) in
+        [("link", "var/lib"), ("absolute", "/var/lib/x"), ("log", "dev/stdout"), ("loop", "loop")]
+    {
+        symlink(target, root.join(link)).unwrap();
+    }
+    let file = Mount { read_only: false, ..alone(&files, "one", "/f") };
+    (vec![mount(root, "/", false), file, mount(&data, "/var/lib/x", false)], data, files)
+}
+
+fn listing(dir: &Path) -> String {
+    let mut names: Vec<_> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names.join(" ")
+}
+
+/// Runs a module that makes these calls of WASI 0.1, and checks their error numbers. A call is an operation, a directory's
+/// descriptor, and one or two paths. The descriptor `last` is the one that was opened last.
+async fn check_calls(node: &Node, mounts: Vec<Mount>, rows: &[(&str, u8)]) {
+    let (mut data, mut calls) = (Vec::new(), Vec::new());
+    for (index, (row, _)) in rows.iter().enumerate() {
+        let words: Vec<_> = row.split(' ').collect();
+        let dir = match words[1] {
+            "last" => "(i32.load (i32.const 16))".to_owned(),
+            number => format!("(i32.const {number})"),
+        };
+        let [path, other] = [2, 3].map(|word| {
+            let (text, address) = (words.get(word).copied().unwrap_or_default(), 1024 + 64 * data.len());
+            data.push(format!(r#"(data (i32.const {address}) "{text}")"#));
+            format!("(i32.const {address}) (i32.const {})", text.len())
+        });
+        let open = |flags: u8, rights: u8| {
+            format!(
+                "$open {dir} (i32.const 1) {path} (i32.const {flags}) (i64.const {rights}) (i64.const 0) (i32.const 0) \
+                 (i32.const 16)"
+            )
+        };
+        let call = match words[0] {
+            "create" => open(1, 64),
+            "truncate" => open(8, 64),
+            "open-dir" => open(2, 2),
+            "close" => format!("$close {dir}"),
+            "stat" => format!("$stat {dir} (i32.const 1) {path} (i32.const 64)"),
+            "rename" => format!("$rename {dir} {path} {dir} {other}"),
+            "link" => format!("$link {dir} (i32.const 0) {path} {dir} {other}"),
+            function => format!("${function} {dir} {path}"),
+        };
+        // Printed as one character.
+        calls
+            .push(format!("(i32.store8 (i32.const {}) (i32.add (i32.const 48) (call {call})))", 256 + index));
+    }
+    let (data, calls, count) = (data.concat(), calls.concat(), rows.len());
+    let text = format!(
+        r#"(module
+        (import "wasi_snapshot_preview1" "path_open"
+            (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_filestat_get" (func $stat (param i32 i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_rename" (func $rename (param i32 i32 i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_link" (func $link (param i32 i32 i32 i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_create_directory" (func $mkdir (param i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_remove_directory" (func $rmdir (param i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_unlink_file" (func $unlink (param i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "fd_close" (func $close (param i32) (result i32)))
+        (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+        (memory (export "memory") 1)
+        {data}
+        (func (export "_start")
+            {calls}
+            (i32.store (i32.const 0) (i32.const 256))
+            (i32.store (i32.const 4) (i32.const {count}))
+            (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"#
+    );
+    let (status, log) = node.run(&text, |spec| spec.components[0].program.mounts = mounts).await;
+    assert_eq!(status.code, 0, "{}", status.message);
+    let results: Vec<_> =
+        rows.iter().zip(log.bytes()).map(|((row, _), printed)| (*row, printed - 48)).collect();
+    assert_eq!(results, rows);
+}
+
+#[tokio::test]
+async fn every_path_to_a_volume_reaches_it() {
+    const BADF: u8 = 8;
+    const LOOP: u8 = 32;
+    const PERM: u8 = 63;
+    let node = Node::new();
+    let (mounts, data, _) = nested_mounts(&node);
+    let rows = [
+        ("create 3 var//lib/x/a", 0),
+        ("create 3 ./var/lib/./x/b", 0),
+        ("create 3 tmp/../var/lib/x/c", 0),
+        ("create 3 link/x/d", 0),
+        ("create 3 absolute/e", 0),
+        ("create 4 ../x/f", 0),
+        ("mkdir 3 link/x/old/", 0),
+        ("rename 3 link/x/old absolute/g", 0),
+        ("link 3 link/x/a link/x/h", 0),
+        ("unlink 3 link/x/a", 0),
+        ("stat 3 link/x/h", 0),
+        ("stat 4 ../../../f", 0),
+        ("stat 3 loop", LOOP),
+        ("open-dir 3 link", 0),
+        ("mkdir last x/i", 0),
+        ("mkdir last ../outside", PERM),
+        ("close last", 0),
+        ("mkdir last x/closed", BADF),
+        ("open-dir 3 absolute", 0),
+        ("mkdir last j", 0),
+    ];
+    check_calls(&node, mounts.clone(), &rows).await;
+    let (service, _) =
+        node.start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts).await;
+    assert_eq!(get(&service, "/write-file/link/x/k").await, (200, String::new()));
+    assert_eq!(listing(&data), "b c d e f g h i j k");
+    assert_eq!(listing(&node.dir.path().join("root/var/lib/x")), "");
+}
+
+#[tokio::test]
+async fn mount_points_and_devices_are_not_replaced_by_ordinary_files() {
+    const BUSY: u8 = 10;
+    const NOTDIR: u8 = 54;
+    const NOTSUP: u8 = 58;
+    const PERM: u8 = 63;
+    const XDEV: u8 = 75;
+    let node = Node::new();
+    let (mut mounts, _, files) = nested_mounts(&node);
+    // Another file system.
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    mounts.extend([mount(memory.path(), "/memory", false), mount(&files, "/read-only", true)]);
+    let rows = [
+        ("create 3 f.tmp", 0),
+        ("rename 3 f.tmp f", BUSY),
+        ("rename 3 f f.old", BUSY),
+        ("unlink 3 f", BUSY),
+        ("unlink 3 tmp/../f", BUSY),
+        ("create 3 f/inside", NOTDIR),
+        ("truncate 3 f", 0),
+        ("rmdir 3 link/x", BUSY),
+        ("rmdir 4 .", BUSY),
+        ("rename 3 var/lib/x moved", BUSY),
+        ("rename 3 tmp var/lib/x", BUSY),
+        ("rename 3 var moved", BUSY),
+        ("rename 3 link moved", 0),
+        ("rename 3 f.tmp memory/f", XDEV),
+        ("link 3 f.tmp memory/f", XDEV),
+        ("link 3 read-only/two two", PERM),
+        ("rename 3 read-only/two two", PERM),
+        ("unlink 3 read-only/two", PERM),
+        ("mkdir 3 read-only/new", PERM),
+        ("create 3 dev/null", NOTSUP),
+        ("create 3 log", NOTSUP),
+        ("create 3 tmp/null", 0),
+    ];
+    check_calls(&node, mounts.clone(), &rows).await;
+    assert_eq!(fs::read_to_string(files.join("one")).unwrap(), "");
+    let (service, _) =
+        node.start(node.guest("service02").await, |spec| spec.components[0].program.mounts = mounts).await;
+    for (path, status) in [("/remove-file/f", 404), ("/write-file/dev/stderr", 404), ("/write-file/f", 200)] {
+        let (actual, text) = get(&service, path).await;
+        assert_eq!(actual, status, "{path}: {text}");
+    }
+    assert_eq!(fs::read_to_string(files.join("one")).unwrap(), "written");
+    assert_eq!(listing(&node.dir.path().join("root/dev")), "");
 }
 
 #[tokio::test]

@@ -3,9 +3,9 @@
 //!
 //! - Mounts are opened when a guest requests them, once for all instances that exist at the same time. Each pod has a
 //!   mount with its service account's token, which most guests never read.
-//! - In WASI, only directories can be mounted. For a single file, we mount its directory at the path of the file.
-//!   Guests find the mount with the longest matching path, and then request "." in it, which we translate to the file.
-//! - A path can lead from one mount to another (see `paths`), except in WASI 0.1.
+//! - A path can lead from one mount to another (see `paths`). Mount points stay where they are (see `entries`).
+//! - In WASI, only directories can be mounted. Guests reach a single file through the mount around it. If there is none,
+//!   they get the file's directory at the path of the file, and request "." in it, which we translate to the file.
 //! - Guests open regular files and directories only (see `open`). wasmtime's own functions would open whatever is
 //!   there, so none of them gets the path of a file to open.
 //! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
@@ -13,12 +13,25 @@
 //! - Operations block on the namespace's [`FileThreads`](naru_wasm_engine::FileThreads). For that, every function of
 //!   0.2 and 0.3 that can block is defined here again. A core module is in their scope as a whole.
 
-/// Defines `how`, which translates a guest's open flags. Each WASI version has the same flag names, but distinct types.
-macro_rules! define_how {
+/// Defines the conversions of flags and errors. WASI 0.2 and 0.3 have the same names for them, but distinct types.
+macro_rules! define_conversions {
     () => {
+        /// wasmtime's own conversion turns `EXDEV` into an I/O error.
+        pub(super) fn error_code(error: std::io::Error) -> ErrorCode {
+            if error.kind() == std::io::ErrorKind::CrossesDevices {
+                ErrorCode::CrossDevice
+            } else {
+                error.into()
+            }
+        }
+
+        fn follows(flags: PathFlags) -> bool {
+            flags.contains(PathFlags::SYMLINK_FOLLOW)
+        }
+
         fn how(path_flags: PathFlags, open_flags: OpenFlags, flags: DescriptorFlags) -> OpenHow {
             OpenHow {
-                follow: path_flags.contains(PathFlags::SYMLINK_FOLLOW),
+                follow: follows(path_flags),
                 create: open_flags.contains(OpenFlags::CREATE),
                 exclusive: open_flags.contains(OpenFlags::EXCLUSIVE),
                 truncate: open_flags.contains(OpenFlags::TRUNCATE),
@@ -35,7 +48,6 @@ macro_rules! define_how {
 }
 
 /// Calls the macro `$forward` with the methods of `descriptor` that need only the file threads, in 0.2 and 0.3 alike.
-/// Brackets pair each path with the directory that it is relative to.
 macro_rules! with_forwarded_methods {
     ($forward:ident) => {
         $forward!(
@@ -47,17 +59,28 @@ macro_rules! with_forwarded_methods {
             set_size(file, size),
             set_times(file, accessed, modified),
             stat(file),
-            metadata_hash(file),
-            link_at(dir, flags, path, new_dir, new_path)[dir, path][new_dir, new_path],
-            readlink_at(dir, path)[dir, path],
-            remove_directory_at(dir, path)[dir, path],
-            rename_at(dir, path, new_dir, new_path)[dir, path][new_dir, new_path],
-            symlink_at(dir, target, path)[dir, path],
-            unlink_file_at(dir, path)[dir, path]
+            metadata_hash(file)
         );
     };
 }
 
+/// Calls the macro `$define` with the methods of `descriptor` that `entries` implements, in 0.2 and 0.3 alike. Brackets
+/// pair each path with the directory that it is relative to. In the call, the path is a `GuestPath` of both.
+macro_rules! with_entry_methods {
+    ($define:ident) => {
+        $define!(
+            create_directory_at(dir, path)[dir, path] => entries::create_dir(path),
+            link_at(dir, flags, old, new_dir, new)[dir, old][new_dir, new] => entries::hard_link(old, new, follows(flags)),
+            readlink_at(dir, path)[dir, path] => entries::read_link(path),
+            remove_directory_at(dir, path)[dir, path] => entries::remove_dir(path),
+            rename_at(dir, old, new_dir, new)[dir, old][new_dir, new] => entries::rename(old, new),
+            symlink_at(dir, content, path)[dir, path] => entries::symlink(content, path),
+            unlink_file_at(dir, path)[dir, path] => entries::remove_file(path)
+        );
+    };
+}
+
+mod entries;
 mod open;
 mod paths;
 mod v01;
@@ -66,17 +89,25 @@ mod v02_streams;
 mod v03;
 mod v03_streams;
 
-use std::{collections::HashMap, io, sync::Arc};
+use std::{
+    collections::HashMap,
+    fs::File,
+    io,
+    sync::{Arc, Weak},
+};
 
 use naru_wasm_engine::{
     Capability, ContainerContext, Environment, Guest, HeldMemory, Linkers, OpenMount, SettingsError,
 };
 use wasmtime::component::{HasData, Resource};
 use wasmtime_wasi::{
-    filesystem::Descriptor, p2::bindings::filesystem::preopens as preopens02,
+    filesystem::{Descriptor, Dir},
+    p1::types::Fd,
+    p2::bindings::filesystem::preopens as preopens02,
     p3::bindings::filesystem::preopens as preopens03,
 };
 
+use self::open::Opened;
 pub use self::v02::{open_at, replace_file_functions};
 
 /// The memory for reading a directory, as a multiple of the directory's size in the file system.
@@ -117,8 +148,10 @@ impl Capability for Files {
 pub struct OpenDirs {
     /// The mounts, once the guest has requested them.
     mounts: Option<Arc<[OpenMount]>>,
-    /// The host's own handles to mounts that paths have led to: the index of the mount, and the handle.
-    mount_handles: Vec<(usize, u32)>,
+    /// The open directories that have mounts below them, with their absolute paths in the container.
+    above_mounts: Vec<(Weak<File>, String)>,
+    /// All directories of a core module, by descriptor number.
+    numbered: HashMap<Fd, Dir>,
     /// Memory for directories that are being read, by the handle of the stream.
     listings: HashMap<u32, HeldMemory>,
 }
@@ -136,7 +169,7 @@ pub fn directories(guest: &mut Guest) -> wasmtime::Result<Vec<(Resource<Descript
     let table = guest.table();
     let handle =
         |mount: &OpenMount| Ok((table.push(Descriptor::Dir(mount.dir.clone()))?, mount.guest_path.clone()));
-    mounts.iter().map(handle).collect()
+    mounts.iter().filter(|mount| mount.is_preopened).map(handle).collect()
 }
 
 impl preopens02::Host for Preopens<'_> {
@@ -151,21 +184,13 @@ impl preopens03::Host for Preopens<'_> {
     }
 }
 
-/// Translates "." to the file, if `dir` is the mount of a single file. Other paths remain as they are.
-fn mounted_file(guest: &mut Guest, dir: &Resource<Descriptor>, path: String) -> String {
-    let Some(mounts) = guest.state::<Files>().mounts.clone().filter(|_| path == ".") else { return path };
-    let Ok(Descriptor::Dir(dir)) = guest.table().get(dir) else { return path };
-    let mount = mounts.iter().find(|mount| Arc::ptr_eq(&mount.dir.dir, &dir.dir));
-    mount.and_then(|mount| mount.file.clone()).unwrap_or(path)
-}
-
 /// Converts the result of [`open::open`] for the guest: a handle, which counts as an open file.
 fn handle_to<E: From<io::Error>>(
     guest: &mut Guest,
-    opened: io::Result<Descriptor>,
+    opened: io::Result<Opened>,
 ) -> wasmtime::Result<(Result<Resource<Descriptor>, E>,)> {
     let opened = match opened {
-        Ok(opened) => opened,
+        Ok(opened) => opened.register(guest),
         Err(error) => return Ok((Err(error.into()),)),
     };
     let file = match &opened {

@@ -12,10 +12,11 @@ use std::{
     io,
     os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use cap_primitives::fs::{FollowSymlinks, OpenOptions, OpenOptionsExt as _, open as open_below, read_link};
-use naru_wasm_engine::FileOwner;
+use naru_wasm_engine::{FileOwner, Guest};
 use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
@@ -24,6 +25,11 @@ use tokio::task::spawn_blocking;
 use wasmtime_wasi::{
     OpenMode,
     filesystem::{self, Descriptor, Dir},
+};
+
+use super::{
+    Files,
+    paths::{GuestPath, TargetKind},
 };
 
 /// The maximum number of dangling symlinks to follow when creating a file, as on Linux.
@@ -53,7 +59,7 @@ impl OpenHow {
     }
 
     /// Gives the file to `owner` if it is created.
-    pub fn creating_for(self, owner: Option<FileOwner>) -> Self {
+    fn creating_for(self, owner: Option<FileOwner>) -> Self {
         Self { owner: owner.filter(|_| self.create && !self.directory), ..self }
     }
 
@@ -65,12 +71,43 @@ impl OpenHow {
     }
 }
 
-/// Opens `path` relative to `dir`, and never leaves that directory. To be called in the scope of the guest's file threads.
+/// A file or directory that was opened for a guest.
+pub(super) struct Opened {
+    pub descriptor: Descriptor,
+    /// The absolute path in the container, if there are mounts below it.
+    above_mounts: Option<String>,
+}
+
+impl Opened {
+    /// Returns the descriptor for the guest to keep. Paths that begin there then find the mounts below it.
+    pub fn register(self, guest: &mut Guest) -> Descriptor {
+        if let (Descriptor::Dir(dir), Some(path)) = (&self.descriptor, self.above_mounts) {
+            let known = &mut guest.state::<Files>().above_mounts;
+            known.retain(|(open, _)| open.strong_count() > 0);
+            known.push((Arc::downgrade(&dir.dir), path));
+        }
+        self.descriptor
+    }
+}
+
+/// Opens `path` in the mount that it leads to. To be called in the scope of the guest's file threads.
 ///
 /// # Errors
 /// [`Errno::NOTSUP`] if it is neither a regular file nor a directory.
-pub async fn open(dir: Descriptor, path: String, how: OpenHow) -> io::Result<Descriptor> {
-    let Descriptor::Dir(Dir { dir, perms, .. }) = dir else { return Err(Errno::NOTDIR.into()) };
+pub(super) async fn open(path: GuestPath, how: OpenHow) -> io::Result<Opened> {
+    let how = how.creating_for(path.owner);
+    let target = path.resolve(how.follow && !(how.create && how.exclusive)).await?;
+    // A regular file in the place of `/dev/stdout` or `/dev/null` would swallow logs, and fill the disk.
+    if how.create && target.kind == TargetKind::Device {
+        return Err(Errno::NOTSUP.into());
+    }
+    let descriptor = open_in(target.dir, target.path, how).await?;
+    Ok(Opened { descriptor, above_mounts: target.above_mounts })
+}
+
+/// Opens `path` relative to `dir`, and never leaves that directory.
+pub(super) async fn open_in(dir: Dir, path: String, how: OpenHow) -> io::Result<Descriptor> {
+    let Dir { dir, perms, .. } = dir;
     let mode = how.mode();
     if how.sync {
         return Err(Errno::NOTSUP.into());

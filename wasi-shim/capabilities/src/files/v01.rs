@@ -1,7 +1,8 @@
-//! WASI 0.1. The files of a core module are private to wasmtime, so we call its functions, sometimes with other
-//! arguments than those of the guest. These are in a buffer of our own that takes the place of the guest's memory.
+//! WASI 0.1. The files of a core module are private to wasmtime, so we keep our own list of its open directories, and call
+//! wasmtime's functions with other arguments than those of the guest. These are in a buffer of our own that takes the
+//! place of the guest's memory.
 
-use std::fs::File;
+use std::{collections::HashMap, fs::File, io};
 
 use naru_wasm_engine::Guest;
 use wasmtime::{AsContextMut as _, Caller, Extern, Linker, bail, component::Resource};
@@ -10,163 +11,235 @@ use wasmtime_wasi::{
     filesystem::{Descriptor, Dir},
     p1::{
         WasiP1Ctx,
-        types::{Errno, Fdflags, Lookupflags, Oflags, Rights},
-        wasi_snapshot_preview1::{self as wasi, WasiSnapshotPreview1 as _},
+        types::{Errno, Error, Fd, Fdflags, Fstflags, Lookupflags, Oflags, Rights},
+        wasi_snapshot_preview1::WasiSnapshotPreview1 as _,
     },
-    p2::bindings::filesystem::types::ErrorCode,
 };
 use wiggle::{GuestError, GuestMemory, GuestPtr};
 
 use super::{
-    LISTING, MAX_PATH,
+    Files, LISTING, MAX_PATH, entries,
     open::{OpenHow, open},
+    paths::GuestPath,
+    v02::error_code,
 };
 
 const MODULE: &str = "wasi_snapshot_preview1";
-/// The size of a `filestat` in bytes, and the position of the file's size in it.
-const FILESTAT: usize = 64;
-const SIZE: std::ops::Range<usize> = 32..40;
+/// The descriptor number of the first mount. It follows the standard streams.
+const FIRST_MOUNT: u32 = 3;
 /// The directory and the name of a regular file that can always be read.
 const STAND_IN: (&str, &str) = ("/proc/self", "stat");
 
+type CallResult<T = ()> = Result<T, Error>;
+/// A directory's descriptor number, and the address and length of a path.
+type At = (i32, i32, i32);
+type Open = (i32, i32, i32, i32, i32, i64, i64, i32, i32);
+type Times = (i32, i32, i32, i32, i64, i64, i32);
+
+/// A resolved path, as wasmtime's functions take it.
+struct ResolvedPath {
+    dir: Fd,
+    /// Whether `dir` was opened only for this path.
+    is_temporary: bool,
+    bytes: Vec<u8>,
+    /// The path's place in `bytes`.
+    path: GuestPtr<str>,
+}
+
+impl ResolvedPath {
+    async fn new(guest: &mut Guest, fd: i32, path: GuestPath, lookup: Lookupflags) -> CallResult<Self> {
+        let target = path.resolve(lookup.contains(Lookupflags::SYMLINK_FOLLOW)).await.map_err(os_error)?;
+        let mut dir = Fd::from(fd);
+        if target.is_moved {
+            dir = number_for(guest.preview1(), dir, Descriptor::Dir(target.dir), Fdflags::empty()).await?;
+        }
+        let path = GuestPtr::<str>::new((0, target.path.len() as u32));
+        Ok(Self { dir, is_temporary: target.is_moved, bytes: target.path.into_bytes(), path })
+    }
+
+    async fn close(self, context: &mut WasiP1Ctx) -> CallResult {
+        if self.is_temporary { close(context, self.dir).await } else { Ok(()) }
+    }
+}
+
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    type Open = (i32, i32, i32, i32, i32, i64, i64, i32, i32);
-    linker.func_wrap_async(
-        MODULE,
-        "path_open",
-        |mut caller: Caller<'_, Guest>, (fd, lookup, path, length, how, rights, _, flags, opened): Open| {
-            Box::new(async move {
-                let exported = caller.get_export("memory");
-                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
-                let open =
-                    guest.preview1().ctx().table.iter_mut().filter(|entry| entry.is::<Descriptor>()).count();
-                if !guest.reserve_core_file(open as u32) {
-                    return Ok(Errno::Mfile as i32);
-                }
-                if length.cast_unsigned() > MAX_PATH {
-                    return Ok(Errno::Nametoolong as i32);
-                }
-                let name = match mounted_file(guest, &memory, fd, (path, length)) {
-                    Some(name) => name.into_bytes(),
-                    None => memory.as_cow(text(path, length))?.into_owned(),
-                };
-                let Ok(name) = String::from_utf8(name) else { return Ok(Errno::Ilseq as i32) };
-                let Ok(how) = open_how(lookup, how, rights, flags) else { return Ok(Errno::Inval as i32) };
-                let how = how.creating_for(guest.environment().program.owner);
-                Ok(match open_at(guest.preview1(), fd, name, how, flags).await? {
-                    Ok(number) => {
-                        copy(&mut memory, &number.to_le_bytes(), opened)?;
-                        Errno::Success as i32
-                    }
-                    Err(errno) => errno as i32,
+    macro_rules! define {
+        ($($function:ident: $arguments:ty),*) => {$(
+            linker.func_wrap_async(MODULE, stringify!($function), |mut caller: Caller<'_, Guest>, arguments: $arguments| {
+                Box::new(async move {
+                    let exported = caller.get_export("memory");
+                    let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
+                    errno($function(guest, &mut memory, arguments).await)
                 })
-            })
-        },
-    )?;
-    linker.func_wrap_async(
-        MODULE,
-        "path_create_directory",
-        |mut caller: Caller<'_, Guest>, (fd, path, length): (i32, i32, i32)| {
-            Box::new(async move {
-                let exported = caller.get_export("memory");
-                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
-                let (owner, context) = (guest.environment().program.owner, guest.preview1());
-                let errno = wasi::path_create_directory(context, &mut memory, fd, path, length).await?;
-                if let Some(owner) =
-                    owner.filter(|_| errno == Errno::Success as i32 && length.cast_unsigned() <= MAX_PATH)
-                {
-                    let name = String::from_utf8_lossy(&memory.as_cow(text(path, length))?).into_owned();
-                    if let Ok(number) = open_at(context, fd, name, OpenHow::new_dir(owner), 0).await? {
-                        wasi::fd_close(context, &mut memory, number).await?;
-                    }
-                }
-                Ok(errno)
-            })
-        },
-    )?;
-    linker.func_wrap_async(
-        MODULE,
-        "path_filestat_get",
-        |mut caller: Caller<'_, Guest>, (fd, flags, path, length, stat): (i32, i32, i32, i32, i32)| {
-            Box::new(async move {
-                let exported = caller.get_export("memory");
-                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
-                let Some(name) = mounted_file(guest, &memory, fd, (path, length)) else {
-                    let context = guest.preview1();
-                    return wasi::path_filestat_get(context, &mut memory, fd, flags, path, length, stat)
-                        .await;
-                };
-                let mut ours = scratch(name.as_bytes());
-                let (path, length) = (FILESTAT as i32, name.len() as i32);
-                let at = &mut GuestMemory::Unshared(&mut ours);
-                let errno = wasi::path_filestat_get(guest.preview1(), at, fd, flags, path, length, 0).await?;
-                copy(&mut memory, &ours[..FILESTAT], stat)?;
-                Ok(errno)
-            })
-        },
-    )?;
-    type Times = (i32, i32, i32, i32, i64, i64, i32);
-    linker.func_wrap_async(
-        MODULE,
-        "path_filestat_set_times",
-        |mut caller: Caller<'_, Guest>, (fd, lookup, path, length, accessed, modified, flags): Times| {
-            Box::new(async move {
-                let exported = caller.get_export("memory");
-                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
-                let context = guest.preview1();
-                if lookup & Lookupflags::SYMLINK_FOLLOW.bits().cast_signed() == 0 {
-                    return wasi::path_filestat_set_times(
-                        context,
-                        &mut memory,
-                        fd,
-                        lookup,
-                        path,
-                        length,
-                        accessed,
-                        modified,
-                        flags,
-                    )
-                    .await;
-                }
-                // wasmtime would open the file.
-                if length.cast_unsigned() > MAX_PATH {
-                    return Ok(Errno::Nametoolong as i32);
-                }
-                let name = memory.as_cow(text(path, length))?.into_owned();
-                let Ok(name) = String::from_utf8(name) else { return Ok(Errno::Ilseq as i32) };
-                let how = OpenHow { follow: true, ..OpenHow::default() };
-                let number = match open_at(context, fd, name, how, 0).await? {
-                    Ok(number) => number,
-                    Err(errno) => return Ok(errno as i32),
-                };
-                let set =
-                    wasi::fd_filestat_set_times(context, &mut memory, number, accessed, modified, flags)
-                        .await?;
-                wasi::fd_close(context, &mut memory, number).await?;
-                Ok(set)
-            })
-        },
-    )?;
-    linker.func_wrap_async(
-        MODULE,
-        "fd_readdir",
-        |mut caller: Caller<'_, Guest>, (fd, buffer, length, cookie, used): (i32, i32, i32, i64, i32)| {
-            Box::new(async move {
-                let exported = caller.get_export("memory");
-                let (mut memory, guest) = parts(&mut caller, exported.as_ref())?;
-                let mut ours = scratch(b"");
-                let at = &mut GuestMemory::Unshared(&mut ours);
-                wasi::fd_filestat_get(guest.preview1(), at, fd, 0).await?;
-                let size = u64::from_le_bytes(ours[SIZE].try_into().expect("eight bytes"));
-                // Each call reads the whole directory.
-                let Some(_held) = guest.environment().memory.hold(size.saturating_mul(LISTING)) else {
-                    return Ok(Errno::Nomem as i32);
-                };
-                wasi::fd_readdir(guest.preview1(), &mut memory, fd, buffer, length, cookie, used).await
-            })
-        },
-    )?;
+            })?;
+        )*};
+    }
+    define!(
+        fd_close: (i32,),
+        fd_readdir: (i32, i32, i32, i64, i32),
+        fd_renumber: (i32, i32),
+        path_create_directory: At,
+        path_filestat_get: (i32, i32, i32, i32, i32),
+        path_filestat_set_times: Times,
+        path_link: (i32, i32, i32, i32, i32, i32, i32),
+        path_open: Open,
+        path_readlink: (i32, i32, i32, i32, i32, i32),
+        path_remove_directory: At,
+        path_rename: (i32, i32, i32, i32, i32, i32),
+        path_symlink: (i32, i32, i32, i32, i32),
+        path_unlink_file: At
+    );
     Ok(())
+}
+
+async fn fd_close(guest: &mut Guest, _: &mut GuestMemory<'_>, (fd,): (i32,)) -> CallResult {
+    dirs(guest)?.remove(&Fd::from(fd));
+    close(guest.preview1(), Fd::from(fd)).await
+}
+
+async fn fd_readdir(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, buffer, length, cookie, result): (i32, i32, i32, i64, i32),
+) -> CallResult {
+    let (fd, length, cookie) = (Fd::from(fd), length.cast_unsigned(), cookie.cast_unsigned());
+    let size = guest.preview1().fd_filestat_get(memory, fd).await?.size;
+    // Each call reads the whole directory.
+    let _held = guest.environment().memory.hold(size.saturating_mul(LISTING)).ok_or(Errno::Nomem)?;
+    let used = guest.preview1().fd_readdir(memory, fd, pointer(buffer), length, cookie).await?;
+    Ok(memory.write(pointer(result), used)?)
+}
+
+async fn fd_renumber(guest: &mut Guest, memory: &mut GuestMemory<'_>, (from, to): (i32, i32)) -> CallResult {
+    let (from, to) = (Fd::from(from), Fd::from(to));
+    guest.preview1().fd_renumber(memory, from, to).await?;
+    let known = dirs(guest)?;
+    let moved = known.remove(&from);
+    known.remove(&to);
+    known.extend(moved.map(|dir| (to, dir)));
+    Ok(())
+}
+
+async fn path_create_directory(guest: &mut Guest, memory: &mut GuestMemory<'_>, at: At) -> CallResult {
+    let path = guest_path(guest, memory, at)?;
+    entries::create_dir(path).await.map_err(os_error)
+}
+
+async fn path_filestat_get(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, lookup, path, length, result): (i32, i32, i32, i32, i32),
+) -> CallResult {
+    let (lookup, path) = (Lookupflags::try_from(lookup)?, guest_path(guest, memory, (fd, path, length))?);
+    let mut at = ResolvedPath::new(guest, fd, path, lookup).await?;
+    let ours = &mut GuestMemory::Unshared(&mut at.bytes);
+    let stat = guest.preview1().path_filestat_get(ours, at.dir, lookup, at.path).await;
+    at.close(guest.preview1()).await?;
+    Ok(memory.write(pointer(result), stat?)?)
+}
+
+async fn path_filestat_set_times(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, lookup, path, length, accessed, modified, flags): Times,
+) -> CallResult {
+    let (lookup, flags) = (Lookupflags::try_from(lookup)?, Fstflags::try_from(flags)?);
+    let (accessed, modified) = (accessed.cast_unsigned(), modified.cast_unsigned());
+    let path = guest_path(guest, memory, (fd, path, length))?;
+    if !lookup.contains(Lookupflags::SYMLINK_FOLLOW) {
+        let mut at = ResolvedPath::new(guest, fd, path, lookup).await?;
+        let (context, ours) = (guest.preview1(), &mut GuestMemory::Unshared(&mut at.bytes));
+        let set =
+            context.path_filestat_set_times(ours, at.dir, lookup, at.path, accessed, modified, flags).await;
+        at.close(context).await?;
+        return set;
+    }
+    // wasmtime would open the file.
+    let opened = open(path, OpenHow { follow: true, ..OpenHow::default() }).await.map_err(os_error)?;
+    let context = guest.preview1();
+    let number = number_for(context, Fd::from(fd), opened.descriptor, Fdflags::empty()).await?;
+    let set = context.fd_filestat_set_times(memory, number, accessed, modified, flags).await;
+    close(context, number).await?;
+    set
+}
+
+async fn path_link(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, lookup, path, length, new_fd, new_path, new_length): (i32, i32, i32, i32, i32, i32, i32),
+) -> CallResult {
+    let follow = Lookupflags::try_from(lookup)?.contains(Lookupflags::SYMLINK_FOLLOW);
+    let old = guest_path(guest, memory, (fd, path, length))?;
+    let new = guest_path(guest, memory, (new_fd, new_path, new_length))?;
+    entries::hard_link(old, new, follow).await.map_err(os_error)
+}
+
+async fn path_open(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, lookup, path, length, how, rights, _, flags, result): Open,
+) -> CallResult {
+    let count = guest.preview1().ctx().table.iter_mut().filter(|entry| entry.is::<Descriptor>()).count();
+    if !guest.reserve_core_file(count as u32) {
+        return Err(Errno::Mfile.into());
+    }
+    let is_dir = dirs(guest)?.contains_key(&Fd::from(fd));
+    if !is_dir {
+        // Fails if the descriptor is not open at all.
+        guest.preview1().fd_filestat_get(memory, Fd::from(fd)).await?;
+        return Err(Errno::Notdir.into());
+    }
+    let flags = Fdflags::try_from(flags)?;
+    let (how, path) = (open_how(lookup, how, rights, flags)?, guest_path(guest, memory, (fd, path, length))?);
+    let opened = open(path, how).await.map_err(os_error)?;
+    let descriptor = opened.register(guest);
+    let number = number_for(guest.preview1(), Fd::from(fd), descriptor.clone(), flags).await?;
+    if let Descriptor::Dir(dir) = descriptor {
+        dirs(guest)?.insert(number, dir);
+    }
+    Ok(memory.write(pointer(result), number)?)
+}
+
+async fn path_readlink(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, path, length, buffer, capacity, result): (i32, i32, i32, i32, i32, i32),
+) -> CallResult {
+    let path = guest_path(guest, memory, (fd, path, length))?;
+    let content = entries::read_link(path).await.map_err(os_error)?;
+    let used = capacity.cast_unsigned().min(content.len() as u32);
+    memory.copy_from_slice(&content.as_bytes()[..used as usize], pointer::<u8>(buffer).as_array(used))?;
+    Ok(memory.write(pointer(result), used)?)
+}
+
+async fn path_remove_directory(guest: &mut Guest, memory: &mut GuestMemory<'_>, at: At) -> CallResult {
+    let path = guest_path(guest, memory, at)?;
+    entries::remove_dir(path).await.map_err(os_error)
+}
+
+async fn path_rename(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (fd, path, length, new_fd, new_path, new_length): (i32, i32, i32, i32, i32, i32),
+) -> CallResult {
+    let old = guest_path(guest, memory, (fd, path, length))?;
+    let new = guest_path(guest, memory, (new_fd, new_path, new_length))?;
+    entries::rename(old, new).await.map_err(os_error)
+}
+
+async fn path_symlink(
+    guest: &mut Guest,
+    memory: &mut GuestMemory<'_>,
+    (content, content_length, fd, path, length): (i32, i32, i32, i32, i32),
+) -> CallResult {
+    let content = text(memory, content, content_length)?;
+    let path = guest_path(guest, memory, (fd, path, length))?;
+    entries::symlink(content, path).await.map_err(os_error)
+}
+
+async fn path_unlink_file(guest: &mut Guest, memory: &mut GuestMemory<'_>, at: At) -> CallResult {
+    let path = guest_path(guest, memory, at)?;
+    entries::remove_file(path).await.map_err(os_error)
 }
 
 /// The guest's memory and data, as wasmtime's functions need them.
@@ -187,14 +260,51 @@ fn parts<'a>(
     Ok((memory, guest))
 }
 
-/// A buffer for a result, followed by `name`. An allocation of this size is aligned for all results.
-fn scratch(name: &[u8]) -> Vec<u8> {
-    [&[0; FILESTAT], name].concat()
+/// The number that a call returns to the guest, or its trap.
+fn errno(result: CallResult) -> wasmtime::Result<i32> {
+    match result {
+        Ok(()) => Ok(Errno::Success as i32),
+        Err(error) => Ok(error.downcast()? as i32),
+    }
 }
 
-fn open_how(lookup: i32, how: i32, rights: i64, flags: i32) -> Result<OpenHow, GuestError> {
+fn os_error(error: io::Error) -> Error {
+    error_code(error).into()
+}
+
+/// The guest's open directories, by their descriptor numbers.
+fn dirs(guest: &mut Guest) -> CallResult<&mut HashMap<Fd, Dir>> {
+    if guest.state::<Files>().mounts.is_none() {
+        let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::msg).map_err(Error::trap)?;
+        let state = guest.state::<Files>();
+        let preopened = mounts.iter().filter(|mount| mount.is_preopened).zip(FIRST_MOUNT..);
+        state.numbered.extend(preopened.map(|(mount, number)| (Fd::from(number), mount.dir.clone())));
+        state.mounts = Some(mounts);
+    }
+    Ok(&mut guest.state::<Files>().numbered)
+}
+
+fn guest_path(guest: &mut Guest, memory: &GuestMemory<'_>, (fd, path, length): At) -> CallResult<GuestPath> {
+    let dir = dirs(guest)?.get(&Fd::from(fd)).ok_or(Errno::Badf)?.clone();
+    Ok(GuestPath::new(guest, Descriptor::Dir(dir), text(memory, path, length)?))
+}
+
+fn text(memory: &GuestMemory<'_>, address: i32, length: i32) -> CallResult<String> {
+    if length.cast_unsigned() > MAX_PATH {
+        return Err(Errno::Nametoolong.into());
+    }
+    Ok(memory
+        .as_cow_str(GuestPtr::<str>::new((address.cast_unsigned(), length.cast_unsigned())))?
+        .into_owned())
+}
+
+fn pointer<T>(address: i32) -> GuestPtr<T> {
+    GuestPtr::<T>::new(address.cast_unsigned())
+}
+
+fn open_how(lookup: i32, how: i32, rights: i64, flags: Fdflags) -> Result<OpenHow, GuestError> {
     let (lookup, how) = (Lookupflags::try_from(lookup)?, Oflags::try_from(how)?);
-    let (rights, flags) = (Rights::try_from(rights)?, Fdflags::try_from(flags)?);
+    let rights = Rights::try_from(rights)?;
     Ok(OpenHow {
         follow: lookup.contains(Lookupflags::SYMLINK_FOLLOW),
         create: how.contains(Oflags::CREAT),
@@ -208,110 +318,54 @@ fn open_how(lookup: i32, how: i32, rights: i64, flags: i32) -> Result<OpenHow, G
     })
 }
 
-/// Opens `path` relative to the directory `fd`, and returns the new descriptor number.
+/// Gives `opened` a descriptor number. `dir` is any of the guest's directories.
 ///
 /// Only wasmtime can allocate descriptor numbers, and only for what it opens itself. So it opens something harmless,
-/// which is then exchanged: the directory `fd` once more, and for a file, [`STAND_IN`].
-async fn open_at(
-    context: &mut WasiP1Ctx,
-    fd: i32,
-    path: String,
-    how: OpenHow,
-    flags: i32,
-) -> wasmtime::Result<Result<i32, Errno>> {
+/// which is then exchanged: `dir` once more, and for a file, [`STAND_IN`].
+async fn number_for(context: &mut WasiP1Ctx, dir: Fd, opened: Descriptor, flags: Fdflags) -> CallResult<Fd> {
     // The first call of any function puts the mounts into the table, which must not happen in between.
-    wasi::fd_prestat_get(context, &mut GuestMemory::Unshared(&mut scratch(b"")), fd, 0)?;
-    let (number, handle) = match open_harmless(context, fd, ".", 0).await? {
-        Ok(opened) => opened,
-        Err(errno) => return Ok(Err(errno)),
-    };
-    let dir = context.ctx().table.get(&handle)?.clone();
-    let refused = match open(dir, path, how).await {
-        Ok(dir @ Descriptor::Dir(_)) => {
-            *context.ctx().table.get_mut(&handle)? = dir;
-            return Ok(Ok(number));
-        }
-        Ok(file @ Descriptor::File(_)) => {
-            let (dir, name) = STAND_IN;
-            let dir = Dir::new(File::open(dir)?, FsPerms::ReadOnly, OpenMode::READ, true);
-            *context.ctx().table.get_mut(&handle)? = Descriptor::Dir(dir);
-            match open_harmless(context, number, name, flags).await? {
-                Ok((second, handle)) => {
-                    *context.ctx().table.get_mut(&handle)? = file;
-                    // Also closes the directory.
-                    let unused = &mut GuestMemory::Unshared(&mut []);
-                    wasi::fd_renumber(context, unused, second, number).await?;
-                    return Ok(Ok(number));
-                }
-                Err(errno) => errno,
-            }
-        }
-        Err(error) => ErrorCode::from(error).into(),
-    };
-    wasi::fd_close(context, &mut GuestMemory::Unshared(&mut []), number).await?;
-    Ok(Err(refused))
+    let _ = context.fd_prestat_get(&mut GuestMemory::Unshared(&mut []), dir);
+    let (number, handle) = open_harmless(context, dir, ".", Fdflags::empty()).await?;
+    if matches!(opened, Descriptor::Dir(_)) {
+        *context.ctx().table.get_mut(&handle)? = opened;
+        return Ok(number);
+    }
+    let (parent, name) = STAND_IN;
+    let parent = File::open(parent).map_err(|error| Error::trap(error.into()))?;
+    let parent = Dir::new(parent, FsPerms::ReadOnly, OpenMode::READ, true);
+    *context.ctx().table.get_mut(&handle)? = Descriptor::Dir(parent);
+    let stand_in = open_harmless(context, number, name, flags).await;
+    if stand_in.is_err() {
+        close(context, number).await?;
+    }
+    let (second, handle) = stand_in?;
+    *context.ctx().table.get_mut(&handle)? = opened;
+    // Also closes the directory.
+    context.fd_renumber(&mut GuestMemory::Unshared(&mut []), second, number).await?;
+    Ok(number)
 }
 
 /// Has wasmtime open a path that no container can change. Returns the guest's file descriptor and its handle in the
 /// resource table.
 async fn open_harmless(
     context: &mut WasiP1Ctx,
-    fd: i32,
+    dir: Fd,
     path: &str,
-    flags: i32,
-) -> wasmtime::Result<Result<(i32, Resource<Descriptor>), Errno>> {
+    flags: Fdflags,
+) -> CallResult<(Fd, Resource<Descriptor>)> {
     // The table gives the next entry the place of the last one that was deleted.
     let table = context.ctx().table;
     let place = table.push(())?;
     let handle = Resource::new_borrow(place.rep());
     table.delete(place)?;
-    let mut ours = scratch(path.as_bytes());
-    let at = &mut GuestMemory::Unshared(&mut ours);
-    let (start, length, rights) = (FILESTAT as i32, path.len() as i32, Rights::FD_READ.bits().cast_signed());
-    let errno = wasi::path_open(context, at, fd, 0, start, length, 0, rights, 0, flags, 0).await?;
-    if errno != Errno::Success as i32 {
-        return Ok(Err(Errno::try_from(errno)?));
-    }
-    Ok(Ok((i32::from_le_bytes(ours[..4].try_into().expect("four bytes")), handle)))
+    let (mut bytes, path) = (path.as_bytes().to_vec(), GuestPtr::<str>::new((0, path.len() as u32)));
+    let ours = &mut GuestMemory::Unshared(&mut bytes);
+    let (lookup, how) = (Lookupflags::empty(), Oflags::empty());
+    let number =
+        context.path_open(ours, dir, lookup, path, how, Rights::FD_READ, Rights::empty(), flags).await?;
+    Ok((number, handle))
 }
 
-fn text(path: i32, length: i32) -> GuestPtr<[u8]> {
-    GuestPtr::new((path.cast_unsigned(), length.cast_unsigned()))
-}
-
-fn copy(memory: &mut GuestMemory<'_>, result: &[u8], to: i32) -> wasmtime::Result<()> {
-    let to = GuestPtr::<[u8]>::new((to.cast_unsigned(), result.len() as u32));
-    Ok(memory.copy_from_slice(result, to)?)
-}
-
-/// The name of the file if the guest requests "." in `fd`, and that is the mount of a single file.
-fn mounted_file(
-    guest: &mut Guest,
-    memory: &GuestMemory<'_>,
-    fd: i32,
-    (path, length): (i32, i32),
-) -> Option<String> {
-    let environment = guest.environment().clone();
-    let mut files =
-        environment.program.mounts.iter().filter_map(|mount| Some((&mount.guest_path, mount.file.as_ref()?)));
-    if length != 1 || files.clone().next().is_none() || *memory.as_cow(text(path, length)).ok()? != *b"." {
-        return None;
-    }
-    // The guest may have given the descriptor number to another directory, but only mounts have a path.
-    let mounted = path_of(guest.preview1(), fd)?;
-    files.find(|(path, _)| path.as_bytes() == mounted).map(|(_, file)| file.clone())
-}
-
-/// The path at which a directory is mounted.
-fn path_of(context: &mut WasiP1Ctx, fd: i32) -> Option<Vec<u8>> {
-    let mut ours = scratch(b"");
-    let found = wasi::fd_prestat_get(context, &mut GuestMemory::Unshared(&mut ours), fd, 0).ok()?;
-    let length = u32::from_le_bytes(ours[4..8].try_into().expect("four bytes"));
-    if found != Errno::Success as i32 {
-        return None;
-    }
-    let mut path = vec![0; length as usize];
-    let at = &mut GuestMemory::Unshared(&mut path);
-    let told = wasi::fd_prestat_dir_name(context, at, fd, 0, length.cast_signed()).ok()?;
-    (told == Errno::Success as i32).then_some(path)
+async fn close(context: &mut WasiP1Ctx, fd: Fd) -> CallResult {
+    context.fd_close(&mut GuestMemory::Unshared(&mut []), fd).await
 }

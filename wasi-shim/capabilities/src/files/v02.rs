@@ -18,16 +18,33 @@ use wasmtime_wasi::{
 };
 
 use super::{
-    Files, LISTING, handle_to, mounted_file,
+    Files, LISTING, entries, handle_to,
     open::{OpenHow, open},
-    paths::across_mounts,
+    paths::GuestPath,
     v02_streams::FileStream,
 };
 
 type Context<'a> = StoreContextMut<'a, Guest>;
 type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
+type Stat = (Resource<Descriptor>, PathFlags, String);
 type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
+
+/// Awaits `$call`, a method of wasmtime's, with `$dir` and `$path` replaced by those that the path resolves to.
+macro_rules! call_resolved {
+    ($guest:ident, $dir:ident, $flags:ident, $path:ident, $call:expr) => {{
+        let given = GuestPath::at($guest, &$dir, $path)?;
+        let target = match given.resolve(follows($flags)).await {
+            Ok(target) => target,
+            Err(error) => return Ok((Err(error_code(error)),)),
+        };
+        let handle = $guest.table().push(Descriptor::Dir(target.dir))?;
+        let ($dir, $path) = (Resource::new_borrow(handle.rep()), target.path);
+        let result = $call.await;
+        $guest.table().delete(handle)?;
+        to_guest(result)
+    }};
+}
 
 fn to_guest<T>(result: FsResult<T>) -> HostResult<T> {
     Ok((match result {
@@ -43,32 +60,39 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 /// Replaces those of wasmtime's definitions of `wasi:filesystem/types` 0.2 that lack our checks and limits.
 pub fn replace_file_functions(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     macro_rules! forward {
-        ($($method:ident($($argument:ident),*) $([$dir:ident, $path:ident])*),*) => {$(
+        ($($method:ident($($argument:ident),*)),*) => {$(
             define(types, &stringify!($method).replace('_', "-"), |guest, ($($argument,)*)| {
-                $(let ($dir, $path) = across_mounts(guest, $dir, $path);)*
                 Box::pin(async move { to_guest(HostDescriptor::$method(&mut guest.filesystem(), $($argument),*).await) })
             })?;
         )*};
     }
+    macro_rules! define_entry_methods {
+        ($($method:ident($($argument:ident),*) $([$dir:ident, $path:ident])* => $call:expr),*) => {$(
+            define(types, &stringify!($method).replace('_', "-"), |guest, ($($argument,)*)| {
+                Box::pin(async move {
+                    $(let $path = GuestPath::at(guest, &$dir, $path)?;)*
+                    Ok(($call.await.map_err(error_code),))
+                })
+            })?;
+        )*};
+    }
+    with_entry_methods!(define_entry_methods);
     with_forwarded_methods!(forward);
     forward!(read(file, length, offset), write(file, bytes, offset));
     define(types, "is-same-object", |guest, (one, other)| {
         Box::pin(async move { Ok((guest.filesystem().is_same_object(one, other).await?,)) })
     })?;
-    define(types, "stat-at", |guest, (dir, flags, path)| {
-        let (dir, path) = across_mounts(guest, dir, path);
-        let path = mounted_file(guest, &dir, path);
-        Box::pin(async move { to_guest(guest.filesystem().stat_at(dir, flags, path).await) })
+    define(types, "stat-at", |guest, (dir, flags, path): Stat| {
+        Box::pin(async move {
+            call_resolved!(guest, dir, flags, path, guest.filesystem().stat_at(dir, flags, path))
+        })
     })?;
-    define(types, "metadata-hash-at", |guest, (dir, flags, path)| {
-        let (dir, path) = across_mounts(guest, dir, path);
-        let path = mounted_file(guest, &dir, path);
-        Box::pin(async move { to_guest(guest.filesystem().metadata_hash_at(dir, flags, path).await) })
+    define(types, "metadata-hash-at", |guest, (dir, flags, path): Stat| {
+        Box::pin(async move {
+            call_resolved!(guest, dir, flags, path, guest.filesystem().metadata_hash_at(dir, flags, path))
+        })
     })?;
     define(types, "open-at", |guest, arguments| Box::pin(open_at(guest, arguments)))?;
-    define(types, "create-directory-at", |guest, (dir, path)| {
-        Box::pin(create_directory_at(guest, dir, path))
-    })?;
     define(types, "set-times-at", |guest, arguments| Box::pin(set_times_at(guest, arguments)))?;
     define(types, "read-directory", |guest, (dir,)| Box::pin(read_directory(guest, dir)))?;
     types.func_wrap("[method]descriptor.read-via-stream", |mut store: Context<'_>, (file, offset)| {
@@ -133,34 +157,26 @@ pub async fn open_at(
     (dir, path_flags, path, open_flags, flags): Open,
 ) -> HostResult<Resource<Descriptor>> {
     let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
-    let (dir, path) = across_mounts(guest, dir, path);
-    let path = mounted_file(guest, &dir, path);
-    let dir = guest.table().get(&dir)?.clone();
-    let how = how(path_flags, open_flags, flags).creating_for(guest.environment().program.owner);
-    let opened = open(dir, path, how).await;
+    let path = GuestPath::at(guest, &dir, path)?;
+    let opened = open(path, how(path_flags, open_flags, flags)).await;
     handle_to::<ErrorCode>(guest, opened)
 }
 
-async fn create_directory_at(guest: &mut Guest, dir: Resource<Descriptor>, path: String) -> HostResult<()> {
-    let (dir, path) = across_mounts(guest, dir, path);
-    let parent = guest.table().get(&dir)?.clone();
-    let created = guest.filesystem().create_directory_at(dir, path.clone()).await;
-    if let Some(owner) = guest.environment().program.owner.filter(|_| created.is_ok()) {
-        let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
-    }
-    to_guest(created)
-}
-
 async fn set_times_at(guest: &mut Guest, (dir, flags, path, accessed, modified): Times) -> HostResult<()> {
-    let (dir, path) = across_mounts(guest, dir, path);
-    if !flags.contains(PathFlags::SYMLINK_FOLLOW) {
-        return to_guest(guest.filesystem().set_times_at(dir, flags, path, accessed, modified).await);
+    if !follows(flags) {
+        return call_resolved!(
+            guest,
+            dir,
+            flags,
+            path,
+            guest.filesystem().set_times_at(dir, flags, path, accessed, modified)
+        );
     }
     // wasmtime would open the file.
     let Some(_slot) = guest.reserve_file() else { return Ok((Err(ErrorCode::Quota),)) };
-    let dir = guest.table().get(&dir)?.clone();
-    let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
-        Ok(opened) => guest.table().push(opened)?,
+    let path = GuestPath::at(guest, &dir, path)?;
+    let opened = match open(path, OpenHow { follow: true, ..OpenHow::default() }).await {
+        Ok(opened) => guest.table().push(opened.descriptor)?,
         Err(error) => return Ok((Err(error.into()),)),
     };
     let same = Resource::new_borrow(opened.rep());
@@ -188,4 +204,4 @@ async fn read_directory(
     to_guest(listing)
 }
 
-define_how!();
+define_conversions!();

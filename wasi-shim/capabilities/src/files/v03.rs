@@ -14,15 +14,33 @@ use wasmtime_wasi::{
 };
 
 use super::{
-    handle_to, mounted_file,
+    entries, handle_to,
     open::{OpenHow, open},
-    paths::across_mounts,
+    paths::GuestPath,
     v03_streams,
 };
 
 type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 type Open = (Resource<Descriptor>, PathFlags, String, OpenFlags, DescriptorFlags);
+type Stat = (Resource<Descriptor>, PathFlags, String);
 type Times = (Resource<Descriptor>, PathFlags, String, NewTimestamp, NewTimestamp);
+
+/// Awaits `$call`, a method of wasmtime's, with `$dir` and `$path` replaced by those that the path resolves to.
+macro_rules! call_resolved {
+    ($accessor:ident, $dir:ident, $flags:ident, $path:ident, $call:expr) => {{
+        let given = guest_path($accessor, &$dir, $path)?;
+        let target = match given.resolve(follows($flags)).await {
+            Ok(target) => target,
+            Err(error) => return Ok((Err(error_code(error)),)),
+        };
+        let descriptor = Descriptor::Dir(target.dir);
+        let handle = $accessor.with(|mut guest| guest.get().table().push(descriptor))?;
+        let ($dir, $path) = (Resource::new_borrow(handle.rep()), target.path);
+        let result = $call.await;
+        $accessor.with(|mut guest| guest.get().table().delete(handle))?;
+        to_guest(result)
+    }};
+}
 
 fn to_guest<T>(result: FilesystemResult<T>) -> HostResult<T> {
     Ok((match result {
@@ -34,33 +52,46 @@ fn to_guest<T>(result: FilesystemResult<T>) -> HostResult<T> {
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     let types = &mut linker.instance("wasi:filesystem/types@0.3.0")?;
     macro_rules! forward {
-        ($($method:ident($($argument:ident),*) $([$dir:ident, $path:ident])*),*) => {$(
+        ($($method:ident($($argument:ident),*)),*) => {$(
             define(types, &stringify!($method).replace('_', "-"), |accessor, ($($argument,)*)| {
-                $(let ($dir, $path) = accessor.with(|mut guest| across_mounts(guest.get(), $dir, $path));)*
                 Box::pin(async move { to_guest(WasiFilesystem::$method(&files(accessor), $($argument),*).await) })
             })?;
         )*};
     }
+    macro_rules! define_entry_methods {
+        ($($method:ident($($argument:ident),*) $([$dir:ident, $path:ident])* => $call:expr),*) => {$(
+            define(types, &stringify!($method).replace('_', "-"), |accessor, ($($argument,)*)| {
+                Box::pin(async move {
+                    $(let $path = guest_path(accessor, &$dir, $path)?;)*
+                    Ok(($call.await.map_err(error_code),))
+                })
+            })?;
+        )*};
+    }
+    with_entry_methods!(define_entry_methods);
     with_forwarded_methods!(forward);
     define(types, "is-same-object", |accessor, (one, other)| {
         Box::pin(async move { Ok((WasiFilesystem::is_same_object(&files(accessor), one, other).await?,)) })
     })?;
-    define(types, "stat-at", |accessor, (dir, flags, path)| {
-        let (dir, path) = accessor.with(|mut guest| across_mounts(guest.get(), dir, path));
-        let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
-        Box::pin(async move { to_guest(WasiFilesystem::stat_at(&files(accessor), dir, flags, path).await) })
-    })?;
-    define(types, "metadata-hash-at", |accessor, (dir, flags, path)| {
-        let (dir, path) = accessor.with(|mut guest| across_mounts(guest.get(), dir, path));
-        let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
+    define(types, "stat-at", |accessor, (dir, flags, path): Stat| {
         Box::pin(async move {
-            to_guest(WasiFilesystem::metadata_hash_at(&files(accessor), dir, flags, path).await)
+            let files = files(accessor);
+            call_resolved!(accessor, dir, flags, path, WasiFilesystem::stat_at(&files, dir, flags, path))
+        })
+    })?;
+    define(types, "metadata-hash-at", |accessor, (dir, flags, path): Stat| {
+        Box::pin(async move {
+            let files = files(accessor);
+            call_resolved!(
+                accessor,
+                dir,
+                flags,
+                path,
+                WasiFilesystem::metadata_hash_at(&files, dir, flags, path)
+            )
         })
     })?;
     define(types, "open-at", |accessor, arguments| Box::pin(open_at(accessor, arguments)))?;
-    define(types, "create-directory-at", |accessor, (dir, path)| {
-        Box::pin(create_directory_at(accessor, dir, path))
-    })?;
     define(types, "set-times-at", |accessor, arguments| Box::pin(set_times_at(accessor, arguments)))?;
     v03_streams::add_to_linker(types)
 }
@@ -88,50 +119,45 @@ fn files(accessor: &Accessor<Guest>) -> Accessor<Guest, WasiFilesystem> {
     accessor.with_getter::<WasiFilesystem>(Guest::filesystem)
 }
 
+fn guest_path(
+    accessor: &Accessor<Guest>,
+    dir: &Resource<Descriptor>,
+    path: String,
+) -> wasmtime::Result<GuestPath> {
+    accessor.with(|mut guest| GuestPath::at(guest.get(), dir, path))
+}
+
 async fn open_at(
     accessor: &Accessor<Guest>,
     (dir, path_flags, path, open_flags, flags): Open,
 ) -> HostResult<Resource<Descriptor>> {
     let slot = accessor.with(|mut guest| guest.get().reserve_file());
     let Some(_slot) = slot else { return Ok((Err(ErrorCode::Quota),)) };
-    let (dir, path) = accessor.with(|mut guest| across_mounts(guest.get(), dir, path));
-    let path = accessor.with(|mut guest| mounted_file(guest.get(), &dir, path));
-    let dir = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
-    let owner = accessor.with(|mut guest| guest.get().environment().program.owner);
-    let opened = open(dir, path, how(path_flags, open_flags, flags).creating_for(owner)).await;
+    let path = guest_path(accessor, &dir, path)?;
+    let opened = open(path, how(path_flags, open_flags, flags)).await;
     accessor.with(|mut guest| handle_to::<ErrorCode>(guest.get(), opened))
-}
-
-async fn create_directory_at(
-    accessor: &Accessor<Guest>,
-    dir: Resource<Descriptor>,
-    path: String,
-) -> HostResult<()> {
-    let owner = accessor.with(|mut guest| guest.get().environment().program.owner);
-    let (dir, path) = accessor.with(|mut guest| across_mounts(guest.get(), dir, path));
-    let parent = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
-    let created = WasiFilesystem::create_directory_at(&files(accessor), dir, path.clone()).await;
-    if let Some(owner) = owner.filter(|_| created.is_ok()) {
-        let _ = open(parent, path, OpenHow::new_dir(owner)).await; // It may be gone again.
-    }
-    to_guest(created)
 }
 
 async fn set_times_at(
     accessor: &Accessor<Guest>,
     (dir, flags, path, accessed, modified): Times,
 ) -> HostResult<()> {
-    let (dir, path) = accessor.with(|mut guest| across_mounts(guest.get(), dir, path));
     let files = files(accessor);
-    if !flags.contains(PathFlags::SYMLINK_FOLLOW) {
-        return to_guest(WasiFilesystem::set_times_at(&files, dir, flags, path, accessed, modified).await);
+    if !follows(flags) {
+        return call_resolved!(
+            accessor,
+            dir,
+            flags,
+            path,
+            WasiFilesystem::set_times_at(&files, dir, flags, path, accessed, modified)
+        );
     }
     // wasmtime would open the file.
     let slot = accessor.with(|mut guest| guest.get().reserve_file());
     let Some(_slot) = slot else { return Ok((Err(ErrorCode::Quota),)) };
-    let dir = accessor.with(|mut guest| guest.get().table().get(&dir).cloned())?;
-    let opened = match open(dir, path, OpenHow { follow: true, ..OpenHow::default() }).await {
-        Ok(opened) => accessor.with(|mut guest| guest.get().table().push(opened))?,
+    let path = guest_path(accessor, &dir, path)?;
+    let opened = match open(path, OpenHow { follow: true, ..OpenHow::default() }).await {
+        Ok(opened) => accessor.with(|mut guest| guest.get().table().push(opened.descriptor))?,
         Err(error) => return Ok((Err(error.into()),)),
     };
     let same = Resource::new_borrow(opened.rep());
@@ -140,4 +166,4 @@ async fn set_times_at(
     to_guest(set)
 }
 
-define_how!();
+define_conversions!();

@@ -88,7 +88,9 @@ impl Guest {
     ) -> Result<Store<Self>, String> {
         let (sockets, requests) = Default::default();
         let mut builder = context(environment, &sockets, &requests);
-        environment.program.mounts.iter().try_for_each(|mount| mount.preopen(&mut builder))?;
+        let mounts = &environment.program.mounts;
+        let mut preopened = mounts.iter().filter(|mount| mount.is_preopened(mounts));
+        preopened.try_for_each(|mount| mount.preopen(&mut builder))?;
         builder.args(&environment.program.args).envs(&environment.program.env);
         let is_set = environment.program.env.iter().any(|(name, _)| name == "PWD");
         if let Some(directory) = environment.program.working_dir.as_ref().filter(|_| !is_set) {
@@ -237,8 +239,9 @@ impl Guest {
         capability: TypeId,
         create: fn(&Arc<Environment>) -> Box<dyn Any + Send>,
     ) -> (&mut (dyn Any + Send), &mut ResourceTable) {
-        let Wasi::Component { table, .. } = &mut self.wasi else {
-            unreachable!("core modules are linked to WASI 0.1 only")
+        let table = match &mut self.wasi {
+            Wasi::Component { table, .. } => table,
+            Wasi::Preview1(context) => context.ctx().table,
         };
         let index = self.states.iter().position(|(id, _)| *id == capability).unwrap_or(self.states.len());
         if index == self.states.len() {

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io,
     os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
 };
 
@@ -98,12 +98,21 @@ impl fmt::Debug for HostDir {
 }
 
 impl Mount {
-    fn open(&self) -> Result<OpenMount, String> {
+    /// Whether the guest gets a handle to the mount, which is one of `all`. A single file needs none inside another mount,
+    /// and is better without: Go would take `/config.tmp` for a path in the mount `/config`.
+    pub(crate) fn is_preopened(&self, all: &[Self]) -> bool {
+        let path = Path::new(&self.guest_path);
+        self.file.is_none()
+            || !all.iter().any(|outer| outer.file.is_none() && path.starts_with(&outer.guest_path))
+    }
+
+    fn open(&self, all: &[Self]) -> Result<OpenMount, String> {
         let mut dir = self.dir.dir().map_err(|error| self.failed(&error))?;
         if !self.read_only {
             (dir.perms, dir.open_mode) = (FsPerms::ReadWrite, OpenMode::READ | OpenMode::WRITE);
         }
-        Ok(OpenMount { dir, guest_path: self.guest_path.clone(), file: self.file.clone() })
+        let is_preopened = self.is_preopened(all);
+        Ok(OpenMount { dir, guest_path: self.guest_path.clone(), file: self.file.clone(), is_preopened })
     }
 
     fn failed(&self, error: &dyn fmt::Display) -> String {
@@ -124,9 +133,11 @@ pub struct OpenMount {
     pub guest_path: String,
     /// The name of the file, if only a single one is mounted.
     pub file: Option<String>,
+    /// Whether the guest gets a handle to it. If not, paths lead to it through the mount around it.
+    pub is_preopened: bool,
 }
 
 /// Opens all mounts.
 pub fn open_all(mounts: &[Mount]) -> Result<Arc<[OpenMount]>, String> {
-    mounts.iter().map(Mount::open).collect()
+    mounts.iter().map(|mount| mount.open(mounts)).collect()
 }

@@ -1,0 +1,94 @@
+//! The operations on directory entries, for all versions of WASI. To be called in the scope of the guest's file threads.
+//!
+//! To the kernel, a mount point is an ordinary file or directory. A guest that replaced it would write to a file that is
+//! in no volume, so that is refused here with `EBUSY`, as on Linux. So is the move of a directory with mounts below it,
+//! which could not move with it.
+
+use std::{io, path::Path};
+
+use cap_primitives::fs::{self, DirOptions};
+use rustix::io::Errno;
+use wasmtime_wasi::runtime::spawn_blocking;
+
+use super::{
+    open::{OpenHow, open_in},
+    paths::{GuestPath, Target, TargetKind},
+};
+
+pub(super) async fn create_dir(path: GuestPath) -> io::Result<()> {
+    let owner = path.owner;
+    let target = writable(path.resolve_entry().await?)?;
+    let (dir, name) = (target.dir.clone(), target.path.clone());
+    spawn_blocking(move || fs::create_dir(&dir.dir, Path::new(&name), &DirOptions::new())).await?;
+    if let Some(owner) = owner {
+        let _ = open_in(target.dir, target.path, OpenHow::new_dir(owner)).await; // It may be gone again.
+    }
+    Ok(())
+}
+
+pub(super) async fn remove_dir(path: GuestPath) -> io::Result<()> {
+    let target = path.resolve_entry().await?;
+    if target.kind == TargetKind::MountedDir {
+        return Err(Errno::BUSY.into());
+    }
+    let Target { dir, path, .. } = writable(target)?;
+    spawn_blocking(move || fs::remove_dir(&dir.dir, Path::new(&path))).await
+}
+
+pub(super) async fn remove_file(path: GuestPath) -> io::Result<()> {
+    let target = path.resolve_entry().await?;
+    if target.kind == TargetKind::MountedFile {
+        return Err(Errno::BUSY.into());
+    }
+    let Target { dir, path, .. } = writable(target)?;
+    spawn_blocking(move || fs::remove_file(&dir.dir, Path::new(&path))).await
+}
+
+pub(super) async fn rename(old: GuestPath, new: GuestPath) -> io::Result<()> {
+    let old = old.resolve_entry().await?;
+    let new = new.resolve_entry().await?;
+    if is_busy(&old) || is_busy(&new) {
+        return Err(Errno::BUSY.into());
+    }
+    let (mut old, new) = (writable(old)?, writable(new)?);
+    // A final slash in either path demands a directory, but `fs::rename` heeds only the first.
+    if new.path.ends_with('/') {
+        old.path.push('/');
+    }
+    spawn_blocking(move || fs::rename(&old.dir.dir, Path::new(&old.path), &new.dir.dir, Path::new(&new.path)))
+        .await
+}
+
+pub(super) async fn hard_link(old: GuestPath, new: GuestPath, follow: bool) -> io::Result<()> {
+    let old = writable(old.resolve_entry().await?)?;
+    let new = writable(new.resolve_entry().await?)?;
+    if follow {
+        return Err(Errno::INVAL.into());
+    }
+    if old.kind == TargetKind::MountedFile {
+        return Err(Errno::XDEV.into());
+    }
+    spawn_blocking(move || {
+        fs::hard_link(&old.dir.dir, Path::new(&old.path), &new.dir.dir, Path::new(&new.path))
+    })
+    .await
+}
+
+pub(super) async fn symlink(content: String, path: GuestPath) -> io::Result<()> {
+    let Target { dir, path, .. } = writable(path.resolve_entry().await?)?;
+    spawn_blocking(move || fs::symlink(Path::new(&content), &dir.dir, Path::new(&path))).await
+}
+
+pub(super) async fn read_link(path: GuestPath) -> io::Result<String> {
+    let Target { dir, path, .. } = path.resolve_entry().await?;
+    let content = spawn_blocking(move || fs::read_link(&dir.dir, Path::new(&path))).await?;
+    content.into_os_string().into_string().map_err(|_| Errno::ILSEQ.into())
+}
+
+fn writable(target: Target) -> io::Result<Target> {
+    if target.dir.perms.write_not_permitted() { Err(Errno::PERM.into()) } else { Ok(target) }
+}
+
+fn is_busy(target: &Target) -> bool {
+    matches!(target.kind, TargetKind::MountedDir | TargetKind::MountedFile) || target.above_mounts.is_some()
+}

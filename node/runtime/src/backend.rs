@@ -219,6 +219,9 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// Starts another program in the container.
     async fn exec(&self, request: ExecRequest) -> Result<Session, PodError>;
 
+    /// Reports a warning event if the exec probe or hook that was just started runs another program than it names.
+    fn check_probe_or_hook(&self, _command: &[String]) {}
+
     /// Attaches to the streams of the container's main process. Output begins with the current line.
     async fn attach(&self) -> Result<Session, PodError>;
 

@@ -46,6 +46,7 @@ impl Pods {
         let (_, running) = self.running(&request.container_id)?;
         let session =
             running.exec(ExecRequest { command: request.cmd.clone(), stdin: false, terminal: None }).await?;
+        running.check_probe_or_hook(&request.cmd);
         match u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0) {
             None => collect(session).await,
             Some(seconds) => {

@@ -4,12 +4,12 @@
 //! Programs expect to be able to write to `/tmp` and to their working directory. In Kubernetes they can, and the files
 //! last as long as the container runs. So a command gets a directory at `/`, with the other mounts over it.
 //! So does a service whose image has files. They are copied there, or linked if the root directory is read-only.
-//! Unlike an overlay, a copy needs no root, and no second resolver of hostile paths.
+//! Unlike an overlay, a copy needs no root.
 //!
 //! WASI only opens directories. So a mounted file is hard-linked into a directory that the guest has:
-//! - the root directory, if both are writable, as for most termination messages;
 //! - a directory with all read-only files of the same parent, which is mounted in the parent's place;
-//! - else, as inside another mount, a directory of its own, which is mounted at the file's path.
+//! - else a directory of its own, which is mounted at the file's path. In a writable directory of the guest's, the link
+//!   could be replaced, and later writes would miss the volume.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use naru_files::guest_files;
 use naru_oci_fallback::{FileEntry, FileTree, ImageFiles};
 use naru_wasi_shim::{HostDir, Mount};
 
-use super::mount_points;
+use super::{image_mounts, mount_points};
 use crate::mounts::{Mounted, Source};
 
 /// The directory with all of a container's own files, removed on drop.
@@ -40,6 +40,8 @@ pub struct Root<'a> {
     pub files: &'a [Mounted],
     /// The image's files, with the digest of its program, which is left out.
     pub image: Option<(&'a ImageFiles, &'a str)>,
+    /// The image's `VOLUME`s, which are writable even if the rest is not.
+    pub volumes: &'a [String],
 }
 
 impl ContainerFiles {
@@ -51,7 +53,14 @@ impl ContainerFiles {
     ///
     /// # Errors
     /// A user-facing message.
-    pub fn arrange(&mut self, mounted: Vec<Mounted>, root: Option<&Root<'_>>) -> Result<Vec<Mount>, String> {
+    pub fn arrange(
+        &mut self,
+        mut mounted: Vec<Mounted>,
+        root: Option<&Root<'_>>,
+    ) -> Result<Vec<Mount>, String> {
+        for one in &mut mounted {
+            one.container_path = normalized(&one.container_path);
+        }
         let (files, dirs): (Vec<_>, Vec<_>) = mounted.into_iter().partition(|mounted| mounted.is_file);
         let mut mounts: Vec<_> = dirs.into_iter().map(mount_of_dir).collect();
         let is_mounted = |path: &Path| mounts.iter().any(|mount| path.starts_with(&mount.guest_path));
@@ -62,15 +71,13 @@ impl ContainerFiles {
                 || root.is_some()
                     && ["/tmp"].into_iter().chain(working_dir).any(|used| Path::new(used).starts_with(path))
         };
-        let (mut together, mut alone, mut writable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+        let (mut together, mut alone) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for file in files {
             let parent = Path::new(&file.container_path).parent().unwrap_or(Path::new("/")).to_owned();
-            if is_mounted(&parent) || file.read_only && is_used(&parent) {
+            if !file.read_only || is_mounted(&parent) || is_used(&parent) {
                 alone.push(file);
-            } else if file.read_only {
-                together.entry(parent).or_default().push(file);
             } else {
-                writable.push((parent, file));
+                together.entry(parent).or_default().push(file);
             }
         }
         let root_dir = root_dir(&self.dir);
@@ -79,16 +86,6 @@ impl ContainerFiles {
                 .map_err(|error| format!("cannot make the container's root directory: {error}"))?;
             // Programs that are given no working directory use the first mount.
             mounts.insert(0, mount(root_dir.clone(), "/", root.read_only));
-        }
-        for (parent, file) in writable {
-            if root.is_some_and(|root| !root.read_only)
-                && !together.keys().any(|hidden| parent.starts_with(hidden))
-            {
-                let place = below(&root_dir, &file.container_path);
-                place.and_then(|place| file.link_to(&place)).map_err(|error| failed(&file, &error))?;
-            } else {
-                alone.push(file);
-            }
         }
         for (parent, files) in together {
             let dir = self.next_dir();
@@ -106,10 +103,12 @@ impl ContainerFiles {
             mounts.push(Mount { file: Some(name), ..mount(dir, &file.container_path, file.read_only) });
         }
         // Only now, because the image may have links, which the steps above would follow.
-        if let Some(Root { image: Some((image, program)), read_only, .. }) = root {
+        if let Some(Root { image: Some((image, program)), read_only, volumes, .. }) = root {
+            // A write through a hard link would change the image.
+            let is_writable = !read_only || !volumes.is_empty();
             let program = FileEntry::File((*program).to_owned());
             let write = |tree: FileTree| {
-                image.write(tree.entries().filter(|(_, entry)| **entry != program), &root_dir, !read_only)
+                image.write(tree.entries().filter(|(_, entry)| **entry != program), &root_dir, is_writable)
             };
             image
                 .root()
@@ -117,6 +116,12 @@ impl ContainerFiles {
                 .map_err(|error| format!("cannot give the container its image's files: {error}"))?;
         }
         mount_points::create(&mounts, &self.dir);
+        if root.is_some_and(|root| root.image.is_some()) {
+            image_mounts::add_aliases(&mut mounts, &root_dir);
+        }
+        if let Some(root) = root.filter(|root| root.read_only) {
+            image_mounts::add_volumes(&mut mounts, &root_dir, root.volumes);
+        }
         Ok(mounts)
     }
 
@@ -143,7 +148,20 @@ pub fn root_dir(dir: &Path) -> PathBuf {
     dir.join("root")
 }
 
-fn mount(dir: PathBuf, guest_path: &str, read_only: bool) -> Mount {
+/// A path in the container as an absolute one, without `.`, `..` and extra slashes. Guests match their mounts by text.
+pub fn normalized(path: &str) -> String {
+    let mut names = Vec::new();
+    for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
+        if name == ".." {
+            names.pop();
+        } else {
+            names.push(name);
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+pub fn mount(dir: PathBuf, guest_path: &str, read_only: bool) -> Mount {
     Mount { dir: dir.into(), file: None, guest_path: guest_path.into(), read_only }
 }
 
@@ -218,9 +236,10 @@ mod tests {
             read_only: false,
             working_dir: Some("/srv/app"),
             files: &[mounted("f", "/etc/hosts", false)],
+            volumes: &[],
         };
         let wanted = vec![
-            mounted("", "/data", false),
+            mounted("", "tmp/..//./data/", false),
             mounted("a", "/etc/app/one", true),
             mounted("b", "/etc/app/two", true),
             mounted("c", "/dev/termination-log", false),
@@ -233,22 +252,23 @@ mod tests {
             ("/", false),
             ("/data", false),
             ("/etc/app", true),
+            ("/dev/termination-log", false),
             ("/data/inside", true),
             ("/srv/app/here", true),
         ];
         assert_eq!(guest_paths(&mounts), expected);
         let text = |mount: &Mount, path: &str| fs::read_to_string(mount.dir.path().join(path)).unwrap();
         assert_eq!((text(&mounts[0], "etc/hosts"), text(&mounts[2], "two")), ("f".into(), "b".into()));
-        assert_eq!((mounts[3].file.as_deref(), text(&mounts[3], "inside")), (Some("inside"), "d".into()));
+        assert_eq!((mounts[4].file.as_deref(), text(&mounts[4], "inside")), (Some("inside"), "d".into()));
         assert!(mounts[0].dir.path().join("tmp").is_dir() && mounts[0].dir.path().join("srv/app").is_dir());
-        fs::write(mounts[0].dir.path().join("dev/termination-log"), "the end").unwrap();
+        fs::write(mounts[3].dir.path().join("termination-log"), "the end").unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("c")).unwrap(), "the end");
         drop(own);
         assert!(!dir.path().join("own").exists());
     }
 
     #[test]
-    fn without_a_writable_root_files_to_write_are_alone() {
+    fn files_to_write_are_alone() {
         let dir = files();
         let check = |root: Option<bool>, expected: &[(&str, bool)]| {
             let wanted = vec![
@@ -256,7 +276,13 @@ mod tests {
                 Mounted::at(dir.path().join("b"), "/etc/app/one", true),
                 Mounted::at(dir.path().join("c"), "/etc/app/two", false),
             ];
-            let root = root.map(|read_only| Root { image: None, read_only, working_dir: None, files: &[] });
+            let root = root.map(|read_only| Root {
+                image: None,
+                read_only,
+                working_dir: None,
+                files: &[],
+                volumes: &[],
+            });
             let mounts = ContainerFiles::new(dir.path().join("own")).arrange(wanted, root.as_ref()).unwrap();
             assert_eq!(guest_paths(&mounts), expected);
         };
@@ -264,14 +290,19 @@ mod tests {
             (("/dev/termination-log", false), ("/etc/app", true), ("/etc/app/two", false));
         check(None, &[one, message, two]);
         check(Some(true), &[("/", true), one, message, two]);
-        check(Some(false), &[("/", false), one, two]);
+        check(Some(false), &[("/", false), one, message, two]);
     }
 
     #[test]
     fn nothing_is_made_outside_of_the_root_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let root =
-            Root { image: None, read_only: false, working_dir: Some("/srv/../../../outside"), files: &[] };
+        let root = Root {
+            image: None,
+            read_only: false,
+            working_dir: Some("/srv/../../../outside"),
+            files: &[],
+            volumes: &[],
+        };
         let error = ContainerFiles::new(dir.path().join("own")).arrange(vec![], Some(&root)).unwrap_err();
         assert!(error.starts_with("cannot make the container's root directory"), "{error}");
     }

@@ -5,6 +5,7 @@ mod blocking;
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
+mod image_mounts; // Mounts for an image's links and `VOLUME`s.
 mod listeners; // The sockets on which services listen.
 mod local_containers; // Containers that requests reach without TCP.
 mod log; // Log files in CRI's format.
@@ -301,9 +302,11 @@ impl Loaded {
         let has_own_files = !is_http || image_files.is_some();
         let has_root = has_own_files || has_volumes && module.has_file_system();
         let read_only = read_only || !has_own_files;
+        let volumes = image.volumes.clone();
         blocking(move || {
             let image = image_files.as_deref().map(|files| (files, module.digest()));
-            let root = Root { read_only, working_dir: program.working_dir.as_deref(), files: &hosts, image };
+            let working_dir = program.working_dir.as_deref();
+            let root = Root { read_only, working_dir, files: &hosts, image, volumes: &volumes };
             program.mounts = files.arrange(mounts, has_root.then_some(&root))?;
             let components = vec![ComponentSpec { module, program }];
             Ok::<_, String>(Self { application: None, components, triggers, files, image_files })
@@ -484,6 +487,7 @@ impl CreatedContainer for CreatedWasm {
         let own = [Some(network.address), network.ipv6.map(IpAddr::V6)];
         let ports = self.spec.http_ports.clone();
         let (has_stdin, has_shortcuts) = (self.spec.stdin, network.has_shortcuts());
+        let program_name = self.spec.components.first().and_then(|first| first.program.args.first()).cloned();
         let (container, task) = OnDemandContainer::start(self.placement, self.spec, self.modules).await?;
         let on = |address| ports.iter().map(move |port| SocketAddr::new(address, *port));
         let addresses: Vec<_> = own.into_iter().flatten().flat_map(on).collect();
@@ -499,6 +503,8 @@ impl CreatedContainer for CreatedWasm {
             recorder: self.recorder,
             stdin_once: has_stdin.then_some(self.stdin_once),
             _task: task,
+            program_name,
+            has_warned_of_exec: AtomicBool::default(),
             _files: self.files,
         }))
     }
@@ -516,6 +522,10 @@ struct RunningWasm {
     /// Whether stdin closes when the first attached client disconnects. `None` without stdin.
     stdin_once: Option<bool>,
     _task: AbortOnDropHandle<()>,
+    /// The first word of the command line.
+    program_name: Option<String>,
+    /// Whether an event has said that a probe or hook does not run the program that it names.
+    has_warned_of_exec: AtomicBool,
     _files: HeldFiles,
 }
 
@@ -623,6 +633,15 @@ impl RunningContainer for RunningWasm {
         self.container.exec(request).await
     }
 
+    fn check_probe_or_hook(&self, command: &[String]) {
+        if let Some(message) =
+            self.program_name.as_deref().and_then(|own| program::exec_warning(own, command))
+            && !self.has_warned_of_exec.swap(true, Relaxed)
+        {
+            self.container.warn("ExecRunsOwnModule", message);
+        }
+    }
+
     async fn attach(&self) -> Result<Session, PodError> {
         Ok(session::attach(&self.container, self.stdin_once, self.log.attach()))
     }
@@ -693,9 +712,10 @@ fn mounts(config: &ContainerConfig, is_http: bool) -> Result<(Vec<Mounted>, Vec<
     let (mut mounts, mut hosts) = (Vec::new(), Vec::new());
     for (index, mount) in config.mounts.iter().enumerate() {
         let path = mount.container_path.as_str();
+        let normalized = files::normalized(path);
         let is_covered = config.mounts[index + 1..]
             .iter()
-            .any(|later| Path::new(&later.container_path) == Path::new(path));
+            .any(|later| files::normalized(&later.container_path) == normalized);
         if is_covered || backends::is_for_backends(mount) {
             // Guests do not see it.
         } else if path == HOSTS && !is_http {

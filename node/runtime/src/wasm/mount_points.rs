@@ -18,7 +18,7 @@ use rustix::fs::OFlags;
 use crate::mounts::{DEFAULT_MESSAGE_PATH, TOKEN_DIR};
 
 /// The most directories that are created for one mount.
-const MAX_DEPTH: usize = 32;
+pub(super) const MAX_DEPTH: usize = 32;
 
 /// Creates the mount points in the container's own directories, which are below `own_dir`, and in writable volumes.
 pub(super) fn create(mounts: &[Mount], own_dir: &Path) {
@@ -42,7 +42,7 @@ pub(super) fn create(mounts: &[Mount], own_dir: &Path) {
 }
 
 /// Creates `path` and its parents, unless they exist. Links are followed only within `dir`, which guests may be changing.
-fn create_below(dir: &Path, path: &Path, is_file: bool) -> io::Result<()> {
+pub(super) fn create_below(dir: &Path, path: &Path, is_file: bool) -> io::Result<()> {
     let depth = path.iter().count();
     if depth > MAX_DEPTH {
         return Err(io::ErrorKind::InvalidFilename.into());

@@ -1,6 +1,9 @@
 //! Chooses the module that a container runs, and its arguments.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources};
@@ -70,6 +73,15 @@ pub async fn choose(
     .await
 }
 
+/// The warning for an exec probe or hook whose first word does not name `own`, the container's program.
+pub fn exec_warning(own: &str, command: &[String]) -> Option<String> {
+    let word = command.first().filter(|word| Path::new(word).file_stem() != Path::new(own).file_stem())?;
+    Some(format!(
+        "an exec probe or hook names \"{word:.200}\", but runs the container's own module \"{own:.200}\" with the \
+         remaining arguments; begin the command with the module's name, or use another kind of probe or hook"
+    ))
+}
+
 fn find(search: Option<ProgramSearch<'_>>, root: &FileTree) -> Result<ProgramFile, MissingProgram> {
     let Some(search) = search else {
         return root.only_module().ok_or_else(|| {
@@ -130,6 +142,15 @@ mod tests {
     use naru_oci_fallback::ImageStore;
 
     use super::*;
+
+    #[test]
+    fn a_probe_gets_a_warning_unless_it_names_the_module() {
+        for (word, is_warned) in
+            [("/bin/false", true), ("cat", true), ("server", false), ("./server.wasm", false)]
+        {
+            assert_eq!(exec_warning("/app/server.wasm", &[word.to_owned()]).is_some(), is_warned, "{word}");
+        }
+    }
 
     #[test]
     fn only_a_bare_module_gets_a_name_before_its_args() {

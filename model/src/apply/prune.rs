@@ -13,17 +13,19 @@ impl ObjectType {
     /// managers, with those of the new configuration.
     pub(super) fn prune(&self, merged: Value, last: &Fields, owned: &Fields) -> Value {
         let named = |fields: &Fields| self.with_named_fields(self.root, fields);
-        let last = named(last);
+        let (last, owned) = (named(last), named(owned));
         let pruned = self.without(merged.clone(), &last);
         // Removing a field also removed everything below it. Put back what somebody owns,
         let all = named(&self.fields_of(&Tree::from(&merged)));
         let mut gone = all.clone();
         gone.subtract(&named(&self.fields_of(&Tree::from(&pruned))));
-        gone.subtract(&named(owned));
+        gone.subtract(&owned);
         let pruned = self.without(merged.clone(), &gone);
         // and what the applier never owned.
         let mut gone = all;
         gone.subtract(&named(&self.fields_of(&Tree::from(&pruned))));
+        // An owned map is missing from `pruned` if none of its fields has an owner. It may still hold defaults.
+        gone.subtract(&owned);
         self.without(merged, &gone.intersection(&last))
     }
 

@@ -112,6 +112,19 @@ fn fields_left_out_of_an_apply_are_removed_unless_another_manager_owns_them() {
 }
 
 #[test]
+fn a_map_that_is_applied_empty_keeps_its_unowned_fields() {
+    let config = |update: Value| deployment(json!({ "strategy": { "rollingUpdate": update } }));
+    let mut object = LiveObject::default();
+    object.apply("a", &config(json!({ "maxSurge": 1 })), false).expect("applied");
+    // Defaults have no owner.
+    object.live = Some(config(json!({ "maxSurge": 1, "maxUnavailable": "25%" })));
+    object.apply("a", &config(json!({})), false).expect("applied");
+    assert_eq!(object.spec()["strategy"], json!({ "rollingUpdate": { "maxUnavailable": "25%" } }));
+    object.apply("a", &deployment(json!({ "replicas": 1 })), false).expect("applied");
+    assert_eq!(*object.spec(), json!({ "replicas": 1 }));
+}
+
+#[test]
 fn apply_conflicts_name_manager_and_field() {
     let mut object = LiveObject::default();
     object.update("hpa", deployment(json!({ "replicas": 3, "minReadySeconds": 1 })));

@@ -1,9 +1,9 @@
 //! Strategic merge patch: merges lists by key and follows the patch's directives.
 //!
 //! The directives are `$patch: replace|delete` in a map or a list item, `$retainKeys` in a map, and
-//! `$setElementOrder/FIELD` and `$deleteFromPrimitiveList/FIELD` beside a list. None of them ends up in the
-//! document. In a merged list, the items of the patch have the patch's order, and the others keep their
-//! places between them where possible, as in Kubernetes.
+//! `$setElementOrder/FIELD` and `$deleteFromPrimitiveList/FIELD` beside a list. Inside a list that replaces
+//! another as a whole, they are ordinary data. In a merged list, the items of the patch have the patch's order,
+//! and the others keep their places between them where possible, as in Kubernetes.
 //!
 //! Items are looked up in hash maps, since lists may have hundreds of thousands of them.
 
@@ -165,7 +165,7 @@ fn delete_from_list(object: &mut Object, field: &str, doomed: &Value) -> Result<
             object.remove(field);
         }
         (Some(Value::Array(items)), Value::Array(doomed)) => {
-            let doomed: HashSet<&Value> = doomed.iter().collect();
+            let doomed: HashSet<&Value> = doomed.iter().filter(|item| !item.is_object()).collect();
             items.retain(|item| !doomed.contains(item));
         }
         (None, Value::Array(_)) => (),
@@ -182,12 +182,12 @@ fn merge_list(
     item_type: Option<&str>,
     field: &str,
 ) -> Result<Vec<Value>> {
-    let Some(fact) = fact.filter(|fact| fact.strategy.merges_lists()) else { return Ok(replaced(patch)) };
+    let Some(fact) = fact.filter(|fact| fact.strategy.merges_lists()) else { return Ok(patch.to_vec()) };
     let (merged, order) = merge_items(current, patch, fact.key, item_type, field)?;
     Ok(in_order(merged, &plain_items(patch), &order, fact.key))
 }
 
-/// The patch's items for a list that is replaced as a whole. Directives have no effect there.
+/// The patch's items without directives, for a list that is new or has `$patch: replace`.
 fn replaced(patch: &[Value]) -> Vec<Value> {
     patch.iter().filter_map(without_directives).collect()
 }
@@ -317,7 +317,7 @@ fn merge_ordered_list(
             let (merged, _) = merge_items(current.clone(), &patch, key, item_type.as_deref(), field)?;
             (merged, current)
         }
-        (Some(current), Some(patch)) => (replaced(&patch), current),
+        (Some(current), Some(patch)) => (patch, current),
     };
     let order: Vec<_> = order.iter().collect();
     object.insert(field.into(), Value::Array(in_order(merged, &order, &server_order, key)));

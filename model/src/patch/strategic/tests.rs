@@ -133,6 +133,15 @@ fn directives_never_reach_the_document() {
 }
 
 #[test]
+fn directives_remove_nothing_from_lists_that_they_are_not_meant_for() {
+    let tolerations = |items: Value| json!({"spec": {"tolerations": items}});
+    let patch = tolerations(json!([{"key": "b", "$patch": "replace"}]));
+    check("Pod", tolerations(json!([{"key": "a"}])), patch.clone(), patch);
+    let pod = json!({"spec": {"volumes": [{"name": "a"}]}});
+    check("Pod", pod.clone(), json!({"spec": {"$deleteFromPrimitiveList/volumes": [{"name": "a"}]}}), pod);
+}
+
+#[test]
 fn set_element_order_directives_reorder_lists() {
     let spec = |containers: &[&str]| {
         let items: Vec<_> = containers.iter().map(|name| json!({"name": name})).collect();

@@ -8,6 +8,7 @@
 
 use std::{borrow::Cow, mem};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use serde_json::{Map, Value};
 
@@ -31,6 +32,10 @@ pub enum Error {
     ComplexKey(usize),
     #[error("line {0}: the value of the merge key << must be a map or a list of maps")]
     BadMerge(usize),
+    #[error("line {0}: JSON has no infinity or NaN; put the value in quotation marks if it is text")]
+    NotFinite(usize),
+    #[error("line {0}: a !!binary value must be base64")]
+    BadBinary(usize),
     #[error("the text nests deeper than {MAX_DEPTH} levels")]
     TooDeep,
     #[error("the text repeats too much of itself by aliases")]
@@ -99,7 +104,9 @@ fn scan(text: &str) -> Result<Vec<(Part<'_>, usize)>, Error> {
                 }
                 continue;
             }
-            Event::Scalar(text, style, anchor, tag) => (scalar(text, style, tag.as_deref()), anchor),
+            Event::Scalar(text, style, anchor, tag) => {
+                (scalar(text, style, tag.as_deref(), span.start.line())?, anchor)
+            }
             Event::SequenceStart(_, anchor, _) => (Part::List, anchor),
             Event::MappingStart(_, anchor, _) => (Part::Map, anchor),
             Event::SequenceEnd | Event::MappingEnd => (Part::End, 0),
@@ -117,12 +124,28 @@ fn scan(text: &str) -> Result<Vec<(Part<'_>, usize)>, Error> {
     Ok(parts)
 }
 
-fn scalar<'a>(text: Cow<'a, str>, style: ScalarStyle, tag: Option<&Tag>) -> Part<'a> {
+fn scalar<'a>(
+    text: Cow<'a, str>,
+    style: ScalarStyle,
+    tag: Option<&Tag>,
+    line: usize,
+) -> Result<Part<'a>, Error> {
+    if tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:")).as_deref() == Some("binary") {
+        let symbols: String = text.split_ascii_whitespace().collect();
+        let bytes = BASE64_STANDARD.decode(symbols).map_err(|_| Error::BadBinary(line))?;
+        return Ok(Part::Text(String::from_utf8_lossy(&bytes).into_owned().into()));
+    }
     let is_plain = match tag.map(Tag::core_suffix) {
         None => style == ScalarStyle::Plain,
         Some(suffix) => matches!(suffix, Some("null" | "bool" | "int" | "float")),
     };
-    if is_plain { Part::Plain(text) } else { Part::Text(text) }
+    Ok(if is_plain { Part::Plain(text) } else { Part::Text(text) })
+}
+
+/// Whether a scalar without quotation marks is infinity or NaN.
+fn is_not_finite(text: &str) -> bool {
+    matches!(text.strip_prefix(['-', '+']).unwrap_or(text), ".inf" | ".Inf" | ".INF")
+        || matches!(text, ".nan" | ".NaN" | ".NAN")
 }
 
 /// The value of a scalar without quotation marks.
@@ -182,10 +205,11 @@ impl Reader<'_> {
         if depth > MAX_DEPTH {
             return Err(Error::TooDeep);
         }
-        let (part, _) = &self.parts[self.next];
+        let (part, line) = &self.parts[self.next];
         self.next += 1;
         self.spend(1)?;
         Ok(match part {
+            Part::Plain(text) if is_not_finite(text) => return Err(Error::NotFinite(*line)),
             Part::Plain(text) => {
                 self.spend(text.len())?;
                 plain(text)
@@ -331,12 +355,15 @@ mod tests {
             ("[1.2.3, 0x, 0x+1, -inf, 1e999, 10Mi]", json!(["1.2.3", "0x", "0x+1", "-inf", "1e999", "10Mi"])),
             ("{on: a, 010: b, 'no': c, '<<': d}", json!({ "true": "a", "8": "b", "no": "c", "<<": "d" })),
             ("- &x {a: 1, b: 1}\n- {<<: *x, b: 2}", json!([{ "a": 1, "b": 1 }, { "a": 1, "b": 2 }])),
+            ("[!!binary YQ==, '.inf', .info]", json!(["a", ".inf", ".info"])),
             ("<<: [{a: 1}, {a: 2, b: 2}]", json!({ "a": 1, "b": 2 })),
         ] {
             let document = read(text.as_bytes()).expect(text);
             assert_eq!((document.value, document.repeated.len()), (expected, 0), "{text}");
         }
         assert!(matches!(read(b"<<: 1"), Err(Error::BadMerge(1))));
+        assert!(matches!(read(b"a: -.inf"), Err(Error::NotFinite(1))));
+        assert!(matches!(read(b"a: !!binary a"), Err(Error::BadBinary(1))));
     }
 
     #[test]

@@ -38,6 +38,38 @@ fn validate_prefix(call: &ApiCall<'_>, prefix: &str, errors: &mut FieldErrors) {
     }));
 }
 
+/// Checks a `generateName` that an update changes. It has no effect any more, but stays in the object.
+fn validate_changed_prefix(call: &ApiCall<'_>, new: &ObjectMeta, old: &ObjectMeta, errors: &mut FieldErrors) {
+    /// For these kinds and custom resources, Kubernetes applies the kind's rule for names on creation only.
+    const LENIENT: &[&str] = &[
+        "CSIDriver",
+        "CronJob",
+        "CustomResourceDefinition",
+        "DaemonSet",
+        "Deployment",
+        "Event",
+        "HorizontalPodAutoscaler",
+        "Lease",
+        "PodDisruptionBudget",
+        "PodTemplate",
+        "PriorityClass",
+        "ReplicaSet",
+        "ResourceQuota",
+        "Service",
+        "StatefulSet",
+    ];
+    let prefix = new.generate_name.as_deref().unwrap_or_default();
+    if prefix.is_empty() || new.generate_name == old.generate_name {
+        return;
+    }
+    if call.served.kind.is_custom() || LENIENT.contains(&call.served.info.kind) {
+        let path = validation::Path::new("metadata").child("generateName");
+        errors.problems(&path, prefix, validation::names::path_segment_name(prefix, true));
+    } else {
+        validate_prefix(call, prefix, errors);
+    }
+}
+
 /// Kubernetes' own finalizers, which need no domain prefix.
 const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeletion"];
 
@@ -104,6 +136,7 @@ pub(super) fn check_update(
         Subresource::Whole | Subresource::Scale => {
             validation::meta::object_meta_update(object.meta(), old.meta(), &mut errors);
             validate_finalizers(call, object.meta(), &mut errors);
+            validate_changed_prefix(call, object.meta(), old.meta(), &mut errors);
             if kind.behavior().revalidates {
                 kind.validate(object, &mut errors);
             }

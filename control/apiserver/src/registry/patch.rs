@@ -109,6 +109,8 @@ fn merge_texts(texts: &mut Option<BTreeMap<String, String>>, changes: &Value) {
 /// Applies `patch` to a document, whose OpenAPI type is `type_name`.
 pub(crate) fn apply(patch: &Patch, type_name: &str, document: &mut Value) -> Result<(), ApiError> {
     match patch {
+        // Go clients send `null` for a nil slice or map.
+        Patch::Json(Value::Null) | Patch::Strategic(Value::Null) => Ok(()),
         Patch::Json(patch) => {
             if !patch.is_array() {
                 let found = go_type(patch);

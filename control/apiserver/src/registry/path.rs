@@ -433,7 +433,7 @@ impl Registry {
             && matches!(subresource, Subresource::Whole | Subresource::Scale | Subresource::Spec(_))
         {
             let (generation, before) = (object.meta().generation, old.meta().generation);
-            if generation.is_none() || generation != before {
+            if !kind.behavior().has_generation || generation.is_none() || generation != before {
                 call.warn(kind.warnings(&*object, Some(&*old)));
             }
             call.warn(annotation_warnings(call, &*object));

@@ -122,7 +122,8 @@ pub(super) fn count_generation(
 fn set_initial_metadata(meta: &mut ObjectMeta, now: Timestamp, has_generation: bool) -> bool {
     meta.uid = Some(new_uid());
     meta.creation_timestamp = Some(Time(now));
-    meta.generation = has_generation.then_some(1);
+    // For other kinds, the generation is the client's own number.
+    meta.generation = if has_generation { Some(1) } else { meta.generation.filter(|number| *number != 0) };
     clear_server_metadata(meta);
     let prefix = meta.generate_name.as_deref().unwrap_or_default();
     let is_unnamed = meta.name.as_deref().unwrap_or_default().is_empty();
@@ -206,7 +207,9 @@ fn carry_over(new: &mut ObjectMeta, old: &ObjectMeta, subresource: Subresource) 
     new.namespace.clone_from(&old.namespace);
     // Objects copied from another cluster have another time of creation.
     new.creation_timestamp.clone_from(&old.creation_timestamp);
-    new.generate_name.clone_from(&old.generate_name);
+    if subresource != Subresource::Whole {
+        new.generate_name.clone_from(&old.generate_name);
+    }
     new.generation = old.generation;
     // An update cannot undo a deletion. It cannot begin one either: validation refuses that.
     if old.deletion_timestamp.is_some() || subresource != Subresource::Whole {

@@ -196,3 +196,33 @@ async fn a_metadata_only_patch_has_the_same_result_as_the_full_path() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_null_patch_changes_nothing() {
+    let cluster = Cluster::start().await;
+    let created = cluster.post(MAPS, &config_map("a", json!({ "a": "b" }))).await.expect(201);
+    for kind in [JSON_PATCH, STRATEGIC] {
+        let patched = cluster.patch(&format!("{MAPS}/a"), kind, &Value::Null).await.expect(200);
+        assert_eq!(patched, created, "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn the_prefix_of_a_name_and_an_uncounted_generation_belong_to_the_client() {
+    let cluster = Cluster::start().await;
+    let object = json!({ "metadata": { "name": "a", "generateName": "a-", "generation": 7 } });
+    assert_eq!(cluster.post(MAPS, &object).await.expect(201)["metadata"]["generation"], 7);
+    cluster.post(LEASES, &object).await.expect(201);
+    for (collection, prefix, status) in [
+        (MAPS, json!("b-"), 200),
+        (MAPS, json!("b c"), 422),
+        (MAPS, Value::Null, 200),
+        (LEASES, json!("b c"), 200),
+        (LEASES, json!("b/c"), 422),
+    ] {
+        let patch = json!({ "metadata": { "generateName": prefix } });
+        let patched = cluster.patch(&format!("{collection}/a"), MERGE, &patch).await;
+        assert_eq!(patched.status, status, "{collection} {prefix}: {}", patched.body);
+        assert!(status != 200 || patched.body["metadata"]["generateName"] == prefix, "{}", patched.body);
+    }
+}

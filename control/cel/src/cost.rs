@@ -137,8 +137,8 @@ impl Estimator {
             }
             Node::Has(of, _) => (self.cost(of).0, Extent::Scalar(1)),
             Node::Index(of, index) | Node::OptionalIndex(of, index) => {
-                let ((cost, of), (index, _)) = (self.cost(of), self.cost(index));
-                (sum([cost, index, 1]), of.item())
+                let ((cost, extent), (index, _)) = (self.cost(of), self.cost(index));
+                (sum([cost, index, 1]), self.item(of, &extent))
             }
             Node::Not(of) | Node::Negate(of) => (self.cost(of).0.saturating_add(1), Extent::Scalar(1)),
             Node::Binary(sign, left, right) => {
@@ -210,6 +210,17 @@ impl Estimator {
         (paid.saturating_add(own), extent)
     }
 
+    /// The extent of the items of the list or map `of`, whose own extent is `extent`.
+    fn item(&self, of: &Expr, extent: &Extent) -> Extent {
+        // Items of a computed list have no path in the schema, and Kubernetes takes the size of the schema's root for
+        // them. That is too low, but published rules depend on it. The budget at run time still applies.
+        let is_computed = matches!(
+            of.node,
+            Node::Choice(..) | Node::Binary(..) | Node::Call(..) | Node::Macro(..) | Node::List(..)
+        );
+        if is_computed { extent.item().at_most(self.root_size) } else { extent.item() }
+    }
+
     /// The cost of `body` while the macro's variables are bound.
     fn body(&mut self, names: &[String], extents: &[Extent], body: &Expr) -> Costed {
         for (name, extent) in names.iter().zip(extents) {
@@ -237,10 +248,7 @@ impl Estimator {
         // small.
         let is_map = matches!(range, Extent::Map(..) | Extent::Fields(_));
         let key = if is_map { Extent::Text(0) } else { Extent::Scalar(1) };
-        // Items of a computed list have no path in the schema, and Kubernetes takes the size of the schema's root for
-        // them. That is too low, but published rules depend on it. The budget at run time still applies.
-        let is_computed = matches!(call.range.node, Node::Choice(..) | Node::Binary(..) | Node::Call(..));
-        let item = if is_computed { range.item().at_most(self.root_size) } else { range.item() };
+        let item = self.item(&call.range, &range);
         let variables = match (call.variables.len(), is_map) {
             (1, true) => vec![key.clone()],
             (1, false) => vec![item],
@@ -501,6 +509,7 @@ mod tests {
         }
     }
 
+    /// The costs with `contains` are those that kube-apiserver 1.34 reports.
     #[test]
     fn items_of_computed_lists_count_as_small() {
         for (source, expected) in [
@@ -508,6 +517,12 @@ mod tests {
             ("(has(self.names) ? self.names : []).all(x, x.matches('a'))", 1 + 10 + 1 + 100 * (3 + 1 + 1)),
             ("(self.names + self.names).all(x, x.matches('a'))", 5 + 1 + 200 * (3 + 1 + 1)),
             ("self.name.split(',').all(x, x.matches('a'))", 2 + 200 + 1 + 1000 * (3 + 1 + 1)),
+            ("self.names.filter(y, true).all(x, x.contains('a'))", 1714),
+            ("self.names.map(y, y).all(x, x.contains('a'))", 1714),
+            ("self.name.split(',').filter(y, true).all(x, x.contains('a'))", 17_214),
+            ("[self.name].all(x, x.contains('a'))", 17),
+            ("self.name.split(',')[0].contains('a')", 203),
+            ("self.names[0].contains('a')", 7),
         ] {
             assert_eq!(costs(source), expected, "{source}");
         }

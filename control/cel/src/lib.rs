@@ -38,7 +38,7 @@ pub use authorization::{Access, AccessCheck, Authorize, Decision};
 pub use cost::{Extent, MAX_REQUEST_BYTES};
 pub use eval::{Budget, Evaluated};
 pub use kubernetes_types::{JSON_PATCH, KubernetesValue, LazyObject, Message, OBJECT};
-pub use time::{parse_duration, parse_time};
+pub use time::parse_time;
 pub use types::{ObjectType, Type};
 pub use value::{Key, Value};
 

@@ -14,7 +14,7 @@ use changes::{Node, TypedJson};
 
 use super::schema::{Additional, ListKind, Schema, Type as SchemaType};
 use crate::{
-    cel::{Budget, EvalError, Key, ObjectType, Program, Type, Value, parse_duration, parse_time},
+    cel::{Budget, EvalError, Key, ObjectType, Program, Type, Value, parse_time},
     podspec::OrEmpty as _,
 };
 
@@ -130,7 +130,7 @@ fn formatted(format: Option<&str>, text: &str) -> Value {
         Some("byte") => naru_cel::formats::decode_base64(text).map(|bytes| Value::Bytes(bytes.into())),
         Some("date") => parse_time(&format!("{text}T00:00:00Z")).map(Value::Timestamp),
         Some("date-time") => parse_time(text).map(Value::Timestamp),
-        Some("duration") => parse_duration(text).map(Value::Duration),
+        Some("duration") => naru_cel::formats::parse_duration(text).map(Value::Duration),
         _ => None,
     };
     value.unwrap_or_else(|| Value::text(text))

@@ -10,10 +10,11 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 use naru_model::custom_resource::is_true;
 use naru_model::validation::{FieldErrors, Path, meta::immutable_field, names};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::json;
 
 use super::{check_schema, jsonpath::JsonPath};
-use crate::podspec::OrEmpty as _;
+use crate::{podspec::OrEmpty as _, webhook_client};
 
 const COLUMN_TYPES: [&str; 5] = ["integer", "number", "string", "boolean", "date"];
 const COLUMN_FORMATS: [&str; 11] =
@@ -25,10 +26,7 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 pub fn definition(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
     let (spec, path) = (&definition.spec, Path::new("spec"));
     let name = definition.metadata.name.or_empty();
-    if name != format!("{}.{}", spec.names.plural, spec.group) {
-        let detail = r#"must be spec.names.plural+"."+spec.group"#;
-        errors.invalid(&Path::new("metadata").child("name"), name, detail);
-    }
+    own_name(definition, "name", name, errors);
     approval(definition, errors);
     let place = path.child("group");
     if spec.group.is_empty() {
@@ -52,6 +50,14 @@ pub fn definition(definition: &CustomResourceDefinition, errors: &mut FieldError
     well_formed_names(&spec.names, &path.child("names"), errors);
     if let Some(of) = &spec.conversion {
         conversion(of, &path.child("conversion"), errors);
+    }
+}
+
+/// Checks `name`, which is the value of `field` in the metadata.
+pub fn own_name(definition: &CustomResourceDefinition, field: &str, name: &str, errors: &mut FieldErrors) {
+    if name != format!("{}.{}", definition.spec.names.plural, definition.spec.group) {
+        let detail = r#"must be spec.names.plural+"."+spec.group"#;
+        errors.invalid(&Path::new("metadata").child(field), name, detail);
     }
 }
 
@@ -113,8 +119,12 @@ fn versions(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &
         |version| &version.schema,
         |schema, place| {
             let place = place.child("openAPIV3Schema");
+            let has_status = versions.iter().any(|version| {
+                version.subresources.as_ref().is_some_and(|of| of.status.is_some())
+                    && version.schema == *schema
+            });
             match schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref()) {
-                Some(schema) => check_schema::root(schema, &place, errors),
+                Some(schema) => check_schema::root(schema, has_status, &place, errors),
                 None => errors.required(&place, "schemas are required"),
             }
         },
@@ -191,17 +201,21 @@ fn required_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &mut 
 fn well_formed_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &mut FieldErrors) {
     let mut label = |place: Path, name: &str, is_mixed: bool| {
         let text = if is_mixed { name.to_lowercase() } else { name.to_owned() };
-        if let problems @ [_, ..] = names::dns1035_label(&text).as_slice()
-            && !name.is_empty()
-        {
+        if let problems @ [_, ..] = names::dns1035_label(&text).as_slice() {
             let prefix = if is_mixed { "may have mixed case, but should otherwise match: " } else { "" };
             errors.invalid(&place, name, &format!("{prefix}{}", problems.join(",")));
         }
     };
-    label(path.child("plural"), &of.plural, false);
-    label(path.child("singular"), of.singular.or_empty(), false);
-    label(path.child("kind"), &of.kind, true);
-    label(path.child("listKind"), of.list_kind.or_empty(), true);
+    for (field, name, is_mixed) in [
+        ("plural", of.plural.as_str(), false),
+        ("singular", of.singular.or_empty(), false),
+        ("kind", of.kind.as_str(), true),
+        ("listKind", of.list_kind.or_empty(), true),
+    ] {
+        if !name.is_empty() {
+            label(path.child(field), name, is_mixed);
+        }
+    }
     for (field, list) in [("shortNames", &of.short_names), ("categories", &of.categories)] {
         for (index, name) in list.iter().flatten().enumerate() {
             label(path.child(field).index(index), name, false);
@@ -228,31 +242,26 @@ fn conversion(of: &CustomResourceConversion, path: &Path, errors: &mut FieldErro
     }
     match client {
         None => errors.required(&client_path, "required when strategy is set to Webhook"),
-        Some(client) => match (&client.url, &client.service) {
-            (None, None) | (Some(_), Some(_)) => {
-                errors.required(&client_path, "exactly one of url or service is required");
-            }
-            (Some(url), None) if !url.starts_with("https://") => {
-                let detail = "'https' is the only allowed URL scheme; desired format: https://host[/path]";
-                errors.invalid(&client_path.child("url"), url.as_str(), detail);
-            }
-            (Some(_), None) => (),
-            (None, Some(service)) => {
-                let path = client_path.child("service");
-                for (field, value) in [("name", &service.name), ("namespace", &service.namespace)] {
-                    if value.is_empty() {
-                        errors.required(&path.child(field), &format!("service {field} is required"));
-                    }
-                }
-                if let Some(port) = service.port.filter(|port| !(1..=65535).contains(port)) {
-                    let detail = "port is not valid: must be between 1 and 65535, inclusive";
-                    errors.invalid(&path.child("port"), port, detail);
-                }
-            }
-        },
+        Some(client) => {
+            let service = client.service.as_ref().map(|service| webhook_client::Service {
+                name: &service.name,
+                namespace: &service.namespace,
+                path: service.path.as_deref(),
+                port: service.port.unwrap_or(webhook_client::DEFAULT_PORT),
+            });
+            webhook_client::validate(client.url.as_deref(), service, &client_path, errors);
+        }
     }
     let reviews = of.webhook.as_ref().map(|webhook| webhook.conversion_review_versions.as_slice());
     let path = path.child("conversionReviewVersions");
+    let mut seen = HashSet::new();
+    for (index, version) in reviews.unwrap_or_default().iter().enumerate() {
+        if seen.insert(version) {
+            errors.problems(&path.index(index), version, names::dns1035_label(version));
+        } else {
+            errors.invalid(&path.index(index), version.as_str(), "duplicate version");
+        }
+    }
     match reviews.unwrap_or_default() {
         [] => errors.required(&path, ""),
         versions if !versions.iter().any(|version| version == "v1" || version == "v1beta1") => {
@@ -268,8 +277,8 @@ fn subresources(of: &CustomResourceSubresources, path: &Path, errors: &mut Field
         let path = path.child(&format!("scale.{field}"));
         if text.is_empty() {
             errors.required(&path, "");
-        } else if let Err(problem) = simple_path(text) {
-            errors.invalid(&path, text, &problem);
+        } else if !text.starts_with('.') {
+            errors.invalid(&path, text, "must be a simple json path starting with .");
         } else if !roots.iter().any(|root| text.starts_with(root)) {
             errors.invalid(&path, text, detail);
         }
@@ -284,17 +293,6 @@ fn subresources(of: &CustomResourceSubresources, path: &Path, errors: &mut Field
     if let Some(selector) = scale.label_selector_path.as_deref().filter(|text| !text.is_empty()) {
         let detail = "should be a json path under either .status or .spec";
         under("labelSelectorPath", selector, &[".spec.", ".status."], detail);
-    }
-}
-
-/// Checks that `text` is a path of field names only.
-fn simple_path(text: &str) -> Result<(), String> {
-    if !text.starts_with('.') {
-        return Err("must be a simple json path starting with .".into());
-    }
-    match JsonPath::parse(text) {
-        Ok(path) if path.fields().is_some() => Ok(()),
-        _ => Err("must be a json path in the dot notation".into()),
     }
 }
 
@@ -370,10 +368,31 @@ fn selectable(
     }
 }
 
-/// Checks that immutable fields are unchanged, and that no version with stored objects was removed.
+/// Whether the conversion webhook has a `caBundle` without any certificate.
+fn has_unusable_bundle(definition: &CustomResourceDefinition) -> bool {
+    let webhook = definition.spec.conversion.as_ref().and_then(|conversion| conversion.webhook.as_ref());
+    let bundle = webhook.and_then(|webhook| webhook.client_config.as_ref()?.ca_bundle.as_ref());
+    bundle.is_some_and(|bundle| !bundle.0.is_empty() && CertificateDer::from_pem_slice(&bundle.0).is_err())
+}
+
+/// Checks an update: the changed spec, immutable fields, and that no version with stored objects was removed.
 pub fn update(new: &CustomResourceDefinition, old: &CustomResourceDefinition, errors: &mut FieldErrors) {
+    // A definition that was stored under laxer rules must still be able to lose its finalizers.
+    if new.spec == old.spec {
+        approval(new, errors);
+    } else {
+        definition(new, errors);
+    }
     let path = Path::new("spec");
     if is_true(old, "Established") {
+        // New definitions often have a placeholder, which a controller replaces.
+        if has_unusable_bundle(new) && !has_unusable_bundle(old) {
+            let place = path.child("conversion").child("webhookClientConfig").child("caBundle");
+            errors.invalid_whole(
+                &place,
+                "unable to load root certificates: unable to parse bytes as PEM block",
+            );
+        }
         immutable_field(&path.child("scope"), &new.spec.scope, &old.spec.scope, errors);
         immutable_field(
             &path.child("names").child("kind"),

@@ -10,8 +10,7 @@ use serde::Serialize;
 
 use super::{
     costs::{Bounds, Costs},
-    jsonpath::JsonPath,
-    rules::{REASONS, type_of, variables},
+    rules::{REASONS, field_path, type_of, variables},
     schema::{Additional, ListKind, Schema},
 };
 use crate::{
@@ -114,16 +113,9 @@ fn check_form(rule: &ValidationRule, schema: &Schema, path: &Path, errors: &mut 
     if has_breaks(field) {
         errors.invalid(&at, field, "must not contain line breaks");
     }
-    if !field.is_empty() && !is_field_path(field, schema) {
+    if field_path(field, schema, path).is_none() {
         errors.invalid(&at, field, "must be a valid path");
     }
-}
-
-/// Whether a path such as `.spec.replicas` names a field of the schema.
-fn is_field_path(path: &str, schema: &Schema) -> bool {
-    let steps = JsonPath::parse(path).ok();
-    let names = steps.as_ref().and_then(JsonPath::fields).filter(|_| path.starts_with('.'));
-    names.is_some_and(|names| names.iter().try_fold(schema, |schema, name| schema.child(name)).is_some())
 }
 
 fn check_schema(schema: &Schema, place: SchemaContext<'_>, path: &Path, findings: &mut Findings<'_>) {

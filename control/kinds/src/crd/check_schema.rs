@@ -19,11 +19,12 @@ enum SchemaPosition {
     Item,
 }
 
-/// Checks the schema of one version.
-pub fn root(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
+/// Checks the schema of one version. `has_status` says whether it has the subresource `status`.
+pub fn root(schema: &JSONSchemaProps, has_status: bool, path: &Path, errors: &mut FieldErrors) {
     let before = errors.0.len();
     // Built first, so that the checks of single fields find their patterns compiled.
     let built = Schema::build(schema);
+    root_keywords(schema, has_status, path, errors);
     node(schema, SchemaPosition::Root, path, errors);
     if let Some(metadata) = schema.properties.as_ref().and_then(|properties| properties.get("metadata")) {
         metadata_of(metadata, &path.child("properties").key("metadata"), errors);
@@ -35,6 +36,40 @@ pub fn root(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
                 super::check_rules::check(&compiled, path, errors);
             }
             Err(problem) => errors.invalid(path, "", &format!("error building validator: {problem}")),
+        }
+    }
+}
+
+fn root_keywords(schema: &JSONSchemaProps, has_status: bool, path: &Path, errors: &mut FieldErrors) {
+    if schema.nullable == Some(true) {
+        errors.forbidden(&path.child("nullable"), "nullable cannot be true at the root");
+    }
+    if schema.additional_properties.is_some() {
+        errors.forbidden(&path.child("additionalProperties"), "must not be used at the root");
+    }
+    if !has_status {
+        return;
+    }
+    // Kubernetes validates a write of the status by the schema of `status` alone, which would miss these keywords.
+    for (field, is_set) in [
+        ("default", schema.default.is_some()),
+        ("enum", schema.enum_.is_some()),
+        ("maxProperties", schema.max_properties.is_some()),
+        ("minProperties", schema.min_properties.is_some()),
+        ("allOf", schema.all_of.is_some()),
+        ("anyOf", schema.any_of.is_some()),
+        ("oneOf", schema.one_of.is_some()),
+        ("not", schema.not.is_some()),
+        ("x-kubernetes-embedded-resource", schema.x_kubernetes_embedded_resource == Some(true)),
+        ("x-kubernetes-int-or-string", schema.x_kubernetes_int_or_string == Some(true)),
+        ("x-kubernetes-map-type", schema.x_kubernetes_map_type.is_some()),
+    ] {
+        if is_set {
+            errors.invalid(
+                path,
+                field,
+                "not allowed at the root of the schema if the status subresource is enabled",
+            );
         }
     }
 }
@@ -98,7 +133,7 @@ fn node(schema: &JSONSchemaProps, place: SchemaPosition, path: &Path, errors: &m
     }
     unsupported(schema, path, errors);
     lists(schema, kind, path, errors);
-    value_rules(schema, path, errors);
+    pattern(schema, path, errors);
     let in_fields = schema.properties.iter().flatten();
     let has_fields = in_fields.clone().count() > 0;
     match &schema.additional_properties {
@@ -107,17 +142,8 @@ fn node(schema: &JSONSchemaProps, place: SchemaPosition, path: &Path, errors: &m
             let detail = "additionalProperties and properties are mutual exclusive";
             errors.forbidden(&path.child("additionalProperties"), detail);
         }
-        Some(JSONSchemaPropsOrBool::Bool(false)) => {
-            errors.forbidden(
-                &path.child("additionalProperties"),
-                "additionalProperties cannot be set to false",
-            );
-        }
+        Some(JSONSchemaPropsOrBool::Bool(false)) => (),
         Some(JSONSchemaPropsOrBool::Schema(of)) => {
-            if place == SchemaPosition::Root {
-                let detail = "additionalProperties cannot be set at the root";
-                errors.forbidden(&path.child("additionalProperties"), detail);
-            }
             node(of, SchemaPosition::Field, &path.child("additionalProperties"), errors);
         }
     }
@@ -147,6 +173,7 @@ fn node(schema: &JSONSchemaProps, place: SchemaPosition, path: &Path, errors: &m
 fn unsupported(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
     for (field, is_set) in [
         ("$ref", schema.ref_path.is_some()),
+        ("$schema", !schema.schema.or_empty().is_empty()),
         ("definitions", schema.definitions.is_some()),
         ("dependencies", schema.dependencies.is_some()),
         ("patternProperties", schema.pattern_properties.is_some()),
@@ -192,14 +219,14 @@ fn lists(schema: &JSONSchemaProps, kind: &str, path: &Path, errors: &mut FieldEr
             errors.not_supported(&path.child("x-kubernetes-map-type"), map_type, &["atomic", "granular"]);
         }
     }
+    if let Some(list_type @ ("set" | "map")) = list_type
+        && items.is_some_and(|items| items.nullable == Some(true))
+    {
+        let detail = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
+        errors.forbidden(&path.child("items").child("nullable"), &detail);
+    }
     match (list_type, items) {
         (Some("set"), Some(items)) => {
-            if items.nullable == Some(true) {
-                errors.forbidden(
-                    &path.child("items").child("nullable"),
-                    "cannot be nullable when x-kubernetes-list-type is set",
-                );
-            }
             let is_whole = match items.type_.or_empty() {
                 "object" => items.x_kubernetes_map_type.as_deref() == Some("atomic"),
                 "array" => matches!(items.x_kubernetes_list_type.as_deref(), None | Some("atomic")),
@@ -245,6 +272,13 @@ fn lists(schema: &JSONSchemaProps, kind: &str, path: &Path, errors: &mut FieldEr
                     errors
                         .required(&path.child("items").child("properties").key(key).child("default"), detail);
                 }
+                if property.nullable == Some(true) {
+                    let detail = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
+                    errors.forbidden(
+                        &path.child("items").child("properties").key(key).child("nullable"),
+                        detail,
+                    );
+                }
                 if keys[..index].contains(key) {
                     errors.duplicate(&keys_path.index(index), key.as_str());
                 }
@@ -254,27 +288,12 @@ fn lists(schema: &JSONSchemaProps, kind: &str, path: &Path, errors: &mut FieldEr
     }
 }
 
-fn value_rules(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
+fn pattern(schema: &JSONSchemaProps, path: &Path, errors: &mut FieldErrors) {
     if let Some(text) = schema.pattern.as_deref()
         && let Err(problem) = Pattern::shared(text)
     {
         let detail = format!("must be a valid regular expression, but isn't: {problem}");
         errors.invalid(&path.child("pattern"), text, &detail);
-    }
-    for (field, bound) in [
-        ("maxLength", schema.max_length),
-        ("minLength", schema.min_length),
-        ("maxItems", schema.max_items),
-        ("minItems", schema.min_items),
-        ("maxProperties", schema.max_properties),
-        ("minProperties", schema.min_properties),
-    ] {
-        if let Some(bound) = bound.filter(|bound| *bound < 0) {
-            errors.invalid(&path.child(field), bound, "must be a non-negative integer");
-        }
-    }
-    if let Some(factor) = schema.multiple_of.filter(|factor| *factor <= 0.0) {
-        errors.invalid(&path.child("multipleOf"), factor, "must be greater than 0");
     }
 }
 
@@ -307,7 +326,7 @@ fn alternative(
         }
     }
     unsupported(schema, path, errors);
-    value_rules(schema, path, errors);
+    pattern(schema, path, errors);
     for (name, field) in schema.properties.iter().flatten() {
         let place = path.child("properties").key(name);
         let outer = around.and_then(|around| around.properties.as_ref()?.get(name));
@@ -385,7 +404,7 @@ mod tests {
     fn check(field: Value, expected: &[&str]) {
         let schema = json!({ "type": "object", "properties": { "size": field } });
         let mut errors = FieldErrors::default();
-        root(&serde_json::from_value(schema).expect("a schema"), &Path::new("schema"), &mut errors);
+        root(&serde_json::from_value(schema).expect("a schema"), false, &Path::new("schema"), &mut errors);
         let found: Vec<_> = errors.0.iter().map(ToString::to_string).collect();
         assert_eq!(found, expected);
     }

@@ -405,6 +405,8 @@ impl ErasedKind for CustomKind {
             map = next;
         }
         map.insert(last.clone(), replicas.into());
+        // The path need not be in the schema.
+        self.schema.prune(&mut of_mut(object).body, &mut |_| ());
     }
 }
 

@@ -11,7 +11,7 @@ use naru_model::{ResourceInfo, validation::FieldErrors};
 use serde_json::Value;
 
 use super::{check, warnings};
-use crate::{Column, Context, Kind, capabilities::Lifecycle, podspec::OrEmpty as _, table};
+use crate::{Behavior, Column, Context, Kind, capabilities::Lifecycle, podspec::OrEmpty as _, table};
 
 pub struct Definitions;
 
@@ -44,6 +44,10 @@ impl Kind for Definitions {
 
     fn resource(&self) -> &'static ResourceInfo {
         &RESOURCE
+    }
+
+    fn behavior(&self) -> Behavior {
+        Behavior { revalidates: false, ..Behavior::default() }
     }
 
     fn default(&self, definition: &mut CustomResourceDefinition) {
@@ -96,6 +100,10 @@ impl Kind for Definitions {
     }
 
     fn validate_create(&self, definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
+        let prefix = definition.metadata.generate_name.or_empty();
+        if !prefix.is_empty() {
+            check::own_name(definition, "generateName", prefix, errors);
+        }
         check::stored_versions(definition, errors);
     }
 
@@ -185,7 +193,102 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cells;
+    use crate::testing::{self, assert_errors, cells, create, update_object};
+
+    const WEBHOOK: &str = "/spec/conversion/webhook";
+    const ROOT: &str = "/spec/versions/0/schema/openAPIV3Schema";
+    const LIST: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/list";
+
+    /// A valid definition as text, with `changes` merged into the object at `pointer`.
+    fn toys(pointer: &str, changes: Value) -> String {
+        let item =
+            json!({ "type": "object", "required": ["a"], "properties": { "a": { "type": "string" } } });
+        let list = json!({
+            "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a"], "items": item,
+        });
+        let version = json!({
+            "name": "v1", "served": true, "storage": true, "subresources": { "status": {} },
+            "schema": { "openAPIV3Schema": { "type": "object", "properties": { "list": list } } },
+        });
+        let webhook = json!({
+            "conversionReviewVersions": ["v1"], "clientConfig": { "service": { "name": "a", "namespace": "b" } },
+        });
+        let mut definition = json!({
+            "metadata": { "name": "toys.example.com" },
+            "spec": {
+                "group": "example.com", "scope": "Cluster", "names": { "kind": "Toy", "plural": "toys" },
+                "conversion": { "strategy": "Webhook", "webhook": webhook }, "versions": [version],
+            },
+        });
+        naru_model::patch::apply_merge(definition.pointer_mut(pointer).expect(pointer), &changes);
+        definition.to_string()
+    }
+
+    /// The verdicts are those of kube-apiserver 1.34.
+    #[test]
+    fn definitions_are_accepted_and_refused_as_in_kubernetes() {
+        let scale = json!({ "specReplicasPath": ".spec.a[0]", "statusReplicasPath": ".status.a" });
+        let either = json!({ "subresources": null, "schema": { "openAPIV3Schema": { "anyOf": [{ "required": ["list"] }] } } });
+        for (pointer, changes, expected) in [
+            (LIST, json!({ "maxItems": -1, "multipleOf": 0 }), None),
+            (
+                ROOT,
+                json!({ "properties": { "none": { "type": "object", "additionalProperties": false } } }),
+                None,
+            ),
+            ("/spec/versions/0/subresources", json!({ "scale": scale }), None),
+            ("/spec/versions/0", either, None),
+            (WEBHOOK, json!({ "clientConfig": { "caBundle": "Cg==" } }), None),
+            (
+                ROOT,
+                json!({ "anyOf": [{ "required": ["list"] }] }),
+                Some("if the status subresource is enabled"),
+            ),
+            (ROOT, json!({ "nullable": true }), Some("nullable cannot be true at the root")),
+            (ROOT, json!({ "additionalProperties": true }), Some("must not be used at the root")),
+            (LIST, json!({ "$schema": "a" }), Some("$schema is not supported")),
+            (LIST, json!({ "items": { "nullable": true } }), Some("items.nullable: Forbidden")),
+            (
+                LIST,
+                json!({ "items": { "properties": { "a": { "nullable": true } } } }),
+                Some("[a].nullable: Forbidden"),
+            ),
+            ("/spec/names", json!({ "shortNames": [""] }), Some("shortNames[0]: Invalid")),
+            ("/metadata", json!({ "generateName": "a" }), Some("generateName: Invalid")),
+            (WEBHOOK, json!({ "conversionReviewVersions": ["v1", "v1"] }), Some("duplicate version")),
+            (
+                WEBHOOK,
+                json!({ "clientConfig": { "service": { "path": "a" } } }),
+                Some("must start with a '/'"),
+            ),
+        ] {
+            let text = toys(pointer, changes);
+            let (_, errors) = create(&Definitions, &text);
+            let is_expected = match expected {
+                None => errors.is_empty(),
+                Some(part) => errors.len() == 1 && errors[0].contains(part),
+            };
+            assert!(is_expected, "{errors:?} for {text}");
+        }
+    }
+
+    #[test]
+    fn an_update_of_a_definition_is_only_refused_for_what_it_changes() {
+        let bundle = |text: &str| toys(WEBHOOK, json!({ "clientConfig": { "caBundle": text } }));
+        let (valid, invalid) = (toys("", json!({})), toys(LIST, json!({ "$schema": "a" })));
+        for (old, new, expected) in [
+            (&invalid, &invalid, &[][..]),
+            (&valid, &invalid, &["spec.validation.openAPIV3Schema.properties[list].$schema: Forbidden…"][..]),
+            (&bundle("Cg=="), &bundle("YQ=="), &[][..]),
+            (&valid, &bundle("YQ=="), &["spec.conversion.webhookClientConfig.caBundle: Invalid…"][..]),
+        ] {
+            let (mut old, _) = create(&Definitions, old);
+            let established = serde_json::from_value(json!([{ "type": "Established", "status": "True" }]));
+            old.status.get_or_insert_default().conditions = established.expect("conditions");
+            let (_, errors) = update_object(&Definitions, &old, testing::decode::<Definitions>(new));
+            assert_errors(&errors, expected, new);
+        }
+    }
 
     #[test]
     fn crd_table_rows_are_as_in_kubernetes() {

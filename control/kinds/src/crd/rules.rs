@@ -12,7 +12,10 @@ use serde_json::Value as Json;
 
 use changes::{Node, TypedJson};
 
-use super::schema::{Additional, ListKind, Schema, Type as SchemaType};
+use super::{
+    jsonpath::JsonPath,
+    schema::{Additional, ListKind, Schema, Type as SchemaType},
+};
 use crate::{
     cel::{Budget, EvalError, Key, ObjectType, Program, Type, Value, parse_time},
     podspec::OrEmpty as _,
@@ -91,6 +94,16 @@ fn known_type(schema: &Schema, is_resource: bool) -> Option<Type> {
             Type::Object(ObjectType { name: "object".into(), fields }.into())
         }
     })
+}
+
+/// Appends a rule's `fieldPath`, such as `.spec['a.b']`, to `base`. `None` if it names no field of `schema`.
+pub(super) fn field_path(text: &str, mut schema: &Schema, base: &Path) -> Option<Path> {
+    let (steps, mut path) = (JsonPath::parse(text).ok()?, base.clone());
+    for name in steps.fields()? {
+        path = if schema.properties.contains_key(name) { path.child(name) } else { path.key(name) };
+        schema = schema.child(name)?;
+    }
+    Some(path)
 }
 
 /// Converts `json` to a CEL value.
@@ -298,13 +311,7 @@ impl Rule {
             "" => format!("failed rule: {text}"),
             message => message.trim().to_owned(),
         });
-        let suffix = self
-            .of
-            .field_path
-            .as_deref()
-            .map(|path| path.trim_start_matches('.'))
-            .filter(|path| !path.is_empty());
-        let path = suffix.map_or_else(|| path.clone(), |suffix| path.child(suffix));
+        let path = field_path(self.of.field_path.or_empty(), schema, path).unwrap_or_else(|| path.clone());
         let shown = match schema.kind {
             // Objects and lists are not shown, because they may be large.
             Some(SchemaType::Object | SchemaType::Array) => String::new(),

@@ -241,22 +241,12 @@ fn kind(
         None | Some([]) => vec![age()],
         Some(columns) => columns.iter().map(column).collect(),
     };
-    let fields = |text: &str| -> Result<Vec<String>, String> {
-        let path = JsonPath::parse(text)?;
-        let fields = path.fields().ok_or("a scale's path has more than names")?;
-        Ok(fields.into_iter().map(str::to_owned).collect())
-    };
-    let scale = scale.map(|scale| -> Result<ScalePaths, String> {
-        Ok(ScalePaths {
-            spec_replicas: fields(&scale.spec_replicas_path)?,
-            status_replicas: fields(&scale.status_replicas_path)?,
-            selector: scale
-                .label_selector_path
-                .as_deref()
-                .filter(|path| !path.is_empty())
-                .map(fields)
-                .transpose()?,
-        })
+    // As in Kubernetes, these are names between dots, not JSONPath.
+    let fields = |text: &str| text.split('.').skip(1).map(str::to_owned).collect::<Vec<_>>();
+    let scale = scale.map(|scale| ScalePaths {
+        spec_replicas: fields(&scale.spec_replicas_path),
+        status_replicas: fields(&scale.status_replicas_path),
+        selector: scale.label_selector_path.as_deref().filter(|path| !path.is_empty()).map(fields),
     });
     let selectable = version.selectable_fields.iter().flatten().map(|field| {
         Ok((field.json_path.trim_start_matches('.').to_owned(), JsonPath::parse(&field.json_path)?))
@@ -280,7 +270,7 @@ fn kind(
         schema,
         props: serde_json::to_value(props).map_err(|error| error.to_string())?,
         has_status,
-        scale: scale.transpose()?,
+        scale,
         columns,
         selectable: selectable.collect::<Result<_, String>>()?,
         deprecation,

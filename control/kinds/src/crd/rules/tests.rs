@@ -40,7 +40,7 @@ fn broken(spec: &Json, object: Json, old: Option<Json>) -> Vec<String> {
 fn a_failed_validation_rule_reports_its_own_message_reason_and_path() {
     let spec = ranged(json!([
         { "rule": "self.min <= self.max" },
-        { "rule": "self.max < 10", "message": "max is too large", "reason": "FieldValueForbidden", "fieldPath": ".max" },
+        { "rule": "self.max < 10", "message": "max is too large", "reason": "FieldValueForbidden", "fieldPath": "['max']" },
         { "rule": "!has(self.until) || self.until.getFullYear() > 2000", "messageExpression": "'not ' + string(self.until)" },
     ]));
     assert_eq!(broken(&spec, json!({ "min": 1, "max": 2 }), None), [] as [&str; 0]);

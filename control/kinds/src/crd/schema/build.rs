@@ -20,10 +20,12 @@ impl Schema {
         let (all_of, any_of, one_of) = (all(&props.all_of)?, all(&props.any_of)?, all(&props.one_of)?);
         let not = props.not.as_deref().map(Self::build).transpose()?.map(Box::new);
         let additional = match &props.additional_properties {
-            None | Some(JSONSchemaPropsOrBool::Bool(false)) => Additional::Unsaid,
-            Some(JSONSchemaPropsOrBool::Bool(true)) => Additional::Any,
+            None => Additional::Unsaid,
+            Some(JSONSchemaPropsOrBool::Bool(_)) => Additional::Any,
             Some(JSONSchemaPropsOrBool::Schema(schema)) => Additional::Schema(Box::new(Self::build(schema)?)),
         };
+        // `additionalProperties: false` is only allowed without `properties`, so it stands for an empty object.
+        let is_closed = matches!(props.additional_properties, Some(JSONSchemaPropsOrBool::Bool(false)));
         let items = match &props.items {
             Some(JSONSchemaPropsOrArray::Schema(schema)) => Some(Box::new(Self::build(schema)?)),
             _ => None,
@@ -44,7 +46,7 @@ impl Schema {
             pattern,
             max_items: props.max_items,
             min_items: props.min_items,
-            max_properties: props.max_properties,
+            max_properties: if is_closed { Some(0) } else { props.max_properties },
             min_properties: props.min_properties,
             required: props.required.clone().unwrap_or_default(),
             properties: properties.collect::<Result<_, String>>()?,

@@ -1,5 +1,6 @@
 //! Removes fields that a schema does not know.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};
 
 use super::{Additional, Schema, join};
@@ -45,6 +46,7 @@ impl Schema {
                     && let Some(metadata) = map.get_mut("metadata")
                 {
                     prune_metadata(metadata, &join(path, "metadata"), unknown);
+                    normalize_metadata(metadata);
                 }
                 self.prune_map(map, path, self.is_embedded, unknown);
             }
@@ -89,4 +91,23 @@ fn prune_metadata(metadata: &mut Value, path: &str, unknown: &mut dyn FnMut(Stri
             is_known
         });
     }
+}
+
+/// Rewrites the metadata of an embedded object as Go does, so that empty values are no change of the object.
+/// Malformed metadata is left to validation.
+fn normalize_metadata(metadata: &mut Value) {
+    const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+    if metadata.is_null() {
+        *metadata = Map::new().into();
+    }
+    let Ok(typed) = naru_model::json::from_value::<ObjectMeta>(metadata) else { return };
+    let Ok(Value::Object(mut fields)) = serde_json::to_value(typed) else { return };
+    fields.retain(|key, value| match value {
+        Value::String(text) => !text.is_empty() && text != ZERO_TIME,
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(entries) => !entries.is_empty(),
+        Value::Number(number) => key != "generation" || number.as_i64() != Some(0),
+        _ => true,
+    });
+    *metadata = fields.into();
 }

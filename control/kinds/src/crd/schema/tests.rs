@@ -189,6 +189,37 @@ fn unknown_fields_are_pruned_and_reported() {
 }
 
 #[test]
+fn embedded_metadata_loses_empty_values() {
+    let schema = schema(json!({ "type": "object", "x-kubernetes-embedded-resource": true }));
+    for (sent, stored) in [
+        (Value::Null, json!({})),
+        (
+            json!({ "name": "a", "uid": "", "labels": {}, "finalizers": [], "generation": 0 }),
+            json!({ "name": "a" }),
+        ),
+        (json!({ "creationTimestamp": null, "deletionTimestamp": "0001-01-01T00:00:00Z" }), json!({})),
+        (
+            json!({ "creationTimestamp": "2020-01-01T09:00:00.123456+09:00" }),
+            json!({ "creationTimestamp": "2020-01-01T00:00:00Z" }),
+        ),
+        (json!({ "labels": 3 }), json!({ "labels": 3 })),
+    ] {
+        let mut object = json!({ "metadata": sent });
+        schema.prune_value(&mut object, "", &mut |_| ());
+        assert_eq!(object["metadata"], stored, "{sent}");
+    }
+}
+
+#[test]
+fn bounds_that_nothing_meets_refuse_every_value() {
+    let factor = json!({ "type": "integer", "multipleOf": 0 });
+    check(factor, json!(7), &["spec: Invalid value: 7: spec in body should be a multiple of 0"]);
+    let closed = json!({ "type": "object", "additionalProperties": false });
+    check(closed.clone(), json!({}), &[]);
+    check(closed, json!({ "a": 1 }), &["spec: Too many: 1: must have at most 0 items"]);
+}
+
+#[test]
 fn defaults_replace_absent_fields_and_nulls_where_null_is_not_allowed() {
     let schema = schema(json!({ "type": "object", "properties": {
         "foo": { "type": "string", "default": "default" },

@@ -204,7 +204,7 @@ impl Schema {
         }
         if let Some(factor) = self.multiple_of {
             let times = amount / factor;
-            if (times - times.round()).abs() > 1e-9 {
+            if factor <= 0.0 || (times - times.round()).abs() > 1e-9 {
                 found.invalid(path, value(), &format!("should be a multiple of {factor}"));
             }
         }

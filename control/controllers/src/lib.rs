@@ -37,6 +37,7 @@ mod quota;
 mod replica_set;
 mod revisions;
 mod service_cidrs;
+mod spread;
 mod stateful_set;
 mod storage_migration;
 #[cfg(test)]
@@ -161,6 +162,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(Typed(replica_set::ReplicaSets::new())),
         Arc::new(Typed(replica_set::ReplicationControllers::new())),
         Arc::new(Typed(deployment::Deployments)),
+        Arc::new(Typed(spread::Spread)),
         Arc::new(Typed(daemon_set::DaemonSets::default())),
         Arc::new(Typed(stateful_set::StatefulSets)),
         Arc::new(Typed(job::Jobs::default())),

@@ -239,6 +239,12 @@ impl SimulatedCluster {
             Action::Patch { key, patch, .. } => {
                 let entry = self.cache.entry(key).cloned().ok_or("not found")?;
                 let mut value: Value = serde_json::from_slice(&entry.json).unwrap();
+                if let Patch::Json(operations) = patch {
+                    let operations: json_patch::Patch = serde_json::from_value(operations.clone()).unwrap();
+                    json_patch::patch(&mut value, &operations).map_err(|error| error.to_string())?;
+                    self.update(key, value, false);
+                    return Ok(key.name().into());
+                }
                 let is_strategic = matches!(patch, Patch::Strategic(_));
                 let (Patch::Merge(patch) | Patch::Strategic(patch) | Patch::Json(patch)) = patch;
                 if let Some(uid) = patch.pointer("/metadata/uid") {

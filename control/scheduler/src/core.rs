@@ -178,7 +178,9 @@ impl Core {
         };
         let key = PodKey::from(format!("{}/{}", meta.namespace, meta.name));
         let known = self.cache.pod(&key).filter(|known| known.is_at(&meta.uid, meta.generation));
-        let Some(known) = known.cloned() else { return false };
+        let Some(known) = known.filter(|known| known.has_owner(&meta.owner_references)).cloned() else {
+            return false;
+        };
         self.stop_waiting(&key);
         if !self.cache.is_confirmed_on(&key, node) {
             self.cache.set_pod(known, node);

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
-use k8s_openapi::api::core::v1::{Affinity, Pod, PodSpec, Toleration, TopologySpreadConstraint};
+use k8s_openapi::{
+    api::core::v1::{Affinity, Pod, PodSpec, Toleration, TopologySpreadConstraint},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
 use naru_model::{
     Object,
     amounts::Amounts,
@@ -78,9 +81,16 @@ impl Footprint {
         self.key.split_once('/').map_or("", |(_, name)| name)
     }
 
-    /// Whether the footprint is still valid for `pod`, because the spec has not changed.
+    /// Whether the footprint is still valid for `pod`, because its spec and its owner have not changed.
     pub fn is_of(&self, pod: &Pod) -> bool {
-        self.is_at(pod.uid(), pod.metadata.generation) && !pod::is_resizing(pod)
+        self.is_at(pod.uid(), pod.metadata.generation)
+            && !pod::is_resizing(pod)
+            && self.has_owner(pod.metadata.owner_references.as_deref().unwrap_or_default())
+    }
+
+    /// Whether the controlling owner among `owners` is still the footprint's workload.
+    pub fn has_owner(&self, owners: &[OwnerReference]) -> bool {
+        self.workload.as_deref() == owner::controller_among(owners).map(|owner| owner.uid.as_str())
     }
 
     /// Whether the footprint is valid for a pod with this uid and generation, provided that it is not being

@@ -14,6 +14,7 @@ mod tests;
 use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 pub use ranking::least_useful;
+pub use reconcile::new_pod;
 
 pub type ReplicaSets = reconcile::Sets<ReplicaSet>;
 pub type ReplicationControllers = reconcile::Sets<ReplicationController>;

@@ -116,7 +116,8 @@ fn neighbours<T: Replicated>(set: &T, cache: &Cache) -> Vec<Arc<Pod>> {
     }
 }
 
-fn new_pod<T: Replicated>(set: &T, spec: &ReplicaSetSpec) -> Pod {
+/// A pod from the template of `set`, which controls it.
+pub fn new_pod<T: Object>(set: &T, spec: &ReplicaSetSpec) -> Pod {
     let template = spec.template.clone().unwrap_or_default();
     let metadata = template.metadata.unwrap_or_default();
     Pod {

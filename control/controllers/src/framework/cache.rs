@@ -166,7 +166,7 @@ pub struct Cache {
     /// The time at which a change of a CronJob's schedule was seen.
     rescheduled: HashMap<Key, Timestamp>,
     started: Option<Timestamp>,
-    /// The highest revision of any object so far.
+    /// The highest revision of the store or of any object so far.
     revision: Revision,
 }
 
@@ -206,6 +206,11 @@ impl Cache {
             kinds.insert(info.kind.into(), info.qualified());
             self.followed.by_name.insert(info.qualified(), info);
         }
+    }
+
+    /// Records that the store has reached `revision`. Right after a restore, no object is as new as the store.
+    pub fn advance_to(&mut self, revision: Revision) {
+        self.revision = self.revision.max(revision);
     }
 
     /// All watched resources, by qualified name.
@@ -445,8 +450,12 @@ impl Cache {
 
     /// Whether the node's Lease was last renewed before the cluster was restored from a snapshot.
     pub fn is_silent_since_restore(&self, node: &str) -> bool {
-        let lease = self.entry(&Key::new(LEASES, NODE_LEASE_NAMESPACE, node));
-        lease.is_some_and(|lease| lease.revision.is_before_restore(self.revision))
+        self.is_unchanged_since_restore(&Key::new(LEASES, NODE_LEASE_NAMESPACE, node))
+    }
+
+    /// Whether the object was last written before the cluster was restored from a snapshot.
+    pub fn is_unchanged_since_restore(&self, key: &Key) -> bool {
+        self.entry(key).is_some_and(|entry| entry.revision.is_before_restore(self.revision))
     }
 
     /// The time at which the pod no longer tolerates its node's `NoExecute` taints; `None` if it may stay.

@@ -242,6 +242,7 @@ impl Hub {
                 *cache = Cache::default();
             }
             cache.follow(kinds);
+            cache.advance_to(snapshot.revision());
         });
     }
 

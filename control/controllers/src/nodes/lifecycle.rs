@@ -31,7 +31,7 @@ const WATCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPress
 /// The time that a new node has for its first heartbeat.
 const STARTUP_GRACE: Duration = Duration::from_mins(1);
 
-/// Marks nodes without heartbeats as lost. A renewed Lease does not trigger a reconcile. It only moves the deadline,
+/// Marks nodes without heartbeats as lost, and all nodes after a restore. A renewed Lease does not trigger a reconcile. It only moves the deadline,
 /// for which a reconcile is already scheduled.
 pub struct NodeLifecycle {
     /// The time without a heartbeat after which a node counts as lost.
@@ -54,7 +54,10 @@ impl Reconciler for NodeLifecycle {
             if condition(node, "Ready").is_some() { self.grace } else { STARTUP_GRACE.max(self.grace) };
         let heard = view.cache.heartbeat(node.name()).unwrap_or(view.now);
         let deadline = later(heard, grace);
-        if view.now < deadline {
+        // A snapshot says nothing about the present: the node's host may be gone for good.
+        let is_of_snapshot = view.cache.is_silent_since_restore(node.name())
+            && view.cache.is_unchanged_since_restore(&key_of::<Node>("", node.name()));
+        if view.now < deadline && !is_of_snapshot {
             plan.requeue_after(until(deadline, view.now));
         } else if let Some(write) = mark_unknown(node, view.now) {
             // The taints depend on the conditions, so they follow in the next reconcile.

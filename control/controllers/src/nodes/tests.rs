@@ -250,6 +250,25 @@ fn nodes_that_are_silent_since_a_restore_neither_count_nor_wait() {
 }
 
 #[test]
+fn a_restore_marks_nodes_as_unknown_until_they_report() {
+    let mut cluster = SimulatedCluster::default();
+    add_zone(&mut cluster, "a", 2, 0);
+    cluster.revision += 1_000_000_000;
+    cluster.cache.advance_to(naru_store::Revision(cluster.revision));
+    let states = |cluster: &mut SimulatedCluster| {
+        ["a-0", "a-1"].map(|name| {
+            settle(cluster, name);
+            ready_status(&cluster.get::<Node>("", name)).to_owned()
+        })
+    };
+    assert_eq!(states(&mut cluster), ["Unknown", "Unknown"]);
+    assert_eq!(tainted_after(&mut cluster, 1), 0);
+    // The agent reports before it renews its Lease.
+    beat(&mut cluster, "a-0", "True");
+    assert_eq!(states(&mut cluster), ["True", "Unknown"]);
+}
+
+#[test]
 fn a_lost_node_keeps_a_no_execute_taint_when_its_state_changes() {
     let mut cluster = SimulatedCluster::default();
     add_zone(&mut cluster, "a", 5, 4);

@@ -134,6 +134,17 @@ pub fn is_ready(pod: &Pod) -> bool {
     condition::is_true(pod.status.as_ref().and_then(|status| status.conditions.as_ref()), "Ready")
 }
 
+/// Whether the pod is not ready only because its node is lost: the node's last report had it ready.
+///
+/// A node derives `Ready` from `ContainersReady` and the readiness gates, and the control plane overrules only `Ready`.
+pub fn is_unreachable(pod: &Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
+    let mut gates = pod.spec.iter().flat_map(|spec| spec.readiness_gates.iter().flatten());
+    !is_ready(pod)
+        && condition::is_true(conditions, "ContainersReady")
+        && gates.all(|gate| condition::is_true(conditions, &gate.condition_type))
+}
+
 /// Whether the pod has been ready for at least `min_ready_seconds`, which rollouts call available.
 pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());

@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Node, ObjectReference, Pod, Service, ServicePort, ServiceSpec},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use naru_model::{Object, PodBrief};
+use naru_model::{Object, PodBrief, pod::is_unreachable};
 use naru_store::{Entry, Key};
 
 use crate::framework::{Cache, Change, Member, Sleeper, brief, key_of};
@@ -27,7 +27,7 @@ pub struct Backend {
     pub address: String,
     /// Whether it accepts new connections.
     pub is_ready: bool,
-    /// Whether it responds to requests, even if it is terminating.
+    /// Whether it responds to requests, even if it is terminating, or may do so on a node that is lost.
     pub is_serving: bool,
     pub is_terminating: bool,
     pub hostname: Option<String>,
@@ -50,12 +50,21 @@ pub fn is_headless(spec: &ServiceSpec) -> bool {
 }
 
 /// The Service's pods with an address of this IP family, sorted by name.
+///
+/// If none is ready, those of lost nodes count as serving, which makes them the last resort of Naru's nodes. Such a node
+/// may only be cut off from the control plane.
 pub fn backends(service: &Service, spec: &ServiceSpec, is_ipv6: bool, cache: &Cache) -> Vec<Backend> {
     let Some(selector) = &spec.selector else { return Vec::new() };
     let pods = cache.pods_with_labels(service.namespace(), selector);
-    pods.filter(|pod| !pod.brief.is_terminal)
-        .filter_map(|pod| backend(service, spec, &pod, is_ipv6, cache))
-        .collect()
+    let pods = pods.filter(|pod| !pod.brief.is_terminal);
+    let mut all: Vec<_> =
+        pods.filter_map(|pod| Some((backend(service, spec, &pod, is_ipv6, cache)?, pod))).collect();
+    if all.iter().all(|(backend, _)| !backend.is_ready) {
+        for (backend, pod) in &mut all {
+            backend.is_serving |= pod.pod().is_some_and(|pod| is_unreachable(&pod));
+        }
+    }
+    all.into_iter().map(|(backend, _)| backend).collect()
 }
 
 /// Enqueues the Services whose selector matches the pod, before or after its change.

@@ -81,6 +81,28 @@ fn ready_addresses(cluster: &SimulatedCluster) -> Vec<String> {
 }
 
 #[test]
+fn a_pod_of_a_lost_node_is_serving_while_no_other_is_ready() {
+    let mut cluster = cluster_with_pods(2);
+    cluster.report::<Pod>("default", "p0000", |pod| {
+        let conditions =
+            json!([{ "type": "Ready", "status": "False" }, { "type": "ContainersReady", "status": "True" }]);
+        pod.status.as_mut().unwrap().conditions = serde_json::from_value(conditions).unwrap();
+    });
+    let serving = |cluster: &mut SimulatedCluster| {
+        cluster.settle(&SLICES, &key());
+        let slice = cluster.list::<EndpointSlice>().remove(0);
+        let endpoints = slice.endpoints.iter().flatten();
+        let serving =
+            endpoints.filter(|endpoint| endpoint.conditions.as_ref().unwrap().serving == Some(true));
+        serving.map(|endpoint| endpoint.addresses[0].clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(serving(&mut cluster), ["127.5.0.2"]);
+    cluster.set_ready("default", "p0001", false);
+    assert_eq!(serving(&mut cluster), ["127.5.0.1"]);
+    assert_eq!(ready_addresses(&cluster), [""; 0]);
+}
+
+#[test]
 fn an_endpoint_slice_has_pods_nodes_ports_and_its_service() {
     let mut cluster = SimulatedCluster::default();
     let service = cluster.add(service(IntOrString::String("http".into())));

@@ -181,10 +181,11 @@ fn slices(service: &Service, cache: &Cache) -> Vec<Write> {
 fn endpoint(node: Arc<Node>) -> Option<Value> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
     let address = addresses.iter().find(|of| of.type_ == "InternalIP" && !of.address.contains(':'))?;
+    // A node that is not ready still serves the clients that reach it.
     let is_ready = is_node_ready(&node);
     Some(json!({
         "addresses": [address.address],
-        "conditions": { "ready": is_ready, "serving": is_ready, "terminating": false },
+        "conditions": { "ready": is_ready, "serving": true, "terminating": false },
         "nodeName": node.name(),
     }))
 }

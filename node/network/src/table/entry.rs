@@ -180,8 +180,8 @@ impl<'a> Backends<'a> {
         let mut by_port: HashMap<_, Vec<_>> = HashMap::new();
         for slice in slices {
             let backends = slice.endpoints.iter().filter_map(|endpoint| {
-                let is_ending = endpoint.serving && endpoint.terminating && !can_wait;
-                (endpoint.ready || is_ending).then_some(())?;
+                let is_last_resort = endpoint.serving && !can_wait;
+                (endpoint.ready || is_last_resort).then_some(())?;
                 Some(Backend {
                     // Only the first address of an endpoint counts, as for kube-proxy.
                     address: endpoint.addresses.first()?.parse::<IpAddr>().ok()?.to_canonical(),
@@ -199,8 +199,8 @@ impl<'a> Backends<'a> {
         Self { settings, by_port }
     }
 
-    /// The endpoints for new connections: the ready ones or, if there are none, those that are terminating but still
-    /// serve, so that a rollout of a single pod drops nothing.
+    /// The endpoints for new connections: the ready ones or, if there are none, those that still serve although they are
+    /// terminating or their node counts as lost. So a rollout of a single pod drops nothing.
     fn usable(&self, port: &str, protocol: Protocol, only_local: bool) -> Vec<SocketAddr> {
         let of_port = self.by_port.get(&(port, protocol)).into_iter().flatten();
         let all = of_port.flat_map(|port| port.backends.iter().map(|backend| (backend, port.number)));

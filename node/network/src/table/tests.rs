@@ -87,6 +87,8 @@ fn ready_endpoints_are_used_and_terminating_ones_only_when_none_is_ready() {
     table.apply(vec![slice("back", "b", 9090, vec![])]);
     table.apply(vec![slice("back", "a", 8080, vec![endpoint("127.65.0.2", "ending")])]);
     assert_eq!(reached(&table, BACK), ["127.65.0.2:8080"]);
+    table.apply(vec![slice("back", "a", 8080, vec![endpoint("127.65.0.5", "cut off")])]);
+    assert_eq!(reached(&table, BACK), ["127.65.0.5:8080"]);
     table.apply(vec![Change::NoSlice(SliceKey { namespace: "shop".to_owned(), name: "a".to_owned() })]);
     assert!(reached(&table, BACK).is_empty());
     assert_eq!(sockets(&mut table), [] as [&str; 0]);

@@ -5,6 +5,9 @@
 //! beyond one replica is left to autoscalers. **Invariant:** a workload sleeps only if all nodes report its pods as
 //! idle. A pod's own node does not see all traffic: requests to Linux containers are counted by the node whose proxy
 //! forwards them.
+//!
+//! A host may be dead for most of a minute before its node counts as lost. A pod that was placed there for waiting
+//! connections is deleted, so that it is made again on another node.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -16,7 +19,7 @@ use std::{
 use futures::{StreamExt as _, future::BoxFuture};
 use k8s_openapi::{
     api::{
-        core::v1::{Node, ObjectReference, Service},
+        core::v1::{Node, ObjectReference, Pod, Service},
         networking::v1::{Ingress, IngressClass},
     },
     jiff::{SignedDuration, Timestamp},
@@ -26,16 +29,19 @@ use naru_apimachinery::{
     other_servers::{TrafficReports, WantedServices},
     pod_traffic::TrafficCounts,
 };
-use naru_model::{Object as _, duration, pod::is_node_ready};
+use naru_model::{
+    Object as _, duration,
+    pod::{is_node_ready, node_name},
+};
 use naru_store::{Entry, Key};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
-    common::{tell, until},
+    common::{reference, tell, until},
     framework::{
         Action, Cache, Change, ClusterView, Controller, Effect, Event, Hub, Member, Plan, Report, Sleeper,
-        Write, decoded,
+        Write, controller_of, decoded,
     },
 };
 
@@ -44,6 +50,8 @@ const NAME: &str = "idle-workload-controller";
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// The delay before retrying a node that did not respond.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long a node may take to report a new pod while connections wait, before it is checked for a response.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long [`Traffic`] remembers that connections have waited. A longer idle timeout counts from the start of the
 /// pods.
 const REMEMBER: SignedDuration = SignedDuration::from_hours(1);
@@ -196,7 +204,10 @@ impl Controller for IdleWorkloads {
                 plan.then([scale_to(1, Event::normal("WokenUp", message))]);
             }
             (0, false) => plan.then(services().flat_map(|service| warn_of_ingresses(&service, view.cache))),
-            (_, true) => plan.requeue_after(sleeper.idle_timeout),
+            (_, true) => {
+                plan.requeue_after(sleeper.idle_timeout.min(ACKNOWLEDGE_TIMEOUT));
+                self.replace_stranded_pods(sleeper, view, &mut plan);
+            }
             // Nothing would wake the workload. A Service may be created later.
             (_, false) if !services().any(|service| has_address(&service)) => {
                 plan.requeue_after(sleeper.idle_timeout);
@@ -292,6 +303,48 @@ impl IdleWorkloads {
         served.kind.scale(&*served.kind.load(entry).ok()?)
     }
 
+    /// Deletes the pods that a node has not reported, if that node does not respond and another one does.
+    ///
+    /// Such a pod stays on its node as terminating, and so makes the scheduler prefer another for its successor. If the
+    /// successor lands there nevertheless, it has nowhere else to go, and is left alone.
+    fn replace_stranded_pods(&self, sleeper: &Sleeper, view: &ClusterView<'_>, plan: &mut Plan) {
+        let pods: Vec<_> =
+            view.cache.pods_with_labels(sleeper.key.namespace(), &sleeper.pod_labels).collect();
+        let is_movable = |pod: &&Member| {
+            let created = pod.entry.meta.creation_timestamp.unwrap_or(view.now);
+            let is_successor_of =
+                |other: &Member| other.is_deleting() && other.brief.node_name == pod.brief.node_name;
+            pod.is_active()
+                && !pod.brief.is_ready
+                && pod.brief.node_name.is_some()
+                && until(view.now, created) >= ACKNOWLEDGE_TIMEOUT
+                && pod.brief.claims.is_empty()
+                // A StatefulSet waits until the node has confirmed the deletion.
+                && controller_of(&pod.entry.meta).is_some_and(|owner| owner.kind != "StatefulSet")
+                && !pods.iter().any(is_successor_of)
+        };
+        let is_unreported =
+            |pod: &Arc<Pod>| pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
+        let stranded: Vec<_> =
+            pods.iter().filter(is_movable).filter_map(Member::pod).filter(is_unreported).collect();
+        if stranded.is_empty() {
+            return;
+        }
+        let counts = self.traffic.counts();
+        if until(view.now, counts.taken_at) > MAX_AGE {
+            plan.then([Write::effect(ReadCounts(self.traffic.clone()))]);
+            return plan.requeue_after(Duration::ZERO);
+        }
+        plan.then(stranded.iter().filter_map(|pod| {
+            let node =
+                node_name(pod).filter(|node| !counts.nodes.is_empty() && !counts.nodes.contains(*node))?;
+            let message =
+                format!("Deleted because connections wait for it, and its node {node} does not respond");
+            let success = Some(Event::warning("NodeUnresponsive", message));
+            Some(Write::delete(&**pod).reported(Report { about: reference(&**pod), success, failure: None }))
+        }));
+    }
+
     /// The time until the workload may sleep. `wanted_until` is when connections last waited for its Services.
     fn rest(&self, sleeper: &Sleeper, wanted_until: Option<Timestamp>, view: &ClusterView<'_>) -> Rest {
         let timeout = sleeper.idle_timeout;
@@ -334,7 +387,7 @@ impl IdleWorkloads {
 #[cfg(test)]
 mod tests {
     use futures::stream::BoxStream;
-    use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+    use k8s_openapi::api::apps::v1::Deployment;
     use naru_apimachinery::pod_traffic::PodTraffic;
     use serde_json::json;
 
@@ -408,7 +461,7 @@ mod tests {
         assert_eq!(reconcile(&mut cluster), (Some(0), None));
         let wanted = HashSet::from(["default/front".to_owned()]);
         controller.traffic.set_wanted("amber".into(), wanted, cluster.now);
-        assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
+        assert_eq!(reconcile(&mut cluster), (Some(1), Some(ACKNOWLEDGE_TIMEOUT)));
         // A pod that never becomes ready stays for the idle timeout after the last connection has given up.
         cluster.advance(60);
         node.0.lock().1 = 1000;
@@ -416,6 +469,34 @@ mod tests {
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(30);
         assert_eq!(reconcile(&mut cluster), (Some(0), None));
+    }
+
+    #[test]
+    fn a_pod_on_a_node_that_does_not_respond_is_deleted_once_while_connections_wait() {
+        let mut cluster = cluster_with_web("30s");
+        cluster.pods_terminate_slowly = true;
+        let node = Arc::new(Amber(Mutex::new((cluster.now, 0))));
+        let controller = controller(node.clone());
+        controller.traffic.set_wanted(
+            "amber".into(),
+            HashSet::from(["default/front".to_owned()]),
+            cluster.now,
+        );
+        let owner = naru_model::owner::controller_reference(&*cluster.get::<Deployment>("default", "web"));
+        let is_deleted_after = |cluster: &mut SimulatedCluster, name: &str, on: &str, seconds: i64| {
+            let mut new = pod(name, "web");
+            new.metadata.owner_references = Some(vec![owner.clone()]);
+            new.spec.as_mut().unwrap().node_name = Some(on.into());
+            cluster.add(new);
+            cluster.advance(seconds);
+            node.0.lock().0 = cluster.now;
+            cluster.settle(&controller, &key_of::<Deployment>("default", "web"));
+            cluster.get::<Pod>("default", name).metadata.deletion_timestamp.is_some()
+        };
+        assert!(!is_deleted_after(&mut cluster, "slow", "amber", 10));
+        assert!(is_deleted_after(&mut cluster, "stranded", "birch", 2));
+        assert!(!is_deleted_after(&mut cluster, "successor", "birch", 10));
+        assert!(!is_deleted_after(&mut cluster, "new", "cedar", 1));
     }
 
     #[test]

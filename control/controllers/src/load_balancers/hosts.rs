@@ -17,6 +17,7 @@ use k8s_openapi::api::{
 };
 use naru_model::{
     Object as _,
+    load_balancer::EXCLUDED,
     loopback::{self, Block},
     pod::is_node_ready,
 };
@@ -25,8 +26,6 @@ use naru_routing::{MANAGED_BY, floating_address};
 use super::{addresses, ports, requested_address, wants_balancer};
 use crate::framework::{Cache, Change, decoded};
 
-/// Kubernetes' label for nodes that load balancers leave out.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 const NODE_PORTS: RangeInclusive<i32> = 30_000..=32_767;
@@ -41,6 +40,13 @@ struct Host {
     is_ready: bool,
     /// Whether the node is cordoned, as for a drain.
     is_unschedulable: bool,
+}
+
+/// The addresses that a Service gets.
+pub struct Share {
+    pub addresses: Vec<IpAddr>,
+    /// Whether nodes also serve it while `addresses` leaves them out.
+    pub is_on_all_nodes: bool,
 }
 
 /// The Service (`NAMESPACE/NAME`) that holds each combination of address, protocol and port.
@@ -103,7 +109,7 @@ pub fn share(
     services: &[Arc<Service>],
     cluster: Block,
     cache: &Cache,
-) -> HashMap<String, Result<Vec<IpAddr>, String>> {
+) -> HashMap<String, Result<Share, String>> {
     let hosts: Vec<_> = cache.list::<Node>(None).filter_map(|node| Host::of(&node, cluster)).collect();
     let api = cache.get::<EndpointSlice>("default", "kubernetes");
     let api_ports: Vec<_> =
@@ -118,7 +124,8 @@ pub fn share(
     let (mut owners, mut shares) = (Owners::new(), HashMap::new());
     for service in wanting {
         if let Some(claimed) = claim_floating(service, &floating, &api_ports, &mut owners) {
-            shares.insert(service.uid().to_owned(), claimed);
+            let share = |addresses| Share { addresses, is_on_all_nodes: false };
+            shares.insert(service.uid().to_owned(), claimed.map(share));
             continue;
         }
         let is_wanted = |host: &&Host| {
@@ -128,7 +135,11 @@ pub fn share(
         let wanted: Vec<_> = hosts.iter().filter(is_wanted).collect();
         if !wanted.is_empty() {
             let claimed = claim(service, &wanted, &api_ports, &mut owners);
-            shares.insert(service.uid().to_owned(), claimed.map(|()| serving(service, wanted, cache)));
+            // With the policy `Local`, a pod in the node's network may be about to listen on the port itself.
+            let is_on_all_nodes =
+                requested_address(service).is_none() && (!is_local(service) || is_of_gateway(service));
+            let share = |()| Share { addresses: serving(service, wanted, cache), is_on_all_nodes };
+            shares.insert(service.uid().to_owned(), claimed.map(share));
         }
     }
     shares

@@ -17,9 +17,14 @@ use std::{
 };
 
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::{
+    api::core::v1::Service,
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+    jiff::Timestamp,
+};
 use naru_model::{
-    Object,
+    Object, condition,
+    load_balancer::{ON_ALL_NODES, is_on_all_nodes},
     loopback::{self, Block},
 };
 use naru_store::Key;
@@ -69,17 +74,19 @@ impl Controller for LoadBalancers {
             let has = addresses(service);
             if !wants_balancer(service) {
                 let is_changed = service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) != Some(TYPE);
-                if is_changed && !has.is_empty() {
+                if (is_changed && !has.is_empty()) || is_on_all_nodes(service) {
                     announcements.push(tell(
                         &**service,
                         Event::normal("DeletingLoadBalancer", "Deleting load balancer"),
                     ));
-                    writes.push(assign(service, &[], "DeletedLoadBalancer", "Deleted load balancer"));
+                    writes.push(release(service));
                 }
                 continue;
             }
-            let chosen = match on_hosts.remove(service.uid()) {
-                Some(Ok(addresses)) => Ok(addresses),
+            let share = on_hosts.remove(service.uid());
+            let on_all_nodes = matches!(&share, Some(Ok(share)) if share.is_on_all_nodes);
+            let chosen = match share {
+                Some(Ok(share)) => Ok(share.addresses),
                 Some(Err(why)) if requested_address(service).is_some() => Err(why),
                 Some(Err(why)) => {
                     let message =
@@ -90,14 +97,15 @@ impl Controller for LoadBalancers {
                 None => self.choose(service, &has, &taken),
             };
             match chosen {
-                Ok(chosen) if chosen == has => {}
+                Ok(chosen) if chosen == has && on_all_nodes == is_on_all_nodes(service) => {}
                 Ok(chosen) => {
                     taken.add(service, &chosen);
                     announcements.push(tell(
                         &**service,
                         Event::normal("EnsuringLoadBalancer", "Ensuring load balancer"),
                     ));
-                    writes.push(assign(service, &chosen, "EnsuredLoadBalancer", "Ensured load balancer"));
+                    let event = Event::normal("EnsuredLoadBalancer", "Ensured load balancer");
+                    writes.push(assign(service, &chosen, on_all_nodes.then_some(view.now), event));
                 }
                 Err(why) => {
                     let message =
@@ -105,7 +113,7 @@ impl Controller for LoadBalancers {
                     announcements.push(tell(&**service, Event::warning("SyncLoadBalancerFailed", message)));
                     // Another Service may have these ports of the nodes now.
                     if self.cluster().is_some_and(|cluster| hosts::has_address(service, cluster)) {
-                        writes.push(assign(service, &[], "DeletedLoadBalancer", "Deleted load balancer"));
+                        writes.push(release(service));
                     }
                 }
             }
@@ -210,13 +218,35 @@ fn addresses(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
 }
 
-fn assign(service: &Service, addresses: &[IpAddr], reason: &'static str, message: &str) -> Write {
+fn release(service: &Service) -> Write {
+    assign(service, &[], None, Event::normal("DeletedLoadBalancer", "Deleted load balancer"))
+}
+
+/// Writes the Service's addresses. With `on_all_nodes`, it has the condition [`ON_ALL_NODES`] from that time on.
+fn assign(service: &Service, addresses: &[IpAddr], on_all_nodes: Option<Timestamp>, event: Event) -> Write {
     let ingress: Vec<_> = addresses.iter().map(|ip| json!({ "ip": ip, "ipMode": "VIP" })).collect();
     let ingress = Some(ingress).filter(|ingress| !ingress.is_empty());
-    let patch =
+    let mut patch =
         json!({ "metadata": { "uid": service.uid() }, "status": { "loadBalancer": { "ingress": ingress } } });
-    let key = key_of::<Service>(service.namespace(), service.name());
-    let success = Some(Event::normal(reason, message));
+    let mut conditions = service.status.as_ref().and_then(|status| status.conditions.clone());
+    let is_changed = match on_all_nodes {
+        None => condition::remove(&mut conditions, ON_ALL_NODES),
+        Some(now) => {
+            let served = Condition {
+                type_: ON_ALL_NODES.into(),
+                status: "True".into(),
+                reason: "PortsAssigned".into(),
+                message: "Nodes that are cordoned or not ready serve its ports, too".into(),
+                last_transition_time: Time(now),
+                observed_generation: None,
+            };
+            condition::set(&mut conditions, served, now)
+        }
+    };
+    if is_changed {
+        patch["status"]["conditions"] = json!(conditions);
+    }
+    let (key, success) = (key_of::<Service>(service.namespace(), service.name()), Some(event));
     Write::merge_patch(key, "status", patch).reported(Report {
         about: reference(service),
         success,
@@ -353,6 +383,8 @@ mod tests {
             cluster.edit::<Node>("", drained, |node| node.spec.as_mut().unwrap().unschedulable = Some(true));
             reconcile_with_range(&mut cluster, &range);
             assert_eq!(address(&cluster, "same-port"), expected);
+            let on_all_nodes = |name| is_on_all_nodes(&cluster.get::<Service>("shop", name));
+            assert_eq!(["same-port", "z-first", "local"].map(on_all_nodes), [true, false, false]);
         }
     }
 

@@ -21,7 +21,7 @@ use k8s_openapi::{
 };
 use kube::runtime::watcher::{self, Event};
 use naru_host_network::{FloatingAddress, NetworkError};
-use naru_model::{Object as _, pod::is_node_ready};
+use naru_model::{Object as _, load_balancer::EXCLUDED, pod::is_node_ready};
 use naru_routing::floating_address::{self, NAMESPACE};
 use parking_lot::Mutex;
 use rustls::client::ResolvesClientCert;
@@ -37,8 +37,6 @@ use crate::{
 };
 use election::{Election, LEASE_DURATION, RENEW_EVERY};
 
-/// Kubernetes' label for nodes that load balancers leave out.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The timeout of a write, after which the next server is tried. It is short because the server may have died with the
 /// holder, and grows with each failure because all servers may be slow.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(600);

@@ -16,7 +16,10 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use kube::runtime::watcher;
-use naru_model::sleep::{COUNTS_REQUESTS, WAKES_UP};
+use naru_model::{
+    load_balancer::is_on_all_nodes,
+    sleep::{COUNTS_REQUESTS, WAKES_UP},
+};
 use naru_protocol::dataplane::{self as wire, update_request::Update};
 use naru_routing::{INGRESS_SERVICE, default_gateway, leads_to_gateway};
 use tokio::{
@@ -181,7 +184,7 @@ impl DataPlaneFeed {
             slice.ports.iter().any(|port| port.port == u32::from(address.port()))
                 && hosts.any(|host| host.parse() == Ok(address.ip()))
         };
-        self.agents.borrow().as_ref().is_some_and(|agents| agents.contains(&address))
+        self.agents.borrow().as_ref().is_some_and(|nodes| nodes.agents.contains(&address))
             || self.reset.api_address.parse() == Ok(address)
             || self.slices.objects().get(&api_slice()).is_some_and(is_in)
     }
@@ -197,9 +200,15 @@ impl DataPlaneFeed {
 
     /// Converts a Service, without the external addresses at which one of its ports is reserved.
     fn to_wire(&self, service: &Service) -> wire::Service {
+        // DNS records and outside load balancers may still have the address of a node that the status leaves out.
+        let own = self.agents.borrow().as_ref().and_then(|nodes| nodes.for_balancers.clone());
+        let own = own.filter(|_| is_on_all_nodes(service));
         let mut service =
             wire::Service { is_published: self.is_published(service), ..service_to_wire(service) };
-
+        let addresses = &mut service.load_balancer_ips;
+        if let Some(own) = own.filter(|own| !addresses.is_empty() && !addresses.contains(own)) {
+            addresses.push(own);
+        }
         let has_reserved_port = |address: IpAddr| {
             let mut ports = service.ports.iter().filter(|port| port.protocol == "TCP");
             ports.any(|port| self.is_reserved((address.to_canonical(), port.port as u16).into()))
@@ -210,7 +219,12 @@ impl DataPlaneFeed {
         // Only that node knows which of its ports belong to programs of its host.
         let is_of_other_node = |address: &String| {
             !self.reset.node_addresses.contains(address)
-                && self.agents.borrow().iter().flatten().any(|agent| address.parse() == Ok(agent.ip()))
+                && self
+                    .agents
+                    .borrow()
+                    .iter()
+                    .flat_map(|nodes| &nodes.agents)
+                    .any(|agent| address.parse() == Ok(agent.ip()))
         };
         service.load_balancer_ips.retain(|address| !is_of_other_node(address));
         service
@@ -290,7 +304,8 @@ impl DataPlaneFeed {
             };
             self.network.services.upsert(service.clone());
             // Changes of labels or status do not matter to the data plane.
-            if old.is_none_or(|old| service_to_wire(&old) != service_to_wire(service)) {
+            let compared = |service: &Service| (service_to_wire(service), is_on_all_nodes(service));
+            if old.is_none_or(|old| compared(&old) != compared(service)) {
                 updates.push(Update::UpsertService(self.to_wire(service)));
             }
         }

@@ -13,6 +13,7 @@ use std::{
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher;
+use naru_model::load_balancer::EXCLUDED;
 use naru_protocol::dataplane::{ConnectNodesRequest, NodeRange};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -24,8 +25,17 @@ use crate::{
 
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
 
-/// The addresses on which the cluster's node agents listen. `None` until all nodes have been listed.
-pub type AgentAddresses = Option<BTreeSet<SocketAddr>>;
+/// `None` until all nodes have been listed.
+pub type AgentAddresses = Option<NodeAddresses>;
+
+/// The addresses of the cluster's nodes that matter to Services.
+#[derive(Default)]
+pub struct NodeAddresses {
+    /// The addresses on which the node agents listen.
+    pub agents: BTreeSet<SocketAddr>,
+    /// This node's address, unless load balancers must leave the node out.
+    pub for_balancers: Option<String>,
+}
 
 pub struct NodeFeed {
     context: Arc<NodeContext>,
@@ -36,6 +46,8 @@ pub struct NodeFeed {
     /// The address of each node's agent, by node name.
     agents: Listed<String, SocketAddr>,
     agent_addresses: watch::Sender<AgentAddresses>,
+    /// Whether this node has the label that keeps it out of load balancers.
+    is_excluded: bool,
     /// The last error, which is logged once.
     error: Option<String>,
 }
@@ -52,6 +64,7 @@ impl NodeFeed {
             nodes: Listed::default(),
             agents: Listed::default(),
             agent_addresses,
+            is_excluded: false,
             error: None,
         }
     }
@@ -79,11 +92,22 @@ impl NodeFeed {
 
     fn update_agents(&mut self, event: watcher::Event<Node>) {
         let is_list = matches!(event, watcher::Event::InitDone);
+        let was_excluded = self.is_excluded;
+        if let watcher::Event::Apply(node) | watcher::Event::InitApply(node) = &event
+            && node.metadata.name.as_ref() == Some(&self.context.node_name)
+        {
+            self.is_excluded =
+                node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
+        }
+        let is_relabelled = self.is_excluded != was_excluded && self.agents.is_complete();
         let changes = self
             .agents
             .apply(event, |node| (node.metadata.name.clone().unwrap_or_default(), agent_address(node)));
-        if is_list || !changes.is_empty() {
-            self.agent_addresses.send_replace(Some(self.agents.objects().values().copied().collect()));
+        if is_list || is_relabelled || !changes.is_empty() {
+            self.agent_addresses.send_replace(Some(NodeAddresses {
+                agents: self.agents.objects().values().copied().collect(),
+                for_balancers: (!self.is_excluded).then(|| self.address.clone()),
+            }));
         }
     }
 

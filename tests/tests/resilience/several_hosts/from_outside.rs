@@ -19,6 +19,10 @@ pub async fn check(client: &Host, one: &Host, other: &Host) {
     check_taken_ports(client, one, other).await;
     kubectl.run(&["cordon", &other.name]).ok();
     ingress_responds_at(client, &[one]).await;
+    // Once the cordoned node serves a later Service, it has seen its address leave the status.
+    balance(&kubectl, "later", 84, "");
+    responds(client, &format!("{}:84", other.address)).await;
+    client.get(&format!("{}:80", other.address)).expect("the cordoned node's gateway serves");
     kubectl.run(&["uncordon", &other.name]).ok();
 
     // Only one node has an endpoint, and the other one forwards to it unless the policy forbids that.

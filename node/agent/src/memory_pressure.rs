@@ -28,8 +28,12 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between measurements of all pods that lead to no eviction. They cost much more than the node's figures.
 const POD_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the condition stays after the last shortage. Otherwise an evicted pod's successor would come back at once.
+/// How long the condition stays after the last shortage, so that it does not flap.
+const SETTLE: Duration = Duration::from_secs(10);
+/// How long the condition stays after the eviction of a large pod. Otherwise its successor would come back at once.
 const TRANSITION: Duration = Duration::from_mins(5);
+/// The least bytes of a large pod. A smaller one has hardly caused the shortage.
+const LARGE_POD: u64 = 64 << 20;
 /// How long a shortage must last before a pod within its request is evicted. An OOM killer may end it sooner.
 const LASTING: Duration = Duration::from_secs(10);
 /// The shortest time between two requests to unload services. Each delays evictions by [`POLL_INTERVAL`].
@@ -84,10 +88,12 @@ fn choose(pods: &[Candidate], is_lasting: bool) -> Option<&Candidate> {
 pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
     // The first and the last time of the most recent shortage.
     let mut short: Option<(Instant, Instant)> = None;
+    let mut large_eviction_at: Option<Instant> = None;
     let mut delay = POLL_INTERVAL;
     let mut may_unload_at = Instant::now();
     loop {
-        let holds = short.is_some_and(|(_, last)| last.elapsed() < TRANSITION);
+        let holds = short.is_some_and(|(_, last)| last.elapsed() < SETTLE)
+            || large_eviction_at.is_some_and(|at| at.elapsed() < TRANSITION);
         context.memory_pressure.send_if_modified(|old| std::mem::replace(old, holds) != holds);
         sleep(std::mem::replace(&mut delay, POLL_INTERVAL)).await;
         let shortage_with = |of_pods| policy.shortage(HostMemory::now()?, of_pods);
@@ -111,6 +117,9 @@ pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
         context.memory_pressure.send_if_modified(|old| !std::mem::replace(old, true));
         if let Some(pod) = choose(&pods, since.elapsed() >= LASTING) {
             evict(context, pod, shortage).await;
+            if pod.used >= LARGE_POD {
+                large_eviction_at = Some(Instant::now());
+            }
         }
         short = Some((since, Instant::now()));
     }

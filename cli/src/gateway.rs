@@ -37,7 +37,7 @@ impl DefaultGateway {
     pub async fn find(client: &kube::Client) -> anyhow::Result<Self> {
         let deadline = Instant::now() + READY_DEADLINE;
         loop {
-            let gateway = get(client).await?;
+            let gateway = get(client, "").await?;
             let found = gateway.context("no route names it").and_then(|gateway| Self::of(&gateway));
             match found {
                 Ok(found) => return Ok(found),
@@ -49,9 +49,9 @@ impl DefaultGateway {
         }
     }
 
-    /// Like [`Self::find`], but does not wait: `None` if the Gateway does not exist, or is not ready.
+    /// Like [`Self::find`], but does not wait, not even for a leader: `None` if the Gateway does not exist, or is not ready.
     pub async fn current(client: &kube::Client) -> anyhow::Result<Option<Self>> {
-        Ok(get(client).await?.and_then(|gateway| Self::of(&gateway).ok()))
+        Ok(get(client, "?resourceVersion=0").await?.and_then(|gateway| Self::of(&gateway).ok()))
     }
 
     /// The URL of a route's hostname, such as `http://shop.localhost:8800`.
@@ -82,8 +82,8 @@ impl DefaultGateway {
     }
 }
 
-async fn get(client: &kube::Client) -> anyhow::Result<Option<Gateway>> {
-    let path = format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{NAMESPACE}/gateways/{NAME}");
+async fn get(client: &kube::Client, query: &str) -> anyhow::Result<Option<Gateway>> {
+    let path = format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{NAMESPACE}/gateways/{NAME}{query}");
     match client.request(Request::get(path).body(Vec::new())?).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         gateway => gateway.map(Some).context("cannot read the default Gateway"),

@@ -7,7 +7,7 @@ use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::{Deployment, ReplicaSet},
-        core::v1::{ConfigMap, Namespace, Secret},
+        core::v1::{ConfigMap, LimitRange, LimitRangeItem, Namespace, Secret},
     },
 };
 use kube::{
@@ -60,6 +60,12 @@ impl ApplicationApi {
         let namespace = Api::<Namespace>::all(self.client.clone()).get(&self.application.namespace).await;
         let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
         labels.get("pod-security.kubernetes.io/enforce").is_some_and(|level| level == "restricted")
+    }
+
+    /// The bounds of the namespace's LimitRanges. Empty if the user may not know.
+    pub async fn limit_ranges(&self) -> Vec<LimitRangeItem> {
+        let ranges = self.namespaced::<LimitRange>().list(&ListParams::default()).await;
+        ranges.into_iter().flatten().filter_map(|range| range.spec).flat_map(|spec| spec.limits).collect()
     }
 
     /// The API for all objects of a kind in the namespace.

@@ -14,6 +14,7 @@ use super::{
     objects::Track,
     rollout::{Superseded, template_of},
     route::HttpRoute,
+    scaling::{ProgramKind, Scaling},
     storage::{self, Data},
     transaction::Transaction,
     version::image_of,
@@ -94,8 +95,9 @@ impl TrafficChange {
         let url =
             Transaction::run(api, &interrupt, "requests go where they went before", async |transaction| {
                 if let Some(template) = self.template {
-                    let mut wanted = stable.clone();
-                    wanted.spec.template = template;
+                    let (mut wanted, scaling) = (stable.clone(), Scaling::of(stable));
+                    wanted.spec.template = with_scaling_of(stable, template);
+                    scaling.apply(&mut wanted);
                     transaction.roll_out(Some(stable), &wanted, timeout).await?;
                 }
                 transaction.route(&route).await
@@ -118,11 +120,22 @@ impl TrafficChange {
     }
 }
 
-/// The template that the Deployment had before its current one.
+/// Gives the template of another version the Deployment's scaling, which belongs to the application.
+fn with_scaling_of(deployment: &Deployment, mut template: PodTemplateSpec) -> PodTemplateSpec {
+    if let Some(kind) = ProgramKind::of(&template).or(ProgramKind::of(&deployment.spec.template)) {
+        kind.record(&mut template);
+    }
+    Scaling::of(deployment).apply_to_template(&mut template);
+    template
+}
+
+/// The template that the Deployment had before its current one. One that differs only in its scaling does not count.
 fn previous_template(deployment: &Deployment, sets: &[ReplicaSet]) -> Option<PodTemplateSpec> {
     let revision = |set: &&ReplicaSet| {
         set.metadata.annotations.as_ref()?.get("deployment.kubernetes.io/revision")?.parse::<u64>().ok()
     };
     let own = sets.iter().filter(|set| is_controlled_by(&set.metadata, deployment));
-    own.filter(|set| template_of(set) != deployment.spec.template).max_by_key(revision).map(template_of)
+    let current = with_scaling_of(deployment, deployment.spec.template.clone());
+    let others = own.filter(|set| with_scaling_of(deployment, template_of(set)) != current);
+    others.max_by_key(revision).map(template_of)
 }

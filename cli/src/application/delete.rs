@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
-use naru_model::Object as _;
+use naru_model::{Object as _, pod::is_unreachable};
 
 use super::{
     api::{ApplicationApi, Kind, not_found},
@@ -70,14 +70,14 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
 
     let store = KeyValueStore::new(api.client.clone(), &api.application.namespace, name);
     let finish = async {
-        // A request in flight could still write to the store.
-        gone::<Pod>(&api).await?;
+        // A request in flight could still write to the store. The pods of a lost node stay until it returns.
+        gone(&api, |pod: &Pod| !is_unreachable(pod)).await?;
         if args.data {
             api.delete(|_: &PersistentVolumeClaim| true).await?;
             if has_run {
                 clear(&store).await?;
             }
-            gone::<PersistentVolumeClaim>(&api).await?;
+            gone(&api, |_: &PersistentVolumeClaim| true).await?;
         }
         Ok(has_run && !store.keys(None).await?.keys.is_empty())
     };
@@ -112,11 +112,11 @@ async fn exists<K: Kind>(api: &ApplicationApi) -> anyhow::Result<bool> {
     Ok(!api.list::<K>().await?.is_empty())
 }
 
-/// Waits until the application has no objects of a kind.
-async fn gone<K: Kind>(api: &ApplicationApi) -> anyhow::Result<()> {
+/// Waits until the application has no objects of a kind for which `counts` is true.
+async fn gone<K: Kind>(api: &ApplicationApi, counts: impl Fn(&K) -> bool) -> anyhow::Result<()> {
     let poll = async {
         let mut delay = POLL.initial;
-        while exists::<K>(api).await? {
+        while api.list::<K>().await?.iter().any(&counts) {
             tokio::time::sleep(delay).await;
             delay = POLL.next(delay);
         }

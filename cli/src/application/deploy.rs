@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     apps::v1::Deployment,
-    core::v1::{ConfigMap, PersistentVolumeClaim, Secret, Service},
+    core::v1::{ConfigMap, LimitRangeItem, PersistentVolumeClaim, Secret, Service},
 };
 use naru_model::{duration, quantity::Quantity, validation::names::config_map_key};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use super::{
     migrations,
     objects::{Application, Track, typed},
     route::{self, HttpRoute},
-    scaling::Scaling,
+    scaling::{ProgramKind, Scaling, scales_to_zero},
     storage::{self, Data, StorageRequest},
     transaction::{Transaction, interruptible},
     version::{self, VersionChanges},
@@ -29,7 +29,7 @@ use crate::{
     args::{self, DeployArgs, ManifestFormat},
     cluster::NotRunning,
     output,
-    program::{DataUse, Program},
+    program::{DataUse, Program, Trigger},
     project::Project,
     signals,
 };
@@ -52,6 +52,7 @@ struct CurrentObjects {
     claim: Option<PersistentVolumeClaim>,
     /// Whether the namespace enforces the Pod Security Standard `restricted`.
     is_restricted: bool,
+    limit_ranges: Vec<LimitRangeItem>,
 }
 
 /// The objects that the command writes.
@@ -62,7 +63,7 @@ struct Manifests {
     deployment: Deployment,
     service: Service,
     route: HttpRoute,
-    /// Warnings and notices about the data, for stderr.
+    /// Warnings and notices, for stderr.
     notes: Vec<String>,
 }
 
@@ -216,6 +217,7 @@ impl CurrentObjects {
             route: api.get(&application.name).await?,
             claim: api.list().await?.pop(),
             is_restricted: api.is_restricted().await,
+            limit_ranges: api.limit_ranges().await,
         })
     }
 }
@@ -260,17 +262,25 @@ impl Manifests {
             version::restrict(&mut deployment.spec.template);
         }
 
-        let scaling = match (args.replicas, args.idle_timeout) {
-            (Some(replicas), _) => Scaling::Fixed(replicas),
-            (None, Some(timeout)) => Scaling::Sleeps(go_duration(timeout)),
-            (None, None) => current.stable.as_ref().map(Scaling::of).unwrap_or_default(),
-        };
+        let kind = ProgramKind::new(data_use, ProgramKind::of(&deployment.spec.template));
+        kind.record(&mut deployment.spec.template);
+        version::set_requests(&mut deployment.spec.template, &current.limit_ranges)?;
+        let scaling = chosen_scaling(name, current.stable.as_ref(), args, data_use, kind)?;
+        scaling.apply_to_template(&mut deployment.spec.template);
+        deployment.spec.replicas = None;
+        scaling.apply(&mut deployment);
+        // The Deployment in the cluster may keep replicas that kubectl or an autoscaler has set.
+        let mut live = current.stable.clone().unwrap_or_default();
+        live.spec.template = deployment.spec.template.clone();
+        scaling.apply(&mut live);
+        let has_several_replicas = live.spec.replicas > Some(1);
+
         let data = Data::of(application, &deployment.spec.template);
         let is_exclusive =
             |deployment: &Deployment| storage::is_exclusive(application, &deployment.spec.template);
         if is_exclusive(&deployment) {
             ensure!(
-                !matches!(scaling, Scaling::Fixed(2..)),
+                !has_several_replicas,
                 "two pods must not write the files in the claim of {name}, so it can have one replica only: give --replicas 1"
             );
             deployment.spec.strategy = Some(typed(json!({ "type": "Recreate" })));
@@ -279,13 +289,18 @@ impl Manifests {
             track == Track::Stable || !(is_exclusive(&deployment) || current.stable.iter().any(is_exclusive)),
             "two pods must not write the files in the claim of {name}, so it can have no canary: leave out --canary"
         );
-        if data.contains(&Data::Sqlite) && matches!(scaling, Scaling::Fixed(2..)) {
+        if data.contains(&Data::Sqlite) && has_several_replicas {
             bail!(
                 "{name} uses SQLite, so it can have one replica only: give --replicas 1, or --no-storage if it only imports SQLite"
             );
         }
-        deployment.spec.replicas = None;
-        scaling.apply(&mut deployment);
+        let has_stopped_scaling_to_zero = current.stable.as_ref().is_some_and(scales_to_zero)
+            && !scales_to_zero(&deployment)
+            && args.replicas.is_none()
+            && args.scale_to_zero.is_none();
+        let idling = has_stopped_scaling_to_zero.then(|| {
+            format!("this version of {name} keeps its pods while it is idle; --scale-to-zero deletes them, as before")
+        });
         let warning = storage.warning(application, &deployment.spec.template);
         let unprotected = (!data.is_empty()).then(|| {
             let (data, claim) = (Data::describe(&data), application.data_name());
@@ -296,6 +311,7 @@ impl Manifests {
                 .map(|warning| format!("warning: {warning}"))
                 .into_iter()
                 .chain(unprotected)
+                .chain(idling)
                 .collect(),
             secret: changes.secret,
             migrations: changes.migrations,
@@ -350,6 +366,30 @@ impl Manifests {
             }
         }
     }
+}
+
+/// The scaling of `stable`, as the flags change it. Fails if they would have no effect on the program.
+fn chosen_scaling(
+    name: &str,
+    stable: Option<&Deployment>,
+    args: &DeployArgs,
+    data_use: &DataUse,
+    kind: ProgramKind,
+) -> anyhow::Result<Scaling> {
+    let current = stable.map(Scaling::of).unwrap_or_default();
+    if args.idle_timeout.is_none() && args.scale_to_zero.is_none() {
+        return Ok(args.replicas.map_or(current, Scaling::Fixed));
+    }
+    ensure!(
+        !matches!(data_use, DataUse::Wasm { trigger: Trigger::Messages { .. }, .. })
+            || (args.idle_timeout.is_none() && args.scale_to_zero == Some(false)),
+        "{name} subscribes to messages, so it is never idle: leave out --idle-timeout and --scale-to-zero"
+    );
+    ensure!(
+        kind != ProgramKind::Process || args.scale_to_zero != Some(false),
+        "{name} is not known to be a wasi:http service, so it cannot idle in place: give --replicas to keep it running"
+    );
+    Ok(current.with_idling(args.idle_timeout.map(go_duration), args.scale_to_zero))
 }
 
 /// The application's claim. An existing one keeps its size, because growth could not be undone.

@@ -1,4 +1,4 @@
-//! `naru logs`: prints the log lines that nodes keep of an application, also while it sleeps.
+//! `naru logs`: prints the log lines that nodes keep of an application, also while it has no pods.
 
 use std::{
     io::{self, ErrorKind, IsTerminal as _, Write as _},

@@ -15,7 +15,7 @@ mod migrations;
 mod objects; // Names, labels and manifests. Pure.
 mod rollout; // Waits for the pods of a version.
 mod route; // The HTTPRoute, and whether the gateway follows it.
-mod scaling; // Replicas and sleep. Pure.
+mod scaling; // Replicas, idling and tolerations. Pure.
 mod status;
 mod storage; // What the claim keeps, and where. Pure.
 mod transaction; // Undoes the writes of a command that fails.

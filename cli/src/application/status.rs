@@ -1,5 +1,7 @@
 //! `naru status`: the applications of a namespace, with their state and recent traffic.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context as _;
 use http::Request;
 use k8s_openapi::{
@@ -12,6 +14,9 @@ use k8s_openapi::{
 use kube::{Api, Client, api::ListParams};
 use naru_model::{
     Object as _,
+    pod::{is_active, is_ready, node_name},
+    selector::matches_api,
+    storage::{DIRECTORY_PROVISIONER, PROVISIONER, SELECTED_NODE},
     telemetry::{DURATION_BOUNDS, GROUP, Interval, LIST_SECONDS, VERSION, workload_name},
 };
 use serde::{Deserialize, Serialize};
@@ -21,7 +26,7 @@ use super::{
     objects::{Application, MANAGED, Track},
     rollout::RolloutState,
     route::HttpRoute,
-    scaling::Scaling,
+    scaling::scales_to_zero,
     version::image_of,
 };
 use crate::{
@@ -31,28 +36,31 @@ use crate::{
 };
 
 /// The objects of all applications in a namespace.
+#[derive(Default)]
 struct NamespaceObjects {
     deployments: Vec<Deployment>,
     sets: Vec<ReplicaSet>,
     pods: Vec<Pod>,
     routes: Vec<HttpRoute>,
-    /// The claims and ConfigMaps that stand for an application's data.
-    data: Vec<ObjectMeta>,
+    claims: Vec<ObjectMeta>,
+    config_maps: Vec<ObjectMeta>,
     telemetry: WorkloadList,
     gateway: Option<DefaultGateway>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WorkloadList {
     items: Vec<WorkloadTraffic>,
     unreachable_nodes: Vec<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 struct WorkloadTraffic {
     metadata: ObjectMeta,
     intervals: Vec<Interval>,
+    idle_pods: usize,
 }
 
 /// One row of the table, and one item of `-o json`.
@@ -64,7 +72,10 @@ struct TrackStatus {
     state: &'static str,
     /// What is wrong, if anything.
     problem: Option<String>,
-    ready_replicas: i32,
+    /// The node whose disk has the only copy of the application's claim.
+    local_volume_node: Option<String>,
+    /// The ready pods on nodes that respond, including idle ones.
+    ready_replicas: usize,
     replicas: i32,
     traffic_percent: u64,
     /// Within [`LIST_SECONDS`], as are the next two.
@@ -78,7 +89,18 @@ struct TrackStatus {
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let (cluster, namespace) = api::connect(&args.cluster).await?;
-    let objects = NamespaceObjects::read(&cluster.client, &namespace).await?;
+    let managed = ListParams::default().labels(MANAGED);
+    let objects = match NamespaceObjects::read(&cluster.client, &namespace, &managed).await {
+        Err(error) if has_no_leader(&error) => {
+            eprintln!(
+                "naru: warning: the control plane has no leader, because a majority of its members is missing (see `naru \
+                 member ls`); running and idle applications go on serving, but nothing can change, and this is the last \
+                 known state"
+            );
+            NamespaceObjects::read(&cluster.client, &namespace, &managed.match_any()).await?
+        }
+        objects => objects?,
+    };
     let mut rows = objects.rows();
     if let Some(name) = args.name {
         rows.retain(|row| row.name == name);
@@ -87,7 +109,9 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
         }
     }
     for node in &objects.telemetry.unreachable_nodes {
-        eprintln!("naru: warning: the node {node} does not respond, so its requests are not counted");
+        eprintln!(
+            "naru: warning: the node {node} does not respond, so its pods and requests are not counted"
+        );
     }
     if let OutputFormat::Json = args.output {
         return output::say(serde_json::to_string_pretty(&rows)?);
@@ -106,24 +130,38 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
         if let Some(problem) = &row.problem {
             output::say(format_args!("{}: {}", row.title(), output::printable(problem, &[])))?;
         }
+        if let Some(node) = row.local_volume_node.as_ref().filter(|_| !row.is_canary()) {
+            output::say(format_args!(
+                "{}: its data is in a local volume of the node {}, so it does not stay up if that host fails",
+                row.name,
+                output::printable(node, &[])
+            ))?;
+        }
     }
     Ok(())
 }
 
+fn has_no_leader(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref::<kube::Error>(),
+        Some(kube::Error::Api(status)) if status.code == 503 && status.message.contains("has no leader")
+    )
+}
+
 impl NamespaceObjects {
-    async fn read(client: &Client, namespace: &str) -> anyhow::Result<Self> {
+    async fn read(client: &Client, namespace: &str, params: &ListParams) -> anyhow::Result<Self> {
         let url = format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/workloads");
-        let deployments = list(client, namespace).await?;
-        let claims =
-            list::<PersistentVolumeClaim>(client, namespace).await?.into_iter().map(|claim| claim.metadata);
-        let maps = list::<ConfigMap>(client, namespace).await?.into_iter().map(|map| map.metadata);
+        let deployments = list(client, namespace, params).await?;
+        let claims = list::<PersistentVolumeClaim>(client, namespace, params).await?;
+        let config_maps = list::<ConfigMap>(client, namespace, params).await?;
         let telemetry = client.request(Request::get(url).body(Vec::new())?).await;
         Ok(Self {
             deployments,
-            sets: list(client, namespace).await?,
-            pods: list(client, namespace).await?,
-            routes: list(client, namespace).await?,
-            data: claims.chain(maps).collect(),
+            sets: list(client, namespace, params).await?,
+            pods: list(client, namespace, params).await?,
+            routes: list(client, namespace, params).await?,
+            claims: claims.into_iter().map(|claim| claim.metadata).collect(),
+            config_maps: config_maps.into_iter().map(|map| map.metadata).collect(),
             telemetry: telemetry.context("cannot read the traffic of the applications")?,
             gateway: DefaultGateway::current(client).await?,
         })
@@ -132,7 +170,7 @@ impl NamespaceObjects {
     fn rows(&self) -> Vec<TrackStatus> {
         let mut rows: Vec<_> =
             self.deployments.iter().filter_map(|deployment| self.row(deployment)).collect();
-        for application in self.data.iter().filter_map(Application::of) {
+        for application in self.claims.iter().chain(&self.config_maps).filter_map(Application::of) {
             let (arguments, name) = (application.arguments(), application.name);
             if rows.iter().all(|row| row.name != name) {
                 let problem = Some(format!("its data is kept; `naru delete {arguments} --data` deletes it"));
@@ -149,26 +187,32 @@ impl NamespaceObjects {
         let track = if deployment.name() == application.name { Track::Stable } else { Track::Canary };
         let route = self.routes.iter().find(|route| route.name() == application.name);
         let replicas = deployment.spec.replicas.unwrap_or(1);
-        let (state, problem) =
-            match (RolloutState::of(deployment, &self.sets, &self.pods), Scaling::of(deployment)) {
-                (_, Scaling::Sleeps(_)) if replicas == 0 => ("asleep", None),
-                (_, Scaling::Fixed(0)) => ("stopped", None),
-                (RolloutState::Complete | RolloutState::Draining, _) => ("running", None),
-                (RolloutState::Progressing { .. }, _) => ("starting", None),
-                (RolloutState::Blocked(reason) | RolloutState::Failed { reason, .. }, _) => {
-                    ("failing", Some(reason))
-                }
-            };
         let workload = Some(workload_name("Deployment", deployment.name()));
-        let traffic = self.telemetry.items.iter().filter(|traffic| traffic.metadata.name == workload);
-        let intervals: Vec<_> = traffic.flat_map(|traffic| &traffic.intervals).collect();
+        let traffic = self.telemetry.items.iter().find(|traffic| traffic.metadata.name == workload);
+        let intervals: Vec<_> = traffic.iter().flat_map(|traffic| &traffic.intervals).collect();
+        let (ready_replicas, silent_nodes) = self.count_pods(deployment);
+        let is_idle = traffic.is_some_and(|traffic| traffic.idle_pods >= ready_replicas.max(1));
+        let (state, problem) = match RolloutState::of(deployment, &self.sets, &self.pods) {
+            _ if replicas == 0 => (if scales_to_zero(deployment) { "asleep" } else { "stopped" }, None),
+            _ if !silent_nodes.is_empty() => {
+                let nodes = Vec::from_iter(silent_nodes).join(", ");
+                let state = if ready_replicas > 0 { "degraded" } else { "failing" };
+                (state, Some(format!("it has pods on nodes that do not respond: {nodes}")))
+            }
+            RolloutState::Complete | RolloutState::Draining => {
+                (if is_idle { "idle" } else { "running" }, None)
+            }
+            RolloutState::Progressing { .. } => ("starting", None),
+            RolloutState::Blocked(reason) | RolloutState::Failed { reason, .. } => ("failing", Some(reason)),
+        };
         let host = route.and_then(|route| route.hosts().next());
         Some(TrackStatus {
             track: track.as_str(),
             state,
             problem: problem
                 .or_else(|| route?.rejection().map(|reason| format!("its route is not accepted: {reason}"))),
-            ready_replicas: deployment.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0),
+            local_volume_node: self.local_volume_node(&application),
+            ready_replicas,
             replicas,
             traffic_percent: route.map_or(0, |route| route.percent_of(&application, track)),
             requests: intervals.iter().map(|interval| interval.requests).sum(),
@@ -178,6 +222,29 @@ impl NamespaceObjects {
             url: self.gateway.as_ref().zip(host).map(|(gateway, host)| gateway.url(host)),
             name: application.name,
         })
+    }
+
+    /// The number of the Deployment's ready pods, and the nodes of those that may be gone. The API counts these as ready
+    /// until their node has been silent for most of a minute.
+    fn count_pods(&self, deployment: &Deployment) -> (usize, BTreeSet<&str>) {
+        let (mut ready, mut silent_nodes) = (0, BTreeSet::new());
+        let is_own = |pod: &&Pod| matches_api(&deployment.spec.selector, pod.metadata.labels.as_ref());
+        for pod in self.pods.iter().filter(is_own).filter(|pod| is_active(pod)) {
+            match node_name(pod)
+                .filter(|node| self.telemetry.unreachable_nodes.iter().any(|silent| silent == node))
+            {
+                Some(node) => _ = silent_nodes.insert(node),
+                None => ready += usize::from(is_ready(pod)),
+            }
+        }
+        (ready, silent_nodes)
+    }
+
+    fn local_volume_node(&self, application: &Application) -> Option<String> {
+        let name = Some(application.data_name());
+        let annotations = self.claims.iter().find(|claim| claim.name == name)?.annotations.as_ref()?;
+        let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
+        annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
     }
 }
 
@@ -207,9 +274,8 @@ impl TrackStatus {
     }
 }
 
-async fn list<K: Kind>(client: &Client, namespace: &str) -> anyhow::Result<Vec<K>> {
-    let list =
-        Api::<K>::namespaced(client.clone(), namespace).list(&ListParams::default().labels(MANAGED)).await;
+async fn list<K: Kind>(client: &Client, namespace: &str, params: &ListParams) -> anyhow::Result<Vec<K>> {
+    let list = Api::<K>::namespaced(client.clone(), namespace).list(params).await;
     Ok(list
         .with_context(|| format!("cannot list the {} of the namespace {namespace}", K::URL_PATH_SEGMENT))?
         .items)
@@ -228,7 +294,36 @@ fn p95_seconds(intervals: &[&Interval]) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::application::objects::typed;
+
+    #[test]
+    fn pods_of_a_silent_node_are_not_counted() {
+        let check = |silent: &[&str], idle_pods: usize| {
+            let mut deployment = Application::new("shop", "web").unwrap().first_deployment();
+            deployment.spec.replicas = Some(2);
+            deployment.status =
+                Some(typed(json!({ "replicas": 2, "updatedReplicas": 2, "availableReplicas": 2 })));
+            let pods = ["amber", "birch"].map(|node| {
+                typed::<Pod>(json!({
+                    "metadata": deployment.spec.template.metadata,
+                    "spec": { "nodeName": node, "containers": [] },
+                    "status": { "conditions": [{ "type": "Ready", "status": "True" }] },
+                }))
+            });
+            let items = json!([{ "metadata": { "name": "deployment.web" }, "idlePods": idle_pods }]);
+            let telemetry = typed(json!({ "items": items, "unreachableNodes": silent }));
+            let objects = NamespaceObjects { pods: pods.into(), telemetry, ..NamespaceObjects::default() };
+            let row = objects.row(&deployment).unwrap();
+            format!("{} {}/2 {}", row.state, row.ready_replicas, row.problem.unwrap_or_default())
+        };
+        assert_eq!(check(&[], 1), "running 2/2 ");
+        assert_eq!(check(&["cedar"], 2), "idle 2/2 ");
+        assert_eq!(check(&["birch"], 1), "degraded 1/2 it has pods on nodes that do not respond: birch");
+        assert!(check(&["amber", "birch"], 0).starts_with("failing 0/2"));
+    }
 
     #[test]
     fn the_percentile_counts_the_requests_of_all_intervals() {

@@ -279,6 +279,7 @@ fn mounts(template: &PodTemplateSpec) -> impl Iterator<Item = &VolumeMount> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::Trigger;
 
     /// Deploys one version after the other, each with `--storage` or with paths. Returns what the last one keeps, with its
     /// warning, or the error.
@@ -313,7 +314,13 @@ mod tests {
 
     #[test]
     fn webassembly_keeps_what_it_can_import() {
-        let imports = |sqlite, blobs| DataUse::Wasm { sqlite, blobs, is_spin: false, volumes: Vec::new() };
+        let imports = |sqlite, blobs| DataUse::Wasm {
+            sqlite,
+            blobs,
+            is_spin: false,
+            volumes: Vec::new(),
+            trigger: Trigger::Http,
+        };
         assert_eq!(deploy(&[(&imports(false, false), false, &[])]), "");
         assert_eq!(deploy(&[(&imports(false, true), false, &[])]), "blobs");
         let both = "SQLite databases and blobs";
@@ -324,17 +331,34 @@ mod tests {
 
     #[test]
     fn webassembly_keeps_files_only_in_the_named_paths() {
-        let command = DataUse::Wasm { sqlite: false, blobs: false, is_spin: false, volumes: Vec::new() };
+        let command = DataUse::Wasm {
+            sqlite: false,
+            blobs: false,
+            is_spin: false,
+            volumes: Vec::new(),
+            trigger: Trigger::Http,
+        };
         assert_eq!(deploy(&[(&command, false, &["/data"]), (&command, true, &[])]), "files in /data");
         assert!(deploy(&[(&command, true, &[])]).ends_with("its files are kept only with --storage-path"));
-        let spin = DataUse::Wasm { sqlite: true, blobs: false, is_spin: true, volumes: Vec::new() };
+        let spin = DataUse::Wasm {
+            sqlite: true,
+            blobs: false,
+            is_spin: true,
+            volumes: Vec::new(),
+            trigger: Trigger::Http,
+        };
         assert!(deploy(&[(&spin, true, &["/data"])]).contains("see no volumes"));
     }
 
     #[test]
     fn a_webassembly_image_keeps_its_volumes_or_gets_a_warning() {
-        let image =
-            |sqlite| DataUse::Wasm { sqlite, blobs: false, is_spin: false, volumes: vec!["/a".into()] };
+        let image = |sqlite| DataUse::Wasm {
+            sqlite,
+            blobs: false,
+            is_spin: false,
+            volumes: vec!["/a".into()],
+            trigger: Trigger::Http,
+        };
         let (plain, sqlite) = (image(false), image(true));
         assert_eq!(deploy(&[(&plain, true, &[]), (&plain, false, &[])]), "files in /a");
         assert!(deploy(&[(&plain, false, &[])]).starts_with("; the image's VOLUME /a has no claim"));

@@ -14,7 +14,7 @@ use super::{
     api::{ApplicationApi, Kind},
     rollout::{self, POLL, RolloutState, Superseded},
     route::{self, HttpRoute},
-    scaling::Scaling,
+    scaling::{Scaling, scales_to_zero},
 };
 use crate::output;
 
@@ -87,7 +87,7 @@ impl<'a> Transaction<'a> {
         };
         self.written = Some(written.clone());
         interruptible(self.interrupt, rollout::wait(api, &written, timeout)).await?;
-        if let Scaling::Sleeps(_) = scaling {
+        if scales_to_zero(wanted) {
             update_unless_superseded(api, &written, |live| scaling.apply(live)).await?;
         }
         Ok(())
@@ -209,7 +209,7 @@ async fn restore(api: &ApplicationApi, previous: Deployment, known: Vec<ReplicaS
     let change = |live: &mut Deployment| {
         live.spec.template = previous.spec.template.clone();
         live.spec.strategy.clone_from(&previous.spec.strategy);
-        Scaling::of(&previous).apply(live);
+        Scaling::restore(&previous, live);
         Ok(())
     };
     let restored = api.update(previous.name(), change).await?;

@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::{
-    api::core::v1::{ConfigMap, Container, EnvVar, PodSpec, PodTemplateSpec, Secret, Volume},
+    api::core::v1::{ConfigMap, Container, EnvVar, LimitRangeItem, PodSpec, PodTemplateSpec, Secret, Volume},
     apimachinery::pkg::{api::resource::Quantity, util::intstr::IntOrString},
 };
 use naru_model::Object as _;
 use serde_json::{Value, json};
 
-use super::objects::{CONTAINER, PORT_NAME, typed};
+use super::{
+    objects::{CONTAINER, PORT_NAME, typed},
+    scaling::ProgramKind,
+};
 use crate::args::literal;
 
 const MIGRATIONS_VOLUME: &str = "migrations";
@@ -19,6 +22,8 @@ const REQUEST_TIMEOUT: &str = "wasm.naru.dev/request-timeout";
 /// The largest CPU request that a limit brings along, in millicores. Without a request, the scheduler would reserve the
 /// whole limit, twice during a rollout.
 const CPU_REQUEST_MILLIS: i64 = 10;
+/// The memory request that a limit brings along for a WebAssembly service, whose pods stay while they are idle.
+const MEMORY_REQUEST: &str = "1Mi";
 
 /// How a version differs from the previous one.
 #[derive(Default)]
@@ -126,6 +131,41 @@ impl VersionChanges {
     }
 }
 
+/// Keeps a WebAssembly service from reserving its whole memory limit, and moves the requests into the bounds of their limits
+/// and of the namespace's LimitRanges. The template must have its [`ProgramKind`].
+pub fn set_requests(template: &mut PodTemplateSpec, ranges: &[LimitRangeItem]) -> anyhow::Result<()> {
+    type Amount = naru_model::quantity::Quantity;
+    let is_service = ProgramKind::of(template) != Some(ProgramKind::Process);
+    let container = main_container(template.spec.get_or_insert_default())?;
+    let Some(resources) = &mut container.resources else { return Ok(()) };
+    if is_service && resources.limits.as_ref().is_some_and(|limits| limits.contains_key("memory")) {
+        let requests = resources.requests.get_or_insert_default();
+        requests.entry("memory".into()).or_insert_with(|| Quantity(MEMORY_REQUEST.into()));
+    }
+    for (name, request) in resources.requests.iter_mut().flatten() {
+        let amount = |all: Option<&BTreeMap<String, Quantity>>| Amount::try_from(all?.get(name)?).ok();
+        let (Ok(old), Some(limit)) = (Amount::try_from(&*request), amount(resources.limits.as_ref())) else {
+            continue;
+        };
+        let by_ratio = |ratio: Amount| {
+            let least = limit.nanos() as f64 / ratio.nanos().max(1) as f64;
+            match name.as_str() {
+                "cpu" => Amount::from_milli((least * 1000.0).ceil() as i64),
+                _ => Amount::from_bytes(least.ceil() as i64),
+            }
+        };
+        let ranges = ranges.iter().filter(|range| matches!(range.type_.as_str(), "Container" | "Pod"));
+        let least = ranges.flat_map(|range| {
+            [amount(range.min.as_ref()), amount(range.max_limit_request_ratio.as_ref()).map(by_ratio)]
+        });
+        let new = least.flatten().fold(old, Amount::max).min(limit);
+        if new != old {
+            *request = new.into();
+        }
+    }
+    Ok(())
+}
+
 pub fn image_of(template: &PodTemplateSpec) -> &str {
     let container = containers(template).find(|container| container.name == CONTAINER);
     container.and_then(|container| container.image.as_deref()).unwrap_or_default()
@@ -222,6 +262,30 @@ mod tests {
         let resources = json!({ "limits": { "cpu": "2", "memory": "64Mi" }, "requests": { "cpu": "10m" } });
         assert_eq!(container["resources"], resources);
         assert_eq!(references(&template), ["web-migrations-one", "web-one", "web-two"].into());
+    }
+
+    #[test]
+    fn a_service_requests_as_little_memory_as_its_namespace_allows() {
+        let range =
+            |name: &str, memory: &str| typed(json!({ "type": "Container", name: { "memory": memory } }));
+        for (kind, limit, ranges, expected) in [
+            (ProgramKind::Stateless, "128Mi", vec![], json!("1Mi")),
+            (ProgramKind::Stateless, "1M", vec![], json!("1M")),
+            (ProgramKind::Stateful, "128Mi", vec![range("min", "16Mi")], json!("16Mi")),
+            (
+                ProgramKind::Stateless,
+                "128Mi",
+                vec![range("min", "16Mi"), range("maxLimitRequestRatio", "4")],
+                json!("32Mi"),
+            ),
+            (ProgramKind::Process, "128Mi", vec![], Value::Null),
+        ] {
+            let mut template = Application::new("shop", "web").unwrap().first_deployment().spec.template;
+            VersionChanges { memory: limit.parse().ok(), ..Default::default() }.apply(&mut template).unwrap();
+            kind.record(&mut template);
+            set_requests(&mut template, &ranges).unwrap();
+            assert_eq!(json!(containers(&template).next())["resources"]["requests"]["memory"], expected);
+        }
     }
 
     #[test]

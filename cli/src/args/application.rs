@@ -49,14 +49,18 @@ pub struct DeployArgs {
     pub host: Vec<String>,
     /// Run the new version beside the current one, with this share of the URL's requests.
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(0..=100))]
-    #[arg(conflicts_with_all = ["host", "replicas", "idle_timeout"])]
+    #[arg(conflicts_with_all = ["host", "replicas", "idle_timeout", "scale_to_zero"])]
     pub canary: Option<u8>,
-    /// Always run this many pods, instead of sleeping while idle.
-    #[arg(long, value_name = "N", value_parser = value_parser!(i32).range(1..), conflicts_with = "idle_timeout")]
+    /// Run this many pods, which never idle [default: 1, or 2 for a stateless WebAssembly service on several nodes].
+    #[arg(long, value_name = "N", value_parser = value_parser!(i32).range(1..))]
+    #[arg(conflicts_with_all = ["idle_timeout", "scale_to_zero"])]
     pub replicas: Option<i32>,
-    /// Sleep after this time without requests [default: 1m].
+    /// After this time without requests, unload a WebAssembly service, and scale any other program to zero [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = idle_timeout)]
     pub idle_timeout: Option<Duration>,
+    /// Delete the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub scale_to_zero: Option<bool>,
     /// The memory limit of a pod, such as 128Mi.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub memory: Option<Quantity>,

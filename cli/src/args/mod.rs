@@ -123,7 +123,7 @@ pub enum Command {
     Rollback(RollbackArgs),
     /// List the applications, with their state, recent traffic and URL.
     Status(StatusArgs),
-    /// Print the latest log lines of an application, also if it sleeps.
+    /// Print the latest log lines of an application, also if it has no pods.
     Logs(LogsArgs),
     /// Delete an application. Its data is kept unless --data is given.
     Delete(DeleteArgs),

@@ -1,10 +1,10 @@
-//! Finds out where a program may write data that must last.
+//! Finds out where a program may write data that must last, and what calls it.
 
 use std::{collections::BTreeSet, path::Path};
 
 use anyhow::anyhow;
 use naru_oci_fallback::{Image, ImageKind, WasmLayout};
-use naru_wasi_shim::{Inspection, is_blobstore, is_sqlite};
+use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
 
 use super::read_file;
 use crate::{
@@ -19,13 +19,40 @@ use crate::{
 pub enum DataUse {
     /// WebAssembly whose imports are known, with the absolute paths of its `VOLUME`s. The components of a Spin
     /// application see no volumes.
-    Wasm { sqlite: bool, blobs: bool, is_spin: bool, volumes: Vec<String> },
+    Wasm { sqlite: bool, blobs: bool, is_spin: bool, volumes: Vec<String>, trigger: Trigger },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
     /// A Linux image, with the absolute paths of its `VOLUME`s.
     Linux { volumes: Vec<String> },
     /// An image that this process cannot read.
     Unknown { reason: String },
+}
+
+/// The cause for which WebAssembly is called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    Http,
+    /// The messages of a subscription. A Spin application may also serve HTTP.
+    Messages {
+        and_http: bool,
+    },
+    /// It is started once, and may listen on a socket.
+    Command,
+}
+
+impl Trigger {
+    pub(super) fn of_file(inspection: &Inspection) -> Self {
+        let is = |property: fn(ModuleKind) -> bool| inspection.kind.is_some_and(property);
+        Self::new(is(ModuleKind::is_http), is(ModuleKind::is_message))
+    }
+
+    pub(super) fn new(has_http: bool, has_messages: bool) -> Self {
+        match (has_http, has_messages) {
+            (and_http, true) => Self::Messages { and_http },
+            (true, false) => Self::Http,
+            (false, false) => Self::Command,
+        }
+    }
 }
 
 impl DataUse {
@@ -53,6 +80,7 @@ impl DataUse {
                 blobs: imports_blobs(&inspection),
                 is_spin: false,
                 volumes: absolute(&image.volumes),
+                trigger: Trigger::of_file(&inspection),
             });
         }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
@@ -62,7 +90,8 @@ impl DataUse {
         for digest in locked.component_digests().collect::<BTreeSet<_>>() {
             blobs |= imports_blobs(&inspect(&files.content(digest)?)?);
         }
-        Ok(Self::Wasm { sqlite: locked.uses_sqlite(), blobs, is_spin: true, volumes: Vec::new() })
+        let trigger = Trigger::new(locked.has_http_trigger(), locked.has_message_trigger());
+        Ok(Self::Wasm { sqlite: locked.uses_sqlite(), blobs, is_spin: true, volumes: Vec::new(), trigger })
     }
 }
 

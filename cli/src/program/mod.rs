@@ -13,7 +13,7 @@ use std::{fs::File, io::Read as _, path::Path};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-pub use data_use::DataUse;
+pub use data_use::{DataUse, Trigger};
 use data_use::{imports_blobs, imports_sqlite};
 use futures::{StreamExt as _, stream};
 use http::Request;
@@ -21,7 +21,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::{Progress, content_digest};
-use naru_wasi_shim::{Inspection, ModuleKind};
+use naru_wasi_shim::Inspection;
 
 use crate::{
     cluster::Cluster,
@@ -43,7 +43,8 @@ pub struct Program {
     content: Content,
     uses_sqlite: bool,
     uses_blobs: bool,
-    serves_http: Option<bool>,
+    /// `None` for an image, which is not read.
+    trigger: Option<Trigger>,
 }
 
 #[derive(Clone)]
@@ -80,7 +81,7 @@ impl Program {
         let image = ImageName::parse(text)
             .map_err(|reason| anyhow!("\"{text}\" is neither a file nor the name of an image: {reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
-        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, serves_http: None })
+        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None })
     }
 
     fn of_file(path: &Path) -> anyhow::Result<Self> {
@@ -101,7 +102,7 @@ impl Program {
             },
             uses_sqlite: imports_sqlite(&inspection),
             uses_blobs: imports_blobs(&inspection),
-            serves_http: Some(inspection.kind.is_some_and(ModuleKind::is_http)),
+            trigger: Some(Trigger::of_file(&inspection)),
         })
     }
 
@@ -129,13 +130,14 @@ impl Program {
                 blobs: self.uses_blobs,
                 is_spin: *is_archive,
                 volumes: Vec::new(),
+                trigger: self.trigger.unwrap_or(Trigger::Command),
             },
         }
     }
 
     /// Whether Naru calls the program for HTTP requests; `None` for an image. A command may still listen on a port.
     pub fn serves_http(&self) -> Option<bool> {
-        self.serves_http
+        self.trigger.map(|trigger| matches!(trigger, Trigger::Http | Trigger::Messages { and_http: true }))
     }
 
     /// The value for a container's `image` in this namespace. For files, it changes whenever their content does.

@@ -10,7 +10,9 @@ use naru_oci_fallback::{SpinArchive, content_digest};
 use naru_wasm_spin::{Manifest, Source};
 use walkdir::WalkDir;
 
-use super::{Content, MAX_BYTES, Program, check, download, imports_blobs, read, read_file, service_name};
+use super::{
+    Content, MAX_BYTES, Program, Trigger, check, download, imports_blobs, read, read_file, service_name,
+};
 use crate::output;
 
 /// The most directory entries that are searched for the files of an application.
@@ -45,7 +47,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         content: Content::Local { digest: archive.digest, bytes: archive.bytes.into(), is_archive: true },
         uses_sqlite: locked.uses_sqlite(),
         uses_blobs: blobs.has_blobstore_import,
-        serves_http: Some(locked.has_http_trigger()),
+        trigger: Some(Trigger::new(locked.has_http_trigger(), locked.has_message_trigger())),
     })
 }
 

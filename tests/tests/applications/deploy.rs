@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use naru_tests::{Cluster, CommandOutput, eventually, guest, naru_binary, sample, signal};
+use naru_tests::{Cluster, CommandOutput, Options, eventually, guest, naru_binary, sample, signal};
 use serde_json::{Value, json};
 
 /// A cluster with the namespace `shop`, and the kubeconfig of a user who may edit that.
@@ -18,7 +18,10 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
-        let cluster = Cluster::start();
+        Self::on(Cluster::start())
+    }
+
+    fn on(cluster: Cluster) -> Self {
         cluster.restore_modules();
         cluster.kubectl().apply(
             "
@@ -75,10 +78,10 @@ subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
         names.lines().filter(|name| !name.contains("kube-root-ca")).map(str::to_owned).collect()
     }
 
-    async fn eventually_asleep(&self, name: &str) {
-        eventually("it sleeps", async || {
+    async fn eventually_state(&self, name: &str, state: &str) {
+        eventually(&format!("{name} is {state}"), async || {
             let status = self.status(name);
-            if status[0]["state"] == "asleep" { Ok(()) } else { Err(status) }
+            if status[0]["state"] == state { Ok(()) } else { Err(status) }
         })
         .await;
     }
@@ -149,6 +152,46 @@ async fn versions_are_tried_promoted_and_rolled_back() {
 }
 
 #[tokio::test]
+async fn two_replicas_are_apart_after_rollouts_and_drains() {
+    let shop = Fixture::on(Cluster::start_with(Options { nodes: 2, ..Options::default() }));
+    let kubectl = shop.cluster.kubectl();
+    let eventually_on = async |expected: [&str; 2]| {
+        eventually(&format!("the pods are on {expected:?}"), async || {
+            let nodes =
+                kubectl.run(&["get", "pods", "-n", "shop", "-o", "jsonpath={.items[*].spec.nodeName}"]).ok();
+            let mut nodes: Vec<_> = nodes.split(' ').collect();
+            nodes.sort_unstable();
+            let is_ready = shop.status("hello")[0]["readyReplicas"] == 2;
+            if nodes == expected && is_ready {
+                Ok(())
+            } else {
+                Err(format!("{nodes:?}\n{}", shop.status("hello")))
+            }
+        })
+        .await;
+    };
+    shop.url("deploy @hello --env GREETING=one --memory 512Gi");
+    eventually_on(["naru-1", "naru-2"]).await;
+    shop.url("deploy @hello --env GREETING=two --idle-timeout 1s");
+    // Scaling is no part of a version.
+    let url = shop.url("rollback hello");
+    eventually_on(["naru-1", "naru-2"]).await;
+    shop.eventually_state("hello", "idle").await;
+
+    kubectl.run(&["drain", "naru-1"]).ok();
+    assert_eq!(call(&url, "").await, "one");
+    eventually_on(["naru-2", "naru-2"]).await;
+    let budget = kubectl.run(&["get", "pdb/hello", "-n", "shop", "-o", "jsonpath={.spec.minAvailable}"]);
+    assert_eq!(budget.ok(), "1");
+    kubectl.run(&["uncordon", "naru-1"]).ok();
+    eventually_on(["naru-1", "naru-2"]).await;
+
+    kubectl.run(&["scale", "deployment/hello", "-n", "shop", "--replicas=1"]).ok();
+    shop.url("deploy @hello --env GREETING=three");
+    assert_eq!(shop.status("hello")[0]["replicas"], 1);
+}
+
+#[tokio::test]
 async fn data_and_logs_outlive_the_pods() {
     let shop = Fixture::start();
     let migrations = shop.cluster.temp_dir().join("migrations");
@@ -161,10 +204,11 @@ async fn data_and_logs_outlive_the_pods() {
         kv | default | set | key | kept\nprint | written";
     call(&url, write).await;
 
-    shop.url("deploy @hello --env GREETING=neighbour --idle-timeout 1s");
-    shop.eventually_asleep("hello").await;
+    shop.url("deploy @hello --env GREETING=neighbour --idle-timeout 1s --scale-to-zero");
+    shop.eventually_state("hello", "asleep").await;
     assert_eq!(call(&url, "fetch | http://hello").await, r"200 neighbour\n");
-    shop.eventually_asleep("notes").await;
+    shop.eventually_state("notes", "idle").await;
+    assert!(shop.naru("status notes").ok().contains("notes: its data is in a local volume of the node naru"));
     assert_eq!(shop.naru("logs notes --tail 1").ok(), "written\n");
 
     assert!(shop.naru("delete notes").ok().contains("kept its key-value store and SQLite databases"));
@@ -184,13 +228,14 @@ async fn data_and_logs_outlive_the_pods() {
 #[tokio::test]
 async fn blobs_outlive_the_pod_beside_the_databases_of_an_earlier_version() {
     let shop = Fixture::start();
-    let deploy =
-        |name: &str| shop.url(&format!("deploy {} --name notes --idle-timeout 1s", guest(name).display()));
+    let deploy = |name: &str| {
+        shop.url(&format!("deploy {} --name notes --idle-timeout 1s --scale-to-zero", guest(name).display()))
+    };
     let url = deploy("spin5");
     call(&url, "sqlite | open | default\nsqlite | query | CREATE TABLE notes AS SELECT 'row'").await;
     deploy("wasmcloud");
     call(&url, "blob | c | create\nblob | c | put | a | kept").await;
-    shop.eventually_asleep("notes").await;
+    shop.eventually_state("notes", "asleep").await;
     assert_eq!(call(&url, "blob | c | get | a").await, "kept");
     deploy("spin5");
     assert_eq!(

@@ -114,6 +114,10 @@ impl LockedApplication {
         self.triggers.iter().any(|trigger| trigger.trigger_type == "http")
     }
 
+    pub fn has_message_trigger(&self) -> bool {
+        self.triggers.iter().any(|trigger| trigger.trigger_type == "redis")
+    }
+
     /// Whether a component may open a SQLite database.
     pub fn uses_sqlite(&self) -> bool {
         self.components.iter().any(|component| component.metadata.databases.iter().flatten().next().is_some())

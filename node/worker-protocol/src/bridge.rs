@@ -24,7 +24,7 @@ use naru_records::TraceContext;
 use naru_wasi_shim::{HttpBody, NetworkError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::net::UnixStream;
+use tokio::{io::Interest, net::UnixStream};
 
 use crate::{
     framing::{decode, encode},
@@ -135,6 +135,10 @@ async fn close_when_idle(current: Weak<CurrentConnection>) {
 
 impl Connection {
     async fn new(socket: UnixStream) -> Result<Self, NetworkError> {
+        // The server speaks first. Until it has, a request can still go elsewhere if that process ends.
+        if socket.ready(Interest::READABLE).await.map_err(broken)?.is_read_closed() {
+            return Err(closed());
+        }
         let mut builder = client::Builder::new(TokioExecutor::new());
         builder
             .initial_stream_window_size(STREAM_WINDOW)
@@ -166,7 +170,12 @@ impl Connection {
             return Err(NetworkError::Other("the request's headers are too large".into()));
         }
         let outer = Request::post("http://worker/").header(HEAD, head).body(body).map_err(broken)?;
-        let (outer, body) = self.sender.clone().send_request(outer).await.map_err(broken)?.into_parts();
+        let response = self.sender.clone().try_send_request(outer).await;
+        let response = response.map_err(|mut error| match error.take_message() {
+            Some(_) => closed(),
+            None => broken(error.into_error()),
+        });
+        let (outer, body) = response?.into_parts();
         let (status, fields) = unpack::<ResponseHead>(&outer.headers)??;
         let mut response = Response::new(received(body));
         *response.status_mut() = StatusCode::from_u16(status).map_err(broken)?;
@@ -271,6 +280,11 @@ fn unpack<T: DeserializeOwned>(headers: &HeaderMap) -> Result<T, NetworkError> {
     decode(&STANDARD_NO_PAD.decode(text).map_err(broken)?).map_err(broken)
 }
 
+/// The error for a request that has not left this process.
+fn closed() -> NetworkError {
+    NetworkError::Refused("the bridge between the runtime and a worker process is closed".into())
+}
+
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub fn broken(error: impl std::fmt::Display) -> NetworkError {
     NetworkError::Other(format!("the request failed between the runtime and a worker process: {error}"))
@@ -313,5 +327,9 @@ mod tests {
             client.send(std::future::pending(), true, request()).await,
             Err(NetworkError::Refused(_))
         ));
+
+        let (ours, _) = UnixStream::pair().unwrap();
+        let error = Client::default().send(async { Ok(ours) }, false, request()).await.err();
+        assert!(matches!(error, Some(NetworkError::Refused(_))), "to a process that has ended: {error:?}");
     }
 }

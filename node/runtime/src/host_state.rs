@@ -5,7 +5,12 @@
 //! NetworkPolicies. They are compared with the kernel's when a table is deleted, and periodically. This is the runtime's
 //! job because it also runs while the agent does not.
 
-use std::{convert::Infallible, error::Error, net::Ipv4Addr, time::Duration};
+use std::{
+    convert::Infallible,
+    error::Error,
+    net::{Ipv4Addr, UdpSocket},
+    time::Duration,
+};
 
 use naru_host_network::{Firewall, HostNetwork, NetworkError, NodeRange, TableDeletions};
 use naru_model::loopback::Block;
@@ -20,6 +25,8 @@ use crate::{pods::Pods, sandbox::Sandbox, warnings::Warnings};
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two checks. Our own updates of the rules delete tables, too.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between two checks of the routes to other nodes.
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(MIN_INTERVAL, CHECK_INTERVAL);
 /// The time between reminders of a firewall that blocks pods. Events expire after an hour.
 const REMINDER_INTERVAL: Duration = Duration::from_mins(30);
@@ -58,6 +65,32 @@ impl HostState {
 
     /// Repairs the host's state until the future is dropped.
     pub async fn keep_repaired(&self, pods: &Pods, warnings: &Warnings) -> Infallible {
+        tokio::select! {
+            never = self.keep_rules(pods, warnings) => never,
+            never = self.keep_routes() => never,
+        }
+    }
+
+    /// Restores the routes to other nodes' pods, which the kernel deletes with their interface, soon after that is up again.
+    async fn keep_routes(&self) -> Infallible {
+        let mut last = Vec::new();
+        loop {
+            sleep(ROUTE_CHECK_INTERVAL).await;
+            let Some((own, nodes)) = &*self.nodes.lock().await else { continue };
+            let is_unrouted = |node: &NodeRange| !has_route(node.pods.network()) && has_route(node.address);
+            let unrouted: Vec<_> = nodes.iter().copied().filter(is_unrouted).collect();
+            // A repair that has not helped is left to the agent, which sends the nodes periodically and reports errors.
+            if !unrouted.is_empty()
+                && unrouted != last
+                && let Ok(network) = HostNetwork::open(self.address).await
+            {
+                let _ = network.connect_nodes(*own, nodes).await;
+            }
+            last = unrouted;
+        }
+    }
+
+    async fn keep_rules(&self, pods: &Pods, warnings: &Warnings) -> Infallible {
         let deletions = TableDeletions::subscribe().inspect_err(
             |error| tracing::warn!(%error, "deleted nftables rules are only noticed periodically"),
         );
@@ -162,6 +195,11 @@ impl HostState {
         self.report_firewall(Firewall::blocking(cluster.range(), &check.tables).await, warnings).await;
         Ok(were_deleted)
     }
+}
+
+/// Whether the kernel has a route to the address. Connecting a UDP socket sends nothing.
+fn has_route(address: Ipv4Addr) -> bool {
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect((address, 9))).is_ok()
 }
 
 /// Returns whether a limit of the pod or of one of its containers had changed.

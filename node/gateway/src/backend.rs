@@ -4,6 +4,7 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     task::{Context, Poll},
     time::Instant,
@@ -20,7 +21,7 @@ use hyper_util::{
     rt::TokioIo,
 };
 use naru_connections::{BodyWith, real_address};
-use naru_network::{ActiveRequest, Choice, Frontend, Network, Protocol, Traffic};
+use naru_network::{ActiveRequest, Choice, EndpointWatch, Frontend, Network, Progress, Protocol, Traffic};
 use naru_routing::{BackendService, BackendTls};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -31,9 +32,8 @@ use super::{
     Body, BoxError, LocalServices, NoResponse,
     backend_stream::{self, CONNECT_TIMEOUT},
     backend_tls::{self, GatewayCertificate},
-    ejection::Ejections,
-    pool::{IDLE_TIMEOUT, MAX_IDLE, Pool, Unsent},
-    resend::{BODY_TIMEOUT, Resendable},
+    pool::{IDLE_TIMEOUT, MAX_IDLE, Pool},
+    resend::{BODY_TIMEOUT, Delivery, Resendable},
     trace::RequestTrace,
 };
 
@@ -54,11 +54,16 @@ pub struct Backends {
     network: Network,
     local: Arc<dyn LocalServices>,
     pool: Arc<Pool>,
-    ejections: Arc<Ejections>,
     /// The client for requests that upgrade their connection.
     plain: Client<HttpConnector, Body>,
     /// Locked for a look-up, never over `.await`.
     clients: Mutex<HashMap<Kind, UsedClient>>,
+}
+
+/// A connection to an endpoint that has left HTTP, or never spoke it. It counts as one request.
+pub struct BackendSession {
+    pub watch: EndpointWatch,
+    _active: ActiveRequest,
 }
 
 /// A client, and when it was used last.
@@ -76,88 +81,90 @@ struct Kind {
 impl Backends {
     pub fn new(network: Network, local: Arc<dyn LocalServices>) -> Self {
         let plain = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE).build(connector());
-        Self {
-            network,
-            local,
-            pool: Arc::default(),
-            ejections: Arc::default(),
-            plain,
-            clients: Mutex::default(),
-        }
+        Self { network, local, pool: Arc::default(), plain, clients: Mutex::default() }
     }
 
     fn port(&self, service: &BackendService) -> Option<Arc<Frontend>> {
         self.network.service_port(&service.key.namespace, &service.key.name, service.port, Protocol::Tcp)
     }
 
-    /// Chooses an endpoint for a client, an ejected one only if there is no other. `failed` lists endpoints that just
-    /// refused the connection. If the Service is scaled to zero, waits until it wakes.
-    async fn endpoint(&self, port: &Frontend, client: IpAddr, failed: &[SocketAddr]) -> Option<Choice> {
-        if failed.len() >= MAX_TRIES {
-            return None;
-        }
-        let mut avoided = self.ejections.ejected();
-        avoided.extend(failed);
-        match port.choose(client, &avoided) {
-            Some(endpoint) => Some(Choice { endpoint, wake_up: None }),
-            None => self.network.choose(port, client, failed).await,
-        }
-    }
-
-    /// Connects to one endpoint after the other, until one accepts. The connection counts as one request.
+    /// Connects to one endpoint after the other, until one accepts. If the Service is scaled to zero, waits until it wakes.
     pub async fn connect(
         &self,
         service: &BackendService,
         client: IpAddr,
-    ) -> Option<(TcpStream, ActiveRequest)> {
+    ) -> Option<(TcpStream, BackendSession)> {
         let port = self.port(service)?;
         let mut failed = Vec::new();
-        loop {
-            let endpoint = self.endpoint(&port, client, &failed).await?.endpoint;
-            let attempt = self.ejections.attempt(&port, endpoint);
-            let connected = backend_stream::connect(endpoint).await;
-            attempt.finish(connected.is_err());
-            match connected {
-                Ok(stream) => return Some((stream, self.begin(endpoint, port.traffic()))),
+        while failed.len() < MAX_TRIES {
+            let endpoint = self.network.choose_checked(&port, client, &failed).await?.endpoint;
+            let watch = self.network.watch(&port, endpoint);
+            let connected = {
+                let connecting = pin!(backend_stream::connect(endpoint));
+                watch.wait(client, &failed, || Progress::Unsent, connecting).await
+            };
+            match connected.unwrap_or_else(|| Err(EndpointWatch::NO_RESPONSE.into())) {
+                Ok(stream) => {
+                    return Some((
+                        stream,
+                        BackendSession { watch, _active: self.begin(endpoint, port.traffic()) },
+                    ));
+                }
                 Err(reason) => tracing::debug!(%endpoint, reason, "an endpoint refuses a connection"),
             }
+            watch.report_refusal();
             failed.push(endpoint);
         }
+        None
     }
 
-    /// Sends a request to one endpoint after the other, until one takes it. A mirrored request has no `trace`.
+    /// Sends a request to one endpoint after the other, until one responds or the request must not be sent again. If the
+    /// Service is scaled to zero, waits until it wakes. A mirrored request has no `trace`.
     pub async fn send(
         &self,
         service: &BackendService,
         client: IpAddr,
         trace: Option<&RequestTrace<'_>>,
-        mut request: Resendable,
+        request: Resendable,
     ) -> Result<Response<Body>, BackendError> {
         let no_port =
             || BackendError::NoEndpoint(format!("the Service or its port {} does not exist", service.port));
         let port = self.port(service).ok_or_else(no_port)?;
-        let (mut failed, mut last_refusal) = (Vec::new(), None);
-        while let Some(Choice { endpoint, wake_up }) = self.endpoint(&port, client, &failed).await {
+        let (mut failed, mut last_error) = (Vec::new(), None);
+        while failed.len() < MAX_TRIES
+            && let Some(Choice { endpoint, wake_up }) = self.network.choose(&port, client, &failed).await
+        {
             if let (Some(trace), Some(wake_up)) = (trace, wake_up) {
                 trace.wake_up.get_or_init(|| wake_up);
             }
-            let attempt = self.ejections.attempt(&port, endpoint);
-            let sent = self.send_to(endpoint, service, port.traffic(), trace, request).await;
-            attempt.finish(sent.as_ref().is_err_and(|unsent| unsent.why.is_refused));
-            let unsent = match sent {
-                Ok(response) => return Ok(response),
-                Err(unsent) => unsent,
+            let (watch, delivery) = (self.network.watch(&port, endpoint), Delivery::default());
+            let progress = || request.progress(&delivery);
+            let outcome = {
+                let sending = pin!(self.send_to(&watch, service, port.traffic(), trace, &request, &delivery));
+                watch.wait(client, &failed, progress, sending).await
             };
-            let Unsent { why, request: back } = *unsent;
-            let Some(back) = back else {
-                return Err(BackendError::Failed(format!("{endpoint}: {}", why.reason)));
+            let (may_resend, reason) = match outcome {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(NoResponse { is_refused: true, reason })) => {
+                    watch.report_refusal();
+                    (request.is_whole(), reason)
+                }
+                Some(Err(NoResponse { reason, .. })) => {
+                    (watch.may_repeat(client, &failed, progress()), reason)
+                }
+                None => {
+                    self.close_connections(endpoint);
+                    (progress() != Progress::Committed, EndpointWatch::NO_RESPONSE.to_owned())
+                }
             };
-            tracing::debug!(%endpoint, reason = why.reason, "an endpoint refuses a request");
-            last_refusal = Some(format!("{endpoint}: {}", why.reason));
-            request = back.into();
+            if !may_resend {
+                return Err(BackendError::Failed(format!("{endpoint}: {reason}")));
+            }
+            tracing::debug!(%endpoint, reason, "a request leaves an endpoint");
+            last_error = Some(format!("{endpoint}: {reason}"));
             failed.push(endpoint);
         }
-        Err(BackendError::NoEndpoint(last_refusal.unwrap_or_else(|| match port.asleep() {
+        Err(BackendError::NoEndpoint(last_error.unwrap_or_else(|| match port.asleep() {
             Some(_) => {
                 "no pod became ready in time after the wake-up, or too many requests wait for one".into()
             }
@@ -169,12 +176,14 @@ impl Backends {
     /// and upgrades.
     async fn send_to(
         &self,
-        endpoint: SocketAddr,
+        watch: &EndpointWatch,
         service: &BackendService,
         traffic: &Arc<Traffic>,
         trace: Option<&RequestTrace<'_>>,
-        request: Resendable,
-    ) -> Result<Response<Body>, Box<Unsent>> {
+        request: &Resendable,
+        delivery: &Delivery,
+    ) -> Result<Response<Body>, NoResponse> {
+        let endpoint = watch.endpoint();
         let is_upgrade = request.parts.headers.contains_key(header::UPGRADE);
         let is_http2 = (service.is_http2 || is_grpc(&request.parts.headers)) && !is_upgrade;
         let may_be_local = service.tls.is_none() && !is_upgrade;
@@ -183,28 +192,35 @@ impl Backends {
             // endpoint.
             let arrival = trace.map(RequestTrace::arrival).unwrap_or_default();
             if let Ok(response) = self.local.call(endpoint, traffic, arrival, request.copy()) {
-                return response.await.map_err(|why| Unsent::after_copy(why, request));
+                delivery.set_sent(true);
+                return response.await;
             }
         }
         let (active, route) = (self.begin(endpoint, traffic), trace.map(RequestTrace::route));
         active.expect_response();
         if !is_upgrade && !is_http2 && service.tls.is_none() {
-            let mut request = request.into_request();
-            *request.version_mut() = Version::HTTP_11;
-            name_encoding(&mut request);
-            let response = self.pool.send(endpoint, request).await?;
+            let response = self.pool.send(endpoint, request, delivery).await?;
             active.record_response(Some(response.status().as_u16()), route);
-            return Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()));
+            return Ok(response.map(|body| BodyWith::new(watch.body(body), active).boxed_unsync()));
         }
-        let sent = self.send_by_client(real_address(endpoint), service, is_http2, request.copy()).await;
-        let response = sent.map_err(|why| Unsent::after_copy(why, request))?;
+        let mut request = request.copy();
+        delivery.follow(&mut request);
+        let mut response = self.send_by_client(real_address(endpoint), service, is_http2, request).await?;
         active.record_response(Some(response.status().as_u16()), route);
-        let mut response = response.map(|body| body.map_err(Into::into).boxed_unsync());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            response.extensions_mut().insert(Arc::new(active)); // The request lasts until the connection closes.
-            return Ok(response);
+            // The request lasts until the connection closes.
+            response
+                .extensions_mut()
+                .insert(Arc::new(BackendSession { watch: watch.clone(), _active: active }));
+            return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
         }
-        Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
+        Ok(response.map(|body| BodyWith::new(watch.body(body), active).boxed_unsync()))
+    }
+
+    /// Closes the pooled connections to an endpoint. Requests in flight keep theirs.
+    fn close_connections(&self, endpoint: SocketAddr) {
+        self.pool.close(endpoint);
+        self.clients.lock().retain(|kind, _| kind.endpoint != real_address(endpoint));
     }
 
     async fn send_by_client(
@@ -217,11 +233,11 @@ impl Backends {
         let response = if is_http2 || service.tls.is_some() {
             let certificate = request.extensions_mut().remove().filter(|_| service.tls.is_some());
             let client = self.client(Kind { endpoint, is_http2, tls: service.tls.clone(), certificate });
-            let client = client.map_err(failed)?;
+            let client = client.map_err(NoResponse::failed)?;
             let scheme = if service.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
             let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
             let authority = host.map_or_else(|| endpoint.to_string(), str::to_owned);
-            *request.uri_mut() = rebase(request.uri(), scheme, &authority).map_err(failed)?;
+            *request.uri_mut() = rebase(request.uri(), scheme, &authority).map_err(NoResponse::failed)?;
             *request.version_mut() = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
             if !is_http2 {
                 name_encoding(&mut request);
@@ -229,7 +245,7 @@ impl Backends {
             client.request(request).await
         } else {
             *request.uri_mut() =
-                rebase(request.uri(), Scheme::HTTP, &endpoint.to_string()).map_err(failed)?;
+                rebase(request.uri(), Scheme::HTTP, &endpoint.to_string()).map_err(NoResponse::failed)?;
             *request.version_mut() = Version::HTTP_11;
             name_encoding(&mut request);
             self.plain.request(request).await
@@ -299,13 +315,9 @@ impl Service<Uri> for To {
     }
 }
 
-fn failed(reason: String) -> NoResponse {
-    NoResponse { is_refused: false, reason }
-}
-
 /// Makes `Content-Length` and `Transfer-Encoding` match the body. Otherwise the HTTP client would omit the body of a
 /// `GET` that is not chunked, and a backend would read the next request as a declared but missing body.
-fn name_encoding(request: &mut Request<Body>) {
+pub fn name_encoding(request: &mut Request<Body>) {
     if request.body().is_end_stream() {
         if let Some(length) = request.headers_mut().get_mut(header::CONTENT_LENGTH) {
             *length = HeaderValue::from_static("0");

@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{
     Body, BoxError, Gateways,
     access_log::{AccessLog, Record},
-    backend::{BackendError, is_grpc},
+    backend::{BackendError, BackendSession, is_grpc},
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, is_preflight},
     connection::Client,
@@ -53,7 +53,11 @@ struct RouteError(StatusCode, &'static str);
 
 impl RouteError {
     fn response(self, id: TraceId) -> Response<Body> {
-        failure_response(self.0, self.1, id).map(|text| full(&text.into()))
+        let mut response = failure_response(self.0, self.1, id).map(|text| full(&text.into()));
+        if self.0 == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
     }
 }
 
@@ -355,13 +359,13 @@ impl Exchange<'_> {
     /// Joins the connections of client and backend as soon as both are upgraded.
     fn join_upgraded(&self, of_client: OnUpgrade, response: &mut Response<Body>) {
         let of_backend = hyper::upgrade::on(&mut *response);
-        let of_backend_request = response.extensions_mut().remove::<Arc<ActiveRequest>>();
+        let Some(session) = response.extensions_mut().remove::<Arc<BackendSession>>() else { return };
         let (connection, of_route) = (Arc::clone(&self.client.connection), Arc::clone(self.active));
         tokio::spawn(async move {
             // The request lasts as long as the connection, which is not idle.
-            let _active = (connection.request(), of_backend_request, of_route);
+            let _active = (connection.request(), of_route);
             match tokio::try_join!(of_client, of_backend) {
-                Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend)).await,
+                Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend), &session).await,
                 Err(error) => tracing::debug!(%error, "a connection did not change its protocol"),
             }
         });
@@ -400,17 +404,24 @@ pub async fn stream(
     let Some(service) = rule.choose().and_then(|(target, _)| target.service.as_ref()) else { return };
     let _active =
         (client.connection.request(), ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
-    if let Some((backend, _active)) = gateways.shared.backends.connect(service, client.address.ip()).await {
-        join(stream, backend).await;
+    if let Some((backend, session)) = gateways.shared.backends.connect(service, client.address.ip()).await {
+        join(stream, backend, &session).await;
     }
 }
 
 async fn join(
     mut client: impl AsyncRead + AsyncWrite + Unpin,
     mut backend: impl AsyncRead + AsyncWrite + Unpin,
+    session: &BackendSession,
 ) {
-    if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut backend).await {
-        tracing::trace!(%error, "a connection was cut");
+    tokio::select! {
+        biased;
+        copied = tokio::io::copy_bidirectional(&mut client, &mut backend) => {
+            if let Err(error) = copied {
+                tracing::trace!(%error, "a connection was cut");
+            }
+        }
+        () = session.watch.lost() => tracing::debug!("a connection has lost its backend's host"),
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** what clients send is bounded: headers, the time for them, streams, connections. The routes of one
 //! namespace cannot take all of that.
-//! Not here: which route has an effect where, and why (`naru-routing`).
+//! Not here: which route has an effect where, and why (`naru-routing`); finding dead and frozen endpoints (`naru-network`).
 
 mod access_log;
 mod backend; // Requests to endpoints.
@@ -17,7 +17,6 @@ mod changes; // Applies route filters.
 mod client_certificates;
 mod connection; // Serves client connections.
 mod datagrams; // UDP listeners.
-mod ejection; // Endpoints that do not accept connections.
 mod feed; // The table, as the agent sends it.
 mod forward; // Routes and forwards one request.
 #[cfg(any(test, fuzzing))]
@@ -59,6 +58,7 @@ use shares::GatewayPools;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use backend::innermost;
+pub use resend::{Delivery, Resendable};
 pub use route_check::{ROUTE_CHECK, ROUTE_CHECK_WEIGHTS};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -71,6 +71,16 @@ pub struct NoResponse {
     /// Whether the endpoint did not accept the request at all, so that another endpoint may get it.
     pub is_refused: bool,
     pub reason: String,
+}
+
+impl NoResponse {
+    fn refused(reason: String) -> Self {
+        Self { is_refused: true, reason }
+    }
+
+    fn failed(reason: String) -> Self {
+        Self { is_refused: false, reason }
+    }
 }
 
 /// The HTTP servers of this process.

@@ -16,9 +16,9 @@ use std::{
 
 use ahash::AHashMap;
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Response, Version};
 use http_body::{Body as _, Frame, SizeHint};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::BodyExt as _;
 use hyper::{
     body::Incoming,
     client::conn::http1::{self, SendRequest},
@@ -30,9 +30,9 @@ use tokio::sync::oneshot;
 
 use super::{
     Body, BoxError, NoResponse,
-    backend::innermost,
+    backend::{innermost, name_encoding},
     backend_stream::{BackendStream, Observer},
-    resend::{BODY_TIMEOUT, Resendable},
+    resend::{BODY_TIMEOUT, Delivery, Resendable},
 };
 
 /// A connection that is idle for this long is closed, so that endpoints can shut down.
@@ -117,25 +117,6 @@ async fn sweep(pool: Weak<Pool>) {
     }
 }
 
-/// Why a request got no response, and the request if it was not sent.
-pub struct Unsent {
-    pub why: NoResponse,
-    pub request: Option<Request<Body>>,
-}
-
-impl Unsent {
-    /// The failure of a resendable request. If the endpoint refused it and the body is unread, `copy` can be sent to
-    /// another endpoint.
-    pub fn after_copy(why: NoResponse, copy: Resendable) -> Box<Self> {
-        let request = (why.is_refused && copy.is_whole()).then(|| copy.into_request());
-        Box::new(Self { why, request })
-    }
-
-    fn refused(reason: String, request: Request<Body>) -> Box<Self> {
-        Box::new(Self { why: NoResponse { is_refused: true, reason }, request: Some(request) })
-    }
-}
-
 impl Pool {
     /// Sends a request in origin form: the URI is only the path, and the host is in the `Host` header.
     ///
@@ -144,32 +125,34 @@ impl Pool {
     pub async fn send(
         self: &Arc<Self>,
         endpoint: SocketAddr,
-        request: Request<Body>,
-    ) -> Result<Response<PooledBody>, Box<Unsent>> {
-        // A response can arrive before the end of the request. From then on, nothing drives the connection while the
-        // client does not read. So `whole` tells whether all of the request has been read: its body is dropped then.
-        let (mut request, whole) = if request.body().is_end_stream() {
-            (request, None)
-        } else {
-            let guard = Arc::new(());
-            let whole = Arc::downgrade(&guard);
-            (request.map(|body| BodyWith::new(body, guard).boxed_unsync()), Some(whole))
-        };
+        original: &Resendable,
+        delivery: &Delivery,
+    ) -> Result<Response<PooledBody>, NoResponse> {
         let mut may_be_kept = true;
         loop {
+            delivery.set_sent(false);
             let kept = may_be_kept.then(|| self.kept(endpoint)).flatten();
             let was_used = kept.is_some();
+            let mut connection = match kept {
+                Some(kept) => kept,
+                None => Connection::open(endpoint).await.map_err(NoResponse::refused)?,
+            };
+            let mut request = original.copy();
+            *request.version_mut() = Version::HTTP_11;
+            name_encoding(&mut request);
+            // A response can arrive before the end of the request. From then on, nothing drives the connection while the
+            // client does not read. So `whole` tells whether all of the request has been read: its body is dropped then.
+            let (request, whole) = if request.body().is_end_stream() {
+                (request, None)
+            } else {
+                let guard = Arc::new(());
+                let whole = Arc::downgrade(&guard);
+                (request.map(|body| BodyWith::new(body, guard).boxed_unsync()), Some(whole))
+            };
             // RFC 9110, section 9.2.2: a client can repeat such a request when the connection closes before the
             // response.
             let can_repeat = was_used && whole.is_none() && request.method().is_idempotent();
-            let copy = can_repeat.then(|| without_body(&request));
-            let mut connection = match kept {
-                Some(kept) => kept,
-                None => match Connection::open(endpoint).await {
-                    Ok(connection) => connection,
-                    Err(reason) => return Err(Unsent::refused(reason, request)),
-                },
-            };
+            delivery.set_sent(true);
             let mut pending = pin!(connection.sender.try_send_request(request));
             let outcome = poll_fn(|context| {
                 connection.drive(context);
@@ -185,26 +168,20 @@ impl Pool {
                 }
                 Err(error) => error,
             };
-            match (error.take_message(), copy) {
-                (Some(unsent), _) if was_used => request = unsent, // The endpoint had closed the connection.
-                (Some(unsent), _) => return Err(Unsent::refused(innermost(&error.into_error()), unsent)),
-                (None, Some(copy)) if !error.error().is_parse() => (request, may_be_kept) = (copy, false),
-                (None, _) => {
-                    let why = NoResponse { is_refused: false, reason: innermost(&error.into_error()) };
-                    return Err(Box::new(Unsent { why, request: None }));
-                }
+            match error.take_message() {
+                Some(_) if was_used => {} // The endpoint had closed the connection.
+                Some(_) => return Err(NoResponse::refused(innermost(&error.into_error()))),
+                None if can_repeat && !error.error().is_parse() => may_be_kept = false,
+                None => return Err(NoResponse::failed(innermost(&error.into_error()))),
             }
         }
     }
-}
 
-/// A copy of a request that has no body.
-fn without_body(request: &Request<Body>) -> Request<Body> {
-    let mut copy = Request::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
-    copy.method_mut().clone_from(request.method());
-    copy.uri_mut().clone_from(request.uri());
-    copy.headers_mut().clone_from(request.headers());
-    copy
+    /// Closes the idle connections to an endpoint.
+    pub fn close(&self, endpoint: SocketAddr) {
+        let connections = self.lock().connections.remove(&endpoint);
+        drop(connections); // Without the lock.
+    }
 }
 
 impl Connection {
@@ -293,8 +270,8 @@ impl Drop for PooledBody {
 mod tests {
     use std::io;
 
-    use http::Method;
-    use http_body_util::StreamBody;
+    use http::{Method, Request};
+    use http_body_util::{Empty, StreamBody};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream},
@@ -323,8 +300,17 @@ mod tests {
         Ok(())
     }
 
-    async fn text(response: Result<Response<PooledBody>, Box<Unsent>>) -> String {
-        let response = response.unwrap_or_else(|unsent| panic!("{}", unsent.why.reason));
+    async fn send(
+        pool: &Arc<Pool>,
+        address: SocketAddr,
+        request: Request<Body>,
+    ) -> Result<Response<PooledBody>, NoResponse> {
+        let (parts, body) = request.into_parts();
+        pool.send(address, &Resendable::new(parts, body), &Delivery::default()).await
+    }
+
+    async fn text(response: Result<Response<PooledBody>, NoResponse>) -> String {
+        let response = response.unwrap_or_else(|error| panic!("{}", error.reason));
         String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
     }
 
@@ -344,7 +330,7 @@ mod tests {
         let pool = Arc::new(Pool::default());
         let mut seen = Vec::new();
         for _ in 0..5 {
-            seen.push(text(pool.send(address, get()).await).await);
+            seen.push(text(send(&pool, address, get()).await).await);
         }
         assert_eq!(seen, ["0", "0", "1", "1", "2"]);
         assert_eq!(pool.lock().connections[&address].len(), 1);
@@ -363,12 +349,12 @@ mod tests {
         });
         let pool = Arc::new(Pool::default());
         for _ in 0..3 {
-            assert_eq!(text(pool.send(address, get()).await).await, "1");
+            assert_eq!(text(send(&pool, address, get()).await).await, "1");
         }
         let mut post = get();
         *post.method_mut() = Method::POST;
-        let unsent = pool.send(address, post).await.err().expect("it may have been processed");
-        assert!(!unsent.why.is_refused && unsent.request.is_none());
+        let error = send(&pool, address, post).await.err().expect("it may have been processed");
+        assert!(!error.is_refused);
     }
 
     #[tokio::test]
@@ -386,13 +372,13 @@ mod tests {
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n3").await.unwrap();
         });
         let pool = Arc::new(Pool::default());
-        assert_eq!(text(pool.send(address, get()).await).await, "1");
+        assert_eq!(text(send(&pool, address, get()).await).await, "1");
         tell.send(()).unwrap();
         let is_at_rest = || pool.lock().connections[&address][0].0.observer.is_at_rest();
         while is_at_rest() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(text(pool.send(address, get()).await).await, "3");
+        assert_eq!(text(send(&pool, address, get()).await).await, "3");
     }
 
     #[tokio::test]
@@ -410,7 +396,7 @@ mod tests {
         for _ in 0..20 {
             let mut request = get().map(|_| full(&vec![b'x'; 4 << 20].into()));
             *request.method_mut() = Method::POST;
-            assert_eq!(text(pool.send(address, request).await).await, "no");
+            assert_eq!(text(send(&pool, address, request).await).await, "no");
         }
     }
 
@@ -425,17 +411,19 @@ mod tests {
             }
         });
         let pool = Arc::new(Pool::default());
-        drop(pool.send(address, get()).await);
+        drop(send(&pool, address, get()).await);
         assert!(pool.lock().connections.is_empty());
     }
 
     #[tokio::test]
-    async fn the_request_comes_back_if_the_endpoint_refuses_it() {
+    async fn a_request_stays_unsent_if_the_endpoint_refuses_it() {
         let (listener, address) = listen().await;
         drop(listener);
-        let unsent = Arc::new(Pool::default()).send(address, get()).await.err().expect("nobody listens");
-        assert!(unsent.why.is_refused);
-        assert_eq!(unsent.request.expect("it was not sent").uri(), "/");
+        let (parts, _) = get().into_parts();
+        let (request, delivery) = (Resendable::new(parts, full(&"body".into())), Delivery::default());
+        let error = Arc::new(Pool::default()).send(address, &request, &delivery).await.err();
+        assert!(error.expect("nobody listens").is_refused);
+        assert_eq!(request.progress(&delivery), naru_network::Progress::Unsent);
     }
 
     /// The server reads the rest of the request while the client does not read the response.
@@ -458,7 +446,7 @@ mod tests {
         });
         let mut request = get().map(|_| StreamBody::new(frames).boxed_unsync());
         *request.method_mut() = Method::POST;
-        let response = Arc::new(Pool::default()).send(address, request).await;
+        let response = send(&Arc::default(), address, request).await;
         for _ in 0..100 {
             parts.send(Bytes::from_static(&[b'x'; 10_000])).await.unwrap();
         }
@@ -480,7 +468,7 @@ mod tests {
         });
         let mut request = get().map(|_| full(&vec![b'x'; SIZE].into()));
         *request.method_mut() = Method::POST;
-        assert_eq!(text(Arc::new(Pool::default()).send(address, request).await).await, "");
+        assert_eq!(text(send(&Arc::default(), address, request).await).await, "");
         served.await.unwrap().expect("the endpoint gets all of it");
     }
 
@@ -494,7 +482,7 @@ mod tests {
             stream.read(&mut [0]).await.unwrap()
         });
         let pool = Arc::new(Pool::default());
-        assert_eq!(text(pool.send(address, get()).await).await, "");
+        assert_eq!(text(send(&pool, address, get()).await).await, "");
         let old = Instant::now().checked_sub(IDLE_TIMEOUT).unwrap();
         pool.lock().connections.get_mut(&address).unwrap()[0].1 = old;
         assert_eq!(served.await.unwrap(), 0, "the endpoint sees the end");

@@ -55,6 +55,12 @@ impl AddressPool {
         Ok(())
     }
 
+    pub(super) fn cidr(&self) -> Option<Ipv4Net> {
+        let Range { first, count } = self.range?;
+        // The network and broadcast addresses are not counted.
+        Ipv4Net::new((first - 1).into(), 32 - (count + 2).ilog2() as u8).ok()
+    }
+
     pub(super) fn has_range(&self) -> bool {
         self.range.is_some()
     }

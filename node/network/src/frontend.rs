@@ -194,28 +194,45 @@ impl Frontend {
         self.targets().has(endpoint)
     }
 
-    /// The endpoint for a new connection of `client`; `failed` are those that just refused it.
-    pub fn choose(&self, client: IpAddr, failed: &[SocketAddr]) -> Option<SocketAddr> {
-        self.choose_at(client, failed, Instant::now())
+    /// Whether `client` has an endpoint besides `endpoint` and those in `failed`.
+    pub(super) fn has_other(&self, client: IpAddr, endpoint: SocketAddr, failed: &[SocketAddr]) -> bool {
+        let targets = self.targets.read();
+        targets.endpoints_for(client).iter().any(|other| *other != endpoint && !failed.contains(other))
     }
 
-    fn choose_at(&self, client: IpAddr, failed: &[SocketAddr], now: Instant) -> Option<SocketAddr> {
+    /// The endpoint for a new connection of `client`; `failed` are those that just refused it.
+    pub fn choose(&self, client: IpAddr, failed: &[SocketAddr]) -> Option<SocketAddr> {
+        self.choose_among(client, |endpoint| !failed.contains(&endpoint))
+    }
+
+    pub(super) fn choose_among(
+        &self,
+        client: IpAddr,
+        is_usable: impl Fn(SocketAddr) -> bool,
+    ) -> Option<SocketAddr> {
+        self.choose_at(client, is_usable, Instant::now())
+    }
+
+    fn choose_at(
+        &self,
+        client: IpAddr,
+        is_usable: impl Fn(SocketAddr) -> bool,
+        now: Instant,
+    ) -> Option<SocketAddr> {
         let targets = self.targets();
         if !targets.admit(client) {
             return None;
         }
         let endpoints = targets.endpoints_for(client);
-        let Some(timeout) = targets.affinity else { return self.round_robin(endpoints, failed) };
+        let Some(timeout) = targets.affinity else { return self.round_robin(endpoints, &is_usable) };
         let mut clients = self.clients.lock();
         let remembered = clients
             .get(&client)
             .filter(|(endpoint, used)| {
-                now.duration_since(*used) < timeout
-                    && endpoints.contains(endpoint)
-                    && !failed.contains(endpoint)
+                now.duration_since(*used) < timeout && endpoints.contains(endpoint) && is_usable(*endpoint)
             })
             .map(|(endpoint, _)| *endpoint);
-        let endpoint = remembered.or_else(|| self.round_robin(endpoints, failed))?;
+        let endpoint = remembered.or_else(|| self.round_robin(endpoints, &is_usable))?;
         if clients.len() >= MAX_CLIENTS && !clients.contains_key(&client) {
             clients.retain(|_, (_, used)| now.duration_since(*used) < timeout);
             if clients.len() >= MAX_CLIENTS {
@@ -226,11 +243,22 @@ impl Frontend {
         Some(endpoint)
     }
 
-    fn round_robin(&self, endpoints: &[SocketAddr], failed: &[SocketAddr]) -> Option<SocketAddr> {
-        (0..endpoints.len()).find_map(|_| {
-            let endpoint = endpoints[self.next.fetch_add(1, Ordering::Relaxed) % endpoints.len()];
-            (!failed.contains(&endpoint)).then_some(endpoint)
-        })
+    fn round_robin(
+        &self,
+        endpoints: &[SocketAddr],
+        is_usable: impl Fn(SocketAddr) -> bool,
+    ) -> Option<SocketAddr> {
+        // The counter is read once: other threads advance it, and could make this one miss the only usable endpoint.
+        let first = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
+        let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied();
+        let Some((skipped, endpoint)) = in_turn.enumerate().find(|(_, endpoint)| is_usable(*endpoint)) else {
+            self.next.fetch_sub(1, Ordering::Relaxed); // Nobody has had a turn.
+            return None;
+        };
+        if skipped > 0 {
+            self.next.fetch_add(skipped, Ordering::Relaxed);
+        }
+        Some(endpoint)
     }
 
     pub(super) fn targets(&self) -> Targets {
@@ -282,18 +310,18 @@ mod tests {
         let timeout = Duration::from_secs(10);
         let frontend = frontend(&["127.0.0.1:1", "127.0.0.1:2"], Some(timeout));
         let now = Instant::now();
-        let first = frontend.choose_at(client(1), &[], now).unwrap();
+        let first = frontend.choose_at(client(1), |_| true, now).unwrap();
         for second in 0..9 {
-            let again = frontend.choose_at(client(1), &[], now + Duration::from_secs(second)).unwrap();
+            let again = frontend.choose_at(client(1), |_| true, now + Duration::from_secs(second)).unwrap();
             assert_eq!(again, first);
         }
-        assert_ne!(frontend.choose_at(client(2), &[], now).unwrap(), first);
+        assert_ne!(frontend.choose_at(client(2), |_| true, now).unwrap(), first);
         // Each use extends the affinity; then it expires.
         let late = now + Duration::from_secs(8) + timeout;
-        frontend.choose_at(client(3), &[], late).unwrap();
-        assert_ne!(frontend.choose_at(client(1), &[], late).unwrap(), first);
+        frontend.choose_at(client(3), |_| true, late).unwrap();
+        assert_ne!(frontend.choose_at(client(1), |_| true, late).unwrap(), first);
         // The endpoint was removed.
         set(&frontend, &["127.0.0.1:7"], Some(timeout));
-        assert_eq!(frontend.choose_at(client(2), &[], late).unwrap().port(), 7);
+        assert_eq!(frontend.choose_at(client(2), |_| true, late).unwrap().port(), 7);
     }
 }

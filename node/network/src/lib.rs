@@ -16,6 +16,7 @@
 
 mod addresses; // Pod addresses.
 pub mod dns; // DNS on a socket, for Linux containers.
+mod endpoint_checks; // Ejects dead and frozen endpoints.
 mod feed; // Updates from the agent.
 mod frontend; // One service port and its endpoints.
 mod hand_over; // Listening sockets that outlive this process.
@@ -47,6 +48,8 @@ use std::{
 
 use addresses::AddressPool;
 use ahash::AHashMap;
+use endpoint_checks::EndpointChecks;
+use futures::future::BoxFuture;
 use hand_over::HandOver;
 use listeners::Listeners;
 use naru_host_network::Namespace;
@@ -64,6 +67,7 @@ use tokio::net::TcpStream;
 use upstream_dns::UpstreamDns;
 
 pub use addresses::AddressError;
+pub use endpoint_checks::{EndpointWatch, Progress, WatchedBody};
 pub use frontend::Frontend;
 pub use hand_over::ListenerKeeper;
 pub use nftables::RulesCheck;
@@ -88,6 +92,12 @@ pub trait ServesConnections: Send + Sync + 'static {
         stream: TcpStream,
     ) -> Result<(), TcpStream> {
         self.serve(stream)
+    }
+
+    /// Completes when the process that runs the container has shown that it is not frozen. Returns false if the container
+    /// has exited. It must neither wait for a guest nor wake one.
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
     }
 }
 
@@ -151,6 +161,7 @@ struct NetworkInner {
     /// The number of the newest stream of updates; older ones are ignored.
     feed: AtomicU64,
     sleepers: Sleepers,
+    checks: EndpointChecks,
     sockets: ProxySockets,
     upstream_dns: UpstreamDns,
     /// Locked for a look-up or a change, never over `.await`.
@@ -451,6 +462,7 @@ impl Network {
         if !self.is_handed_over() {
             self.listeners().close(self);
         }
+        self.stop_serving_probes();
     }
 
     /// Pods may reach each other, services, nodes, and addresses outside the host. Of the loopback addresses, which the

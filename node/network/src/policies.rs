@@ -153,6 +153,7 @@ impl Network {
     /// Expects every pod to have a network namespace from now on: packets from or to the host itself are the node's,
     /// even if it has an address in the pod range.
     pub fn expect_namespaces(&self) {
+        self.stop_serving_probes(); // Plugins choose the addresses of pods.
         let mut policies = self.policies_mut();
         policies.is_changed |= !policies.has_namespaces;
         policies.has_namespaces = true;

@@ -71,9 +71,10 @@ impl Drop for WakeRequest {
 impl Network {
     /// The endpoint for a new connection of `client`; `failed` are those that just refused it. Wakes the Service if it
     /// sleeps, and waits until it has endpoints. Shortly after a wake-up, it may return one of `failed`, after a delay.
+    /// An ejected endpoint is chosen only if there is no other.
     pub async fn choose(&self, frontend: &Frontend, client: IpAddr, failed: &[SocketAddr]) -> Option<Choice> {
         let at_once = |endpoint| Choice { endpoint, wake_up: None };
-        if let Some(endpoint) = frontend.choose(client, failed) {
+        if let Some(endpoint) = self.choose_by_health(frontend, client, failed) {
             return Some(at_once(endpoint));
         }
         if !frontend.admits(client) {
@@ -84,7 +85,7 @@ impl Network {
             let began = Timestamp::now();
             let wanted_at = frontend.record_wanted(began);
             tokio::time::timeout(TIMEOUT, frontend.awake()).await.ok()?;
-            if let Some(endpoint) = frontend.choose(client, failed) {
+            if let Some(endpoint) = self.choose_by_health(frontend, client, failed) {
                 if let Some(pod) = self.recorder(endpoint.ip()) {
                     pod.record_wake_up(Period::until_now(wanted_at));
                 }
@@ -92,14 +93,14 @@ impl Network {
             }
         }
         // If the Service is awake, its first endpoint may have come just now.
-        if let Some(endpoint) = frontend.choose(client, failed) {
+        if let Some(endpoint) = self.choose_by_health(frontend, client, failed) {
             return Some(at_once(endpoint));
         }
         let backoff =
             BACKOFFS.get(failed.len().checked_sub(1)?).filter(|_| frontend.has_woken_within(STARTING))?;
         // No event signals that a server has begun to listen.
         tokio::time::sleep(Duration::from_millis(*backoff)).await;
-        frontend.choose(client, &[]).map(at_once)
+        self.choose_by_health(frontend, client, &[]).map(at_once)
     }
 
     /// Wakes the Service if it is scaled to zero. Does not wait.

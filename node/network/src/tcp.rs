@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -16,7 +17,7 @@ use tokio::{
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::{
-    Choice, Listen, Network, Protocol,
+    Choice, EndpointWatch, Listen, Network, Progress, Protocol,
     traffic::{RequestDetector, Traffic},
 };
 
@@ -76,7 +77,7 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
     while failed.len() < MAX_TRIES {
         let choice = tokio::select! {
             biased;
-            choice = network.choose(&frontend, client.ip(), &failed) => choice,
+            choice = network.choose_checked(&frontend, client.ip(), &failed) => choice,
             () = gone(&stream) => None,
         };
         let Some(Choice { endpoint, wake_up }) = choice else { break };
@@ -93,14 +94,21 @@ pub(super) async fn serve(network: Network, mut stream: TcpStream, client: Socke
         if endpoint == listen.address {
             break; // The port of a gateway that has no usable listener. The proxy would connect to itself without end.
         }
-        match tokio::time::timeout(CONNECT_TIMEOUT, connect(&network, client.ip(), endpoint)).await {
-            Ok(Ok(upstream)) => {
+        let watch = network.watch(&frontend, endpoint);
+        let connected = {
+            let connecting =
+                pin!(tokio::time::timeout(CONNECT_TIMEOUT, connect(&network, client.ip(), endpoint)));
+            watch.wait(client.ip(), &failed, || Progress::Unsent, connecting).await
+        };
+        match connected {
+            Some(Ok(Ok(upstream))) => {
                 let counters = network.counters(frontend.traffic(), endpoint);
-                return splice(stream, upstream, counters).await;
+                return splice(stream, upstream, counters, &watch).await;
             }
-            Ok(Err(error)) => tracing::debug!(%endpoint, %error, "an endpoint refuses"),
-            Err(_) => tracing::debug!(%endpoint, "an endpoint does not respond"),
+            Some(Ok(Err(error))) => tracing::debug!(%endpoint, %error, "an endpoint refuses"),
+            Some(Err(_)) | None => tracing::debug!(%endpoint, "an endpoint does not respond"),
         }
+        watch.report_refusal();
         failed.push(endpoint);
     }
     refuse(&stream);
@@ -129,12 +137,22 @@ async fn gone(stream: &TcpStream) {
     }
 }
 
-async fn splice(client: TcpStream, mut upstream: TcpStream, counters: Arc<[Arc<Traffic>]>) {
+async fn splice(
+    client: TcpStream,
+    mut upstream: TcpStream,
+    counters: Arc<[Arc<Traffic>]>,
+    watch: &EndpointWatch,
+) {
     let _ = upstream.set_nodelay(true);
     let detector = RequestDetector::new(counters);
     let client = InspectReader::new(client, |bytes: &[u8]| detector.client_says(bytes));
     let mut client = InspectWriter::new(client, |bytes: &[u8]| detector.server_says(bytes));
-    if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut upstream).await {
+    let copied = tokio::select! {
+        biased;
+        copied = tokio::io::copy_bidirectional(&mut client, &mut upstream) => copied,
+        () = watch.lost() => Err(io::ErrorKind::HostUnreachable.into()),
+    };
+    if let Err(error) = copied {
         tracing::trace!(%error, "a connection was cut");
         // Both sides see a reset, not a clean close.
         refuse(&client.into_inner().into_inner());

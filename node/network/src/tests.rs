@@ -131,7 +131,7 @@ fn address() -> IpAddr {
     std::net::Ipv4Addr::from_bits(naru_test_needs::loopback_range().to_bits() + 1).into()
 }
 
-async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let begin = Instant::now();
     while !is_so().await {
         assert!(begin.elapsed() < DEADLINE, "not in time: {what}");

@@ -94,6 +94,7 @@ impl RuntimeService for CriPods {
         // Plugins have their own ranges, which may be of IPv6.
         if let Some(cidr) = cidr.filter(|_| self.pods.plugins().is_none()) {
             self.pods.network.set_pod_cidr(&cidr).map_err(PodError::from)?;
+            self.pods.network.serve_probes();
         }
         respond(cri::UpdateRuntimeConfigResponse {})
     }

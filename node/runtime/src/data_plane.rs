@@ -110,6 +110,7 @@ impl DataPlane for DataPlaneService {
         let own = own.as_ref().and_then(node_range);
         let own = own.ok_or_else(|| Status::invalid_argument("the node has no range of pod addresses"))?;
         let nodes: Vec<_> = nodes.iter().filter_map(node_range).collect();
+        self.pods.network.set_node_ranges(nodes.iter().map(|node| node.pods).collect());
         host.connect_nodes(own, nodes).await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ConnectNodesResponse {}))
     }

@@ -91,6 +91,11 @@ impl HangDetector {
         self.record(Sample::read(self.pid))
     }
 
+    /// Whether the process was stopped or blocked at the last tick.
+    pub fn is_motionless(&self) -> bool {
+        self.motionless_ticks > 0
+    }
+
     fn record(&mut self, sample: Option<Sample>) -> Option<Hang> {
         let motionless_ticks = std::mem::take(&mut self.motionless_ticks);
         let previous = std::mem::replace(&mut self.previous, sample);

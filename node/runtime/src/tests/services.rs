@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use http::Request;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Empty, Full};
 use naru_network::Network;
 use naru_protocol::dataplane::{
     Endpoint, EndpointPort, EndpointSlice, Reset, Service, ServiceKey, ServicePort, SliceKey, Synced,
@@ -196,7 +196,9 @@ async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
     let (sender, _responses) = tokio::sync::mpsc::channel(8);
     pods.network.follow(stream, sender).await;
     for _ in 0..4 {
-        assert_eq!(send(&two, "http://back/").await.unwrap(), 201);
+        let body = Full::new("order".into()).map_err(|never| match never {}).boxed_unsync();
+        let response = two.send(Request::post("http://back/").body(body).unwrap()).await.unwrap();
+        assert_eq!(response.status(), 201);
     }
 
     let error = send(&two, "http://nothing.shop.svc.cluster.local/").await.unwrap_err();

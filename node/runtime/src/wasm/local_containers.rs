@@ -8,6 +8,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use ahash::AHashMap;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
@@ -29,6 +30,9 @@ pub trait LocalContainer: Send + Sync {
         arrival: Arrival,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError>;
+
+    /// See [`ServesConnections::ping`].
+    async fn ping(&self) -> bool;
 
     /// Hands a connection to the worker. Returns it if the container has exited.
     fn serve_connection(
@@ -112,5 +116,9 @@ impl ServesConnections for Served {
         stream: TcpStream,
     ) -> Result<(), TcpStream> {
         self.0.serve_connection(Some(service), wake_up, stream)
+    }
+
+    fn ping(&self) -> BoxFuture<'_, bool> {
+        self.0.ping()
     }
 }

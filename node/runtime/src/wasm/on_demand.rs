@@ -482,6 +482,12 @@ impl LocalContainer for OnDemandContainer {
         in_use.container.handle_request(service, client, arrival, request).await
     }
 
+    async fn ping(&self) -> bool {
+        // Also for an idle container, which a frozen worker could not load.
+        self.placement.workers.wait_for_sign_of_life(&self.placement.group).await;
+        !matches!(self.residence.borrow().phase, Phase::Exited(_))
+    }
+
     fn serve_connection(
         &self,
         service: Option<&Arc<Traffic>>,

@@ -13,7 +13,7 @@ use std::{
 use naru_connections::real_address;
 use naru_host_network::Namespace;
 use naru_model::telemetry::PeerKind;
-use naru_network::{Choice, DnsView, Frontend, Listen, Network, Protocol, Route, Traffic};
+use naru_network::{Choice, DnsView, EndpointWatch, Frontend, Listen, Network, Protocol, Route, Traffic};
 use naru_telemetry::PodRecorder;
 use naru_wasi_shim::{NetworkError, RequestEvent};
 use parking_lot::Mutex;
@@ -53,6 +53,23 @@ pub struct PodNet {
     pub recorder: Arc<PodRecorder>,
 }
 
+/// The endpoint for an HTTP request.
+pub struct RoutedRequest {
+    pub choice: Choice,
+    /// The request counter of the Service that the request is for.
+    pub service: Option<Arc<Traffic>>,
+    /// Set if this process has chosen the endpoint among those of a Service.
+    pub watch: Option<EndpointWatch>,
+}
+
+/// The use that an endpoint is chosen for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Request,
+    /// The guest connects itself, so no other endpoint can be tried later.
+    Socket(Protocol),
+}
+
 impl PodNet {
     pub fn new(network: Network, sandbox: &Sandbox) -> Self {
         Self {
@@ -82,25 +99,27 @@ impl PodNet {
         Self { dns: Arc::new(DnsView { hosts: hosts(text), ..(*self.dns).clone() }), ..self }
     }
 
-    /// Chooses the endpoint for an HTTP request to `address`, and returns it with the request counter of the Service at
-    /// that address. `failed` lists endpoints that just refused the request. If the Service is scaled to zero, waits
-    /// until it wakes.
+    /// Chooses the endpoint for an HTTP request to `address`. `failed` lists endpoints that the request has left. If the
+    /// Service is scaled to zero, waits until it wakes.
     pub async fn route(
         &self,
         address: SocketAddr,
         failed: &[SocketAddr],
-    ) -> Result<(Choice, Option<Arc<Traffic>>), NetworkError> {
+    ) -> Result<RoutedRequest, NetworkError> {
         match self.network.route(self.address, Protocol::Tcp, address) {
             Route::To(endpoint) => {
-                Ok((Choice { endpoint: self.check(Protocol::Tcp, endpoint)?, wake_up: None }, None))
+                let choice = Choice { endpoint: self.check(Protocol::Tcp, endpoint)?, wake_up: None };
+                Ok(RoutedRequest { choice, service: None, watch: None })
             }
             Route::ToService(frontend) if !self.has_shortcuts() => {
                 let endpoint = SocketAddr::new(address.ip().to_canonical(), address.port());
-                Ok((Choice { endpoint, wake_up: None }, Some(Arc::clone(frontend.traffic()))))
+                let choice = Choice { endpoint, wake_up: None };
+                Ok(RoutedRequest { choice, service: Some(Arc::clone(frontend.traffic())), watch: None })
             }
             Route::ToService(frontend) => {
-                let choice = self.choose(Protocol::Tcp, &frontend, address, failed).await?;
-                Ok((choice, Some(Arc::clone(frontend.traffic()))))
+                let choice = self.choose(Purpose::Request, &frontend, address, failed).await?;
+                let watch = Some(self.network.watch(&frontend, choice.endpoint));
+                Ok(RoutedRequest { choice, service: Some(Arc::clone(frontend.traffic())), watch })
             }
             Route::Denied => Err(NetworkError::Denied(address)),
         }
@@ -141,14 +160,25 @@ impl PodNet {
     /// An endpoint that NetworkPolicies allow.
     async fn choose(
         &self,
-        protocol: Protocol,
-        frontend: &Frontend,
+        purpose: Purpose,
+        frontend: &Arc<Frontend>,
         address: SocketAddr,
         failed: &[SocketAddr],
     ) -> Result<Choice, NetworkError> {
+        let protocol = match purpose {
+            Purpose::Request => Protocol::Tcp,
+            Purpose::Socket(protocol) => protocol,
+        };
         let (mut failed, mut last_error) = (failed.to_vec(), None);
         for _ in 0..MAX_TRIES {
-            let Some(choice) = self.network.choose(frontend, self.address, &failed).await else { break };
+            let choice = match purpose {
+                // Boxed, so that requests stay small.
+                Purpose::Socket(Protocol::Tcp) => {
+                    Box::pin(self.network.choose_checked(frontend, self.address, &failed)).await
+                }
+                _ => self.network.choose(frontend, self.address, &failed).await,
+            };
+            let Some(choice) = choice else { break };
             match self.check(protocol, choice.endpoint) {
                 Ok(_) => return Ok(choice),
                 Err(error) => last_error = Some(error),
@@ -182,7 +212,7 @@ impl PodNet {
             }
             Route::ToService(frontend) if !self.has_shortcuts() => (Ok(address), Some(&**frontend.traffic())),
             Route::ToService(frontend) => {
-                let choice = self.choose(protocol, frontend, address, &[]).await;
+                let choice = self.choose(Purpose::Socket(protocol), frontend, address, &[]).await;
                 (choice.map(|choice| choice.endpoint), Some(&**frontend.traffic()))
             }
             Route::Denied => (Err(NetworkError::Denied(address)), None),

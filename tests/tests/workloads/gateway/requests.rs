@@ -46,6 +46,7 @@ async fn requests_go_as_their_routes_say() {
         timeouts_include_the_body(&fixture),
         silent_endpoints_are_ejected_until_they_are_back(&fixture)
     );
+    only_safe_requests_go_elsewhere_after_a_broken_connection(&fixture).await;
     failed_requests_are_repeated_with_their_bodies(&fixture).await;
     mirrors_get_their_share_and_delay_nothing(&fixture).await;
     filters_of_a_backend_act(&fixture).await;
@@ -212,6 +213,8 @@ async fn unusable_backends_and_expressions_are_reported(fixture: &Fixture) {
                  {matches: [{path: {value: /outside}}], backendRefs: [{name: outside, port: 80}]}";
     fixture.add("unusable", rules).await;
     fixture.until_status("unusable", "/", 503).await;
+    let unavailable = fixture.entrance.request("GET", "unusable", "/").send().await.unwrap();
+    assert_eq!(unavailable.headers()["retry-after"], "1");
     fixture.until_condition("default", "unusable", "ResolvedRefs=False InvalidKind").await;
     assert_eq!(fixture.entrance.get("unusable", "/outside").await.unwrap().0, 500);
 
@@ -341,6 +344,33 @@ async fn silent_endpoints_are_ejected_until_they_are_back(fixture: &Fixture) {
         }
     });
     fixture.until_status("half", "/", 204).await;
+    server.abort();
+}
+
+async fn only_safe_requests_go_elsewhere_after_a_broken_connection(fixture: &Fixture) {
+    let dying = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let subset = |port: u16| format!("{{addresses: [{{ip: 127.0.0.1}}], ports: [{{port: {port}}}]}}");
+    let subsets = [fixture.two.address.port(), dying.local_addr().unwrap().port()].map(subset).join(", ");
+    let server = tokio::spawn(async move {
+        while let Ok((mut stream, _)) = dying.accept().await {
+            let _ = stream.read(&mut [0; 4096]).await;
+        }
+    });
+    fixture.kubectl.apply(&format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: dying}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: dying}}, subsets: [{subsets}]}}"
+    ));
+    fixture.add("dying", "{backendRefs: [{name: dying, port: 80}]}").await;
+    let status = async |method| fixture.entrance.request(method, "dying", "/").send().await.unwrap().status();
+    eventually("a POST fails, and the next one succeeds", async || {
+        let mut statuses = [status("POST").await.as_u16(), status("POST").await.as_u16()];
+        statuses.sort_unstable();
+        if statuses == [200, 502] { Ok(()) } else { Err(format!("{statuses:?}")) }
+    })
+    .await;
+    for _ in 0..4 {
+        assert_eq!(status("GET").await, 200);
+    }
     server.abort();
 }
 

@@ -13,21 +13,22 @@ mod url;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    pin::pin,
     sync::Arc,
 };
 
 use http::{Request, Response, Uri, Version, uri::Authority};
-use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use naru_connections::{BodyWith, real_address};
-use naru_network::{ActiveRequest, Choice, Traffic};
+use naru_gateway::{Delivery, Resendable};
+use naru_network::{ActiveRequest, Choice, EndpointWatch, Progress, Traffic};
 use naru_records::{Arrival, Period};
 use naru_wasi_shim::{ConnectionAccount, HttpBody, NetworkError};
 use naru_worker_protocol::{authority, complete_request};
 
 use super::{
     local_containers::{LocalContainer, LocalContainers},
-    pod_network::PodNet,
+    pod_network::{PodNet, RoutedRequest},
     resolver,
     source::{Source, SourceKind},
 };
@@ -39,7 +40,7 @@ use url::{is_tls, port, with_authority};
 pub(super) use proxy::Proxies;
 pub(super) use trust::Trust;
 
-/// The number of other endpoints that are tried after a connection is refused.
+/// The number of other endpoints that a request is sent to after the first.
 const MAX_RETRIES: usize = 4;
 
 /// The HTTP client of one container.
@@ -57,6 +58,7 @@ struct Destination {
     endpoint: SocketAddr,
     /// The counter of the Service that the request is for.
     service: Option<Arc<Traffic>>,
+    watch: Option<EndpointWatch>,
     wake_up: Option<Period>,
     source: Source,
     /// The CAs for the certificate of the cluster's API. `None` for other destinations.
@@ -141,32 +143,59 @@ impl Outgoing {
         &self,
         authority: &Authority,
         proxy: Option<&Proxy>,
-        mut request: Request<HttpBody>,
+        request: Request<HttpBody>,
         service: &mut Option<Arc<Traffic>>,
     ) -> Result<Response<HttpBody>, NetworkError> {
         let (host, port) = match proxy {
             Some(proxy) => proxy.address(),
             None => (authority.host(), port(authority, is_tls(request.uri()))),
         };
+        let request = Resendable::with_errors(request, |text| NetworkError::Other(text.into()));
         let (mut failed, mut last_error) = (Vec::new(), None);
         loop {
             let destination = match destination(&self.pod, host, port, &failed).await {
                 Ok(destination) => destination,
                 Err(error) => return Err(last_error.unwrap_or(error)),
             };
-            let endpoint = destination.endpoint;
+            let (endpoint, watch, delivery) =
+                (destination.endpoint, destination.watch.clone(), Delivery::default());
             service.clone_from(&destination.service);
-            // A request without a body can be retried on another endpoint if it was not accepted.
-            let again =
-                (request.body().is_end_stream() && failed.len() < MAX_RETRIES).then(|| copy_of(&request));
-            match (self.send_to(destination, authority, proxy, request).await, again) {
-                (Err(error @ (NetworkError::Refused(_) | NetworkError::TimedOut(_))), Some(again)) => {
-                    tracing::debug!(%endpoint, %error, "an endpoint refuses a request");
-                    failed.push(endpoint);
-                    (request, last_error) = (again, Some(error));
+            let progress = || request.progress(&delivery);
+            let outcome = {
+                let sending = pin!(self.send_to(destination, authority, proxy, request.copy(), &delivery));
+                match &watch {
+                    Some(watch) => watch.wait(self.pod.address, &failed, progress, sending).await,
+                    None => Some(sending.await),
                 }
-                (response, _) => return response,
+            };
+            let (may_resend, error) = match outcome {
+                Some(Err(error @ (NetworkError::Refused(_) | NetworkError::TimedOut(_)))) => {
+                    if let Some(watch) = watch {
+                        watch.report_refusal();
+                    }
+                    (request.is_whole(), error)
+                }
+                Some(Err(error @ NetworkError::Other(_))) => (
+                    watch.is_some_and(|watch| watch.may_repeat(self.pod.address, &failed, progress())),
+                    error,
+                ),
+                Some(response) => return response,
+                None => {
+                    self.pool.close(real_address(endpoint));
+                    let text = format!("{endpoint}: {}", EndpointWatch::NO_RESPONSE);
+                    // Guests take a timeout for one of connecting, and may then repeat any request.
+                    match progress() {
+                        Progress::Committed => (false, NetworkError::Other(text)),
+                        Progress::Unsent | Progress::Repeatable => (true, NetworkError::TimedOut(text)),
+                    }
+                }
+            };
+            if !may_resend || failed.len() >= MAX_RETRIES {
+                return Err(error);
             }
+            tracing::debug!(%endpoint, %error, "a request leaves an endpoint");
+            failed.push(endpoint);
+            last_error = Some(error);
         }
     }
 
@@ -177,14 +206,16 @@ impl Outgoing {
         authority: &Authority,
         proxy: Option<&Proxy>,
         mut request: Request<HttpBody>,
+        delivery: &Delivery,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let Destination { endpoint, service, wake_up, source, api_ca_certs } = to;
+        let Destination { endpoint, service, watch, wake_up, source, api_ca_certs } = to;
         let is_tls = is_tls(request.uri());
         let has_shortcuts = self.pod.has_shortcuts();
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| has_shortcuts && !is_tls) {
             // The container counts its pod's requests itself.
             let address = Some(SocketAddr::new(self.pod.address, 0));
             let arrival = Arrival { gateway: None, wake_up };
+            delivery.set_sent(true);
             return container.handle_request(service.as_ref(), address, arrival, request).await;
         }
         let active = service.map(|service| ActiveRequest::begin(self.pod.counters(service, endpoint)));
@@ -212,19 +243,25 @@ impl Outgoing {
             }
         };
         *request.uri_mut() = with_authority(request.uri(), authority.clone())?;
+        delivery.follow(&mut request);
         let response = client.request(request).await.map_err(|error| errors::classify(endpoint, &error));
         if matches!(response, Err(NetworkError::LimitReached(_))) {
             // Idle connections to other endpoints must not keep the next request out, too.
             self.pool.clear();
         }
         let response = response?;
-        let response = response.map(|body| {
-            body.map_err(|error| NetworkError::Other(format!("the response was cut off: {error}")))
-        });
-        let Some(active) = active else { return Ok(response.map(|body| body.boxed_unsync())) };
-        active.record_response(Some(response.status().as_u16()), None);
-        Ok(response.map(|body| BodyWith::new(body, active).boxed_unsync()))
+        if let Some(active) = &active {
+            active.record_response(Some(response.status().as_u16()), None);
+        }
+        Ok(response.map(|body| match watch {
+            Some(watch) => BodyWith::new(watch.body(body), active).map_err(cut_off).boxed_unsync(),
+            None => BodyWith::new(body, active).map_err(cut_off).boxed_unsync(),
+        }))
     }
+}
+
+fn cut_off(error: impl std::fmt::Display) -> NetworkError {
+    NetworkError::Other(format!("the response was cut off: {error}"))
 }
 
 /// Resolves a request's destination, using the first routable address of its host name.
@@ -240,7 +277,14 @@ async fn destination(
             return Err(NetworkError::Refused(endpoint.to_string()));
         }
         let source = Source::Namespace(namespace.clone(), (Ipv4Addr::LOCALHOST, port).into());
-        return Ok(Destination { endpoint, service: None, wake_up: None, source, api_ca_certs: None });
+        return Ok(Destination {
+            endpoint,
+            service: None,
+            watch: None,
+            wake_up: None,
+            source,
+            api_ca_certs: None,
+        });
     }
     let mut last_error = None;
     let mut addresses = resolver::resolve(pod, host).await?;
@@ -250,11 +294,12 @@ async fn destination(
     }
     for address in addresses {
         match pod.route(SocketAddr::new(address, port), failed).await {
-            Ok((choice, _)) if failed.contains(&choice.endpoint) => {}
-            Ok((Choice { endpoint, wake_up }, service)) => {
+            Ok(RoutedRequest { choice, .. }) if failed.contains(&choice.endpoint) => {}
+            Ok(RoutedRequest { choice: Choice { endpoint, wake_up }, service, watch }) => {
                 return Ok(Destination {
                     endpoint,
                     service,
+                    watch,
                     wake_up,
                     source: Source::of(pod, endpoint),
                     api_ca_certs: pod.network.api_ca_certs(address),
@@ -268,16 +313,4 @@ async fn destination(
 
 fn is_localhost(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || matches!(host, "127.0.0.1" | "[::1]")
-}
-
-/// A copy of a request without a body.
-fn copy_of(request: &Request<HttpBody>) -> Request<HttpBody> {
-    let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
-    let mut copy = Request::new(body);
-    copy.method_mut().clone_from(request.method());
-    copy.uri_mut().clone_from(request.uri());
-    copy.headers_mut().clone_from(request.headers());
-    copy.extensions_mut().clone_from(request.extensions());
-    *copy.version_mut() = request.version();
-    copy
 }

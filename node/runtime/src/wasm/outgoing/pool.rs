@@ -104,6 +104,11 @@ impl Pool {
         self.clients.lock().clear();
     }
 
+    /// As [`Self::clear`], for one endpoint.
+    pub fn close(&self, endpoint: SocketAddr) {
+        self.clients.lock().retain(|key, _| key.endpoint != endpoint);
+    }
+
     /// The tracker for the connections of a new client.
     pub fn open(&self) -> TaskTracker {
         let mut open = self.open.lock();

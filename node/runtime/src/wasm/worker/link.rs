@@ -14,7 +14,7 @@ use std::{
 
 use naru_linux_containers::{Cgroup, Resources};
 use naru_shares::Pool;
-use naru_tasks::{Hang, TICK};
+use naru_tasks::{Hang, HangDetector, TICK};
 use naru_wasi_shim::Descriptors;
 use naru_worker_protocol::{
     self as protocol, Command, ContainerId, FromWorker, MAX_CALLS, MAX_DESCRIPTORS, ToWorker, Usage,
@@ -68,6 +68,8 @@ pub struct Link {
     cgroup: OnceLock<Cgroup>,
     /// The number of reports that were handled.
     reports: AtomicU64,
+    /// The time of the last sign of life that a probe has waited for. Locked while one waits, so that all share its ping.
+    seen_alive_at: tokio::sync::Mutex<Instant>,
     pub abandoned: AbandonedRequests,
     /// `None` once the worker has ended. Locked only briefly.
     state: Mutex<Option<LinkState>>,
@@ -126,6 +128,7 @@ impl Link {
             pid: SetOnce::new(),
             cgroup: OnceLock::new(),
             reports: AtomicU64::new(0),
+            seen_alive_at: Instant::now().into(),
             abandoned: AbandonedRequests::default(),
             state: Mutex::new(Some(LinkState::default())),
             last_call: AtomicU64::new(0),
@@ -346,6 +349,21 @@ impl Link {
             container.lose(self.end_message());
         }
         self.ended.cancel();
+    }
+
+    /// Waits until the worker has responded or ended, or turns out to be slow rather than frozen.
+    pub async fn wait_for_sign_of_life(&self) {
+        let (asked_at, mut seen_alive_at) = (Instant::now(), self.seen_alive_at.lock().await);
+        let Some(pid) = self.pid.get().filter(|_| *seen_alive_at < asked_at) else { return };
+        let mut detector = HangDetector::new(*pid);
+        let mut reply = std::pin::pin!(self.call::<()>(0, Command::Ping, Vec::new()));
+        while tokio::time::timeout(TICK, &mut reply).await.is_err() {
+            detector.tick();
+            if !detector.is_motionless() {
+                break;
+            }
+        }
+        *seen_alive_at = Instant::now();
     }
 
     async fn until_hung(&self) -> Hang {

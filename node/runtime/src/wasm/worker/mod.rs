@@ -194,6 +194,14 @@ impl Workers {
         }
     }
 
+    /// Does not return while the worker of `group` is frozen. Starts none.
+    pub async fn wait_for_sign_of_life(&self, group: &TrustGroup) {
+        let link = self.groups.lock().get(group).and_then(Weak::upgrade).map(|worker| worker.0.clone());
+        if let Some(link) = link {
+            link.wait_for_sign_of_life().await;
+        }
+    }
+
     /// The descriptors of the shared worker, if it runs.
     pub async fn descriptors(&self) -> Option<Descriptors> {
         let link = self.shared.lock().as_ref()?.0.clone();

@@ -1,0 +1,110 @@
+//! Tells other nodes whether the worker of an endpoint on this node responds.
+//!
+//! A probe is a TCP connection, so that the kernel's part of it tells a frozen runtime from a lost host. The client sends
+//! the endpoint's address and a newline. It gets one byte back, or nothing for as long as the worker is frozen. The pod
+//! notices none of this.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use ipnet::Ipv4Net;
+use socket2::SockRef;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+use crate::Network;
+
+const PORT: u16 = 10271;
+/// The response for a WebAssembly container whose worker responds.
+const SERVED: u8 = b'+';
+/// The response for all other addresses, such as those of Linux containers.
+const NOT_SERVED: u8 = b'-';
+const MAX_QUERY_BYTES: u64 = 64;
+/// The maximum number of probes in flight. Further ones are closed, which clients take for a sign of life.
+const MAX_CONNECTIONS: usize = 1024;
+/// The longest life of a connection. Clients give up much earlier.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const BACKLOG: u32 = 4096;
+const BIND_BACKOFF: Duration = Duration::from_secs(5);
+/// The delay before the next connection is accepted when file descriptors or memory have run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(20);
+
+/// The address at which the node with this pod range responds to probes.
+pub(super) fn address(range: Ipv4Net) -> SocketAddr {
+    (range.network(), PORT).into()
+}
+
+/// Asks a node whether it serves the endpoint. Does not return while the node or the endpoint's worker is frozen.
+pub(super) async fn query(mut stream: TcpStream, endpoint: SocketAddr) -> bool {
+    // A reset leaves no socket in `TIME_WAIT`.
+    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+    stream.write_all(format!("{endpoint}\n").as_bytes()).await.is_ok()
+        && stream.read_u8().await.is_ok_and(|response| response == SERVED)
+}
+
+/// Serves probes until the future is dropped.
+pub(super) async fn run(network: Network, address: SocketAddr) {
+    let (listener, slots) = (listen(address).await, Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
+        if !network.is_short_of_descriptors() {
+            let network = network.clone();
+            tokio::spawn(async move {
+                let _slot = slot;
+                timeout(TIMEOUT, respond(&network, stream)).await
+            });
+        }
+    }
+}
+
+async fn listen(address: SocketAddr) -> TcpListener {
+    let bind = || -> io::Result<TcpListener> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        SockRef::from(&socket).set_freebind_v4(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    let mut is_reported = false;
+    loop {
+        match bind() {
+            Ok(listener) => return listener,
+            Err(error) if !is_reported => {
+                tracing::warn!(%address, %error, "cannot listen, so other nodes do not notice frozen workers here");
+                is_reported = true;
+            }
+            Err(_) => {}
+        }
+        sleep(BIND_BACKOFF).await;
+    }
+}
+
+async fn respond(network: &Network, mut stream: TcpStream) -> io::Result<()> {
+    let mut line = String::new();
+    BufReader::with_capacity(MAX_QUERY_BYTES as usize, (&mut stream).take(MAX_QUERY_BYTES))
+        .read_line(&mut line)
+        .await?;
+    let endpoint: SocketAddr = line.trim_end().parse().map_err(io::Error::other)?;
+    let is_served = tokio::select! {
+        is_served = network.serves(endpoint) => is_served,
+        _ = stream.read_u8() => return Ok(()), // The client has given up.
+    };
+    stream.write_u8(if is_served { SERVED } else { NOT_SERVED }).await
+}
+
+impl Network {
+    /// Whether a container of this process has the address. Does not return while its worker is frozen.
+    pub(super) async fn serves(&self, endpoint: SocketAddr) -> bool {
+        match self.local(endpoint) {
+            Some(container) => container.ping().await,
+            None => false,
+        }
+    }
+}

@@ -380,6 +380,14 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
             let fields = Fields { reader: self, is_first: true, is_over: false };
             return visitor.visit_map(ConditionFields { fields, has_time: false });
         }
+        if name == "PersistentVolumeClaim" && !self.steps.is_empty() && self.peek() == Some(b'{') {
+            self.enter(Step::Field(Cow::Borrowed("")))?;
+            return visitor.visit_map(EmbeddedFields(Fields {
+                reader: self,
+                is_first: true,
+                is_over: false,
+            }));
+        }
         self.deserialize_map(visitor)
     }
 
@@ -517,6 +525,28 @@ impl<'de> MapAccess<'de> for ConditionFields<'_, 'de, '_> {
     }
 }
 
+/// The fields of an object inside another one, such as a StatefulSet's claim template. Its `apiVersion` and `kind` are
+/// skipped: Kubernetes ignores them, and the Rust type would refuse all but its own.
+struct EmbeddedFields<'a, 'de, 'u>(Fields<'a, 'de, 'u>);
+
+impl<'de> MapAccess<'de> for EmbeddedFields<'_, 'de, '_> {
+    type Error = DecodeError;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
+        while let Some(key) = self.0.next_key()? {
+            if !matches!(key, "apiVersion" | "kind") {
+                return seed.deserialize(StrDeserializer::<DecodeError>::new(key)).map(Some);
+            }
+            self.0.next_value::<String>()?;
+        }
+        Ok(None)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
+        self.0.next_value_seed(seed)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -547,6 +577,18 @@ mod tests {
         assert_eq!(zeros, [true, true, true, false]);
         assert_eq!(unknown, ["[0].x"]);
         assert_eq!(json!(conditions[0].last_transition_time), rfc3339::ZERO);
+    }
+
+    #[test]
+    fn the_type_of_a_claim_template_is_ignored() {
+        use k8s_openapi::api::{apps::v1::StatefulSetSpec, core::v1::PersistentVolumeClaim};
+        let claim = r#"{"apiVersion":"apps/v1","metadata":{"name":"data"},"kind":"","x":1}"#;
+        let (spec, unknown) = read::<StatefulSetSpec>(&format!(r#"{{"volumeClaimTemplates":[{claim}]}}"#));
+        let expected =
+            json!([{ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "data" } }]);
+        assert_eq!(json!(spec.expect("a spec").volume_claim_templates), expected);
+        assert_eq!(unknown, ["volumeClaimTemplates[0].x"]);
+        assert!(read::<PersistentVolumeClaim>(claim).0.is_err());
     }
 
     #[test]

@@ -104,12 +104,17 @@ impl Quantity {
 
     /// Whether the quantity is an integer, as pod counts and huge pages must be.
     pub fn is_whole(self) -> bool {
-        self.nanos % NANOS == 0
+        self.is_capped() || self.nanos % NANOS == 0
     }
 
     /// Whether it is a whole number of thousandths. Finer cpu requests are refused.
     pub fn is_whole_milli(self) -> bool {
-        self.nanos % (NANOS / 1000) == 0
+        self.is_capped() || self.nanos % (NANOS / 1000) == 0
+    }
+
+    /// Whether the amount was too large to be kept exactly.
+    fn is_capped(self) -> bool {
+        self.nanos.saturating_abs() == i128::MAX
     }
 
     fn write_decimal(self, formatter: &mut fmt::Formatter<'_>, exponents: bool) -> fmt::Result {
@@ -362,11 +367,12 @@ impl From<Quantity> for ApiQuantity {
     }
 }
 
-/// Rewrites a quantity in its canonical form, as the API server returns it.
+/// Rewrites a quantity in its canonical form, as the API server returns it. One that is too large to be kept exactly,
+/// such as `1e30`, stays as it was written.
 pub fn canonicalize(quantity: &mut ApiQuantity) -> Result<(), QuantityError> {
-    let canonical = Quantity::try_from(&*quantity)?.to_string();
-    if canonical != quantity.0 {
-        quantity.0 = canonical;
+    let parsed = Quantity::try_from(&*quantity)?;
+    if !parsed.is_capped() {
+        *quantity = parsed.into();
     }
     Ok(())
 }
@@ -472,6 +478,16 @@ mod tests {
         assert_eq!(quantity("10E").milli_value(), i64::MAX);
         let least = (quantity("-1e400") + quantity("-1e400")).written_as(Format::BinarySi);
         assert_eq!(quantity(&least.to_string()).value(), i64::MIN);
+    }
+
+    #[test]
+    fn a_capped_quantity_is_whole_and_keeps_its_text() {
+        for text in ["1e30", "-1e400"] {
+            let mut written = ApiQuantity(text.into());
+            assert_eq!(canonicalize(&mut written), Ok(()));
+            assert_eq!(written.0, text);
+            assert!(quantity(text).is_whole() && quantity(text).is_whole_milli(), "{text}");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub use matching::{best_match, is_reachable, mismatch};
 
 pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
+pub const ATTRIBUTES_CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 /// The claim annotation that marks its binding to `spec.volumeName` as complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The annotation on a claim or volume that the binder bound, rather than the user. The binder may undo such a binding.

@@ -112,6 +112,7 @@ fn inspect_into<'a>(value: &'a Value, has_micros: bool, path: &mut Vec<Step<'a>>
             found.has_zeros |= map.iter().any(|(key, inner)| is_zero(inner) && is_droppable(key.as_bytes()));
         }
         Value::Array(list) => list.iter().enumerate().for_each(|(at, inner)| inside(Step::Index(at), inner)),
+        Value::String(text) if text == rfc3339::ZERO => found.has_zeros = true,
         Value::String(text)
             if may_be_time(text.as_bytes())
                 && !rfc3339::is_plain(text.as_bytes(), has_micros)
@@ -181,6 +182,10 @@ fn is_zero_text(value: &[u8]) -> bool {
         [b'[' | b'{', inside @ .., b']' | b'}'] => inside.iter().all(u8::is_ascii_whitespace),
         _ => matches!(value, b"\"\"" | b"0" | b"0.0" | b"false"),
     }
+}
+
+fn is_zero_time_text(value: &[u8]) -> bool {
+    matches!(value, [b'"', text @ .., b'"'] if text == rfc3339::ZERO.as_bytes())
 }
 
 /// The rest of the path `lead` after `step`; `None` if it does not begin with it.
@@ -343,9 +348,10 @@ impl<'a> Scanner<'a> {
                     self.space()?;
                     let start = self.at;
                     self.value()?;
-                    let is_zero = is_zero_text(&self.json[start..self.at]);
-                    is_empty &= is_zero;
-                    if is_zero && self.zeros.len() <= FEW_ZEROS && is_droppable(name) {
+                    let value = &self.json[start..self.at];
+                    let (is_zero, is_zero_time) = (is_zero_text(value), is_zero_time_text(value));
+                    is_empty &= is_zero || is_zero_time;
+                    if self.zeros.len() <= FEW_ZEROS && (is_zero_time || (is_zero && is_droppable(name))) {
                         self.zeros.push((self.place(), start..self.at));
                     }
                     if is_unknown {
@@ -384,6 +390,13 @@ impl<'a> Scanner<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_zero_time_counts_as_a_zero_value() {
+        let value = serde_json::json!({ "startTime": rfc3339::ZERO });
+        assert!(inspect_value(&value, false).has_zeros);
+        assert!(inspect_text(value.to_string().as_bytes(), false).has_zeros);
+    }
 
     #[test]
     fn unusual_timestamps_are_found_in_json_text_and_values() {

@@ -1,17 +1,18 @@
-//! Removes values that Go clients do not write back: zero values of non-pointer fields, and line breaks and
-//! spare bits in base64.
+//! Removes values that Go clients do not write back: zero values of non-pointer fields, the zero time, and line
+//! breaks and spare bits in base64.
 //!
 //! If the server kept them, a client that reads an object and writes it back would change it: an update
 //! without changes would replace pods, and immutable fields would seem to differ.
 
 use std::{collections::HashSet, sync::OnceLock};
 
+use naru_model::rfc3339;
 use serde_json::{Map, Value};
 
 use super::types::{Field, Kind, Message, SCHEMA, Shape, fields_of, holder, message, types};
 
-/// Removes zero values of non-pointer fields, and line breaks and spare bits in base64, from an object of a built-in
-/// kind. Returns whether there were any.
+/// Removes zero values of non-pointer fields, zero times, and line breaks and spare bits in base64, from an object of a
+/// built-in kind. Returns whether there were any.
 pub fn drop_redundant(api_version: &str, kind: &str, object: &mut Value) -> bool {
     let (Some((name, _)), Value::Object(fields)) = (message(api_version, kind), object) else { return false };
     clean(name, fields)
@@ -37,7 +38,7 @@ pub fn drops_zero(api_version: &str, kind: &str, path: &[&str], zero: &Value) ->
     let Some((name, fields)) = holder(api_version, kind, path) else { return false };
     let field = fields_of(name).zip(fields.last()).and_then(|(known, field)| known.get(field));
     // The holder's path has no keys of maps, so it is shorter where `path` goes through one.
-    fields.len() == path.len() && field.is_some_and(|field| field.drops_zero && is_zero_of(field, zero))
+    fields.len() == path.len() && field.is_some_and(|field| is_redundant(field, zero))
 }
 
 fn clean(message: &'static str, object: &mut Map<String, Value>) -> bool {
@@ -51,7 +52,7 @@ fn clean(message: &'static str, object: &mut Map<String, Value>) -> bool {
             (Shape::Map, Value::Object(items)) => clean_all(field.kind, items.values_mut()),
             _ => false,
         };
-        let stays = !(field.drops_zero && is_zero_of(field, value));
+        let stays = !is_redundant(field, value);
         is_changed |= !stays;
         stays
     });
@@ -91,6 +92,14 @@ fn clear_spare_bits(text: &mut String) -> bool {
     };
     text.replace_range(end - 1..end, &SYMBOLS[cleared..=cleared]);
     cleared != last
+}
+
+fn is_redundant(field: &Field, value: &Value) -> bool {
+    match (field.shape, field.kind) {
+        // Go writes the zero time as null, also behind a pointer.
+        (Shape::One, Kind::Time) => value.as_str() == Some(rfc3339::ZERO),
+        _ => field.drops_zero && is_zero_of(field, value),
+    }
 }
 
 /// Whether `value` is the zero value of the field's own type. A zero of another type is kept, so that it is
@@ -166,6 +175,15 @@ mod tests {
         assert!(drop_redundant("apiextensions.k8s.io/v1", "CustomResourceDefinition", &mut found));
         let kept = json!({ "properties": { "a": { "type": "string", "default": "", "items": {} } } });
         assert_eq!(found, definition(kept));
+    }
+
+    #[test]
+    fn zero_times_are_dropped() {
+        let zero = json!(rfc3339::ZERO);
+        let mut event = json!({ "firstTimestamp": zero, "message": zero });
+        assert!(drop_redundant("v1", "Event", &mut event));
+        assert_eq!(event, json!({ "message": zero }));
+        assert!(drops_zero("v1", "Pod", &["status", "startTime"], &zero));
     }
 
     #[test]

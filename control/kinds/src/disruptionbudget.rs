@@ -7,11 +7,16 @@ use k8s_openapi::{
 };
 use naru_model::{
     ResourceInfo,
-    validation::{FieldErrors, Path},
+    validation::{FieldErrors, Path, conditions},
 };
 use serde_json::{Value, json};
 
-use super::{Column, Kind, kind::Context, podspec::check, table, workload};
+use super::{
+    Column, Kind,
+    kind::Context,
+    podspec::{OrEmpty, check},
+    table, workload,
+};
 
 pub struct PodDisruptionBudgets;
 
@@ -97,6 +102,8 @@ impl Kind for PodDisruptionBudgets {
         errors: &mut FieldErrors,
     ) {
         let Some(status) = &new.status else { return };
+        let path = Path::new("status");
+        conditions::conditions(&path.child("conditions"), status.conditions.or_empty(), errors);
         workload::counts(
             &[
                 ("disruptionsAllowed", status.disruptions_allowed.map(Into::into)),
@@ -104,7 +111,7 @@ impl Kind for PodDisruptionBudgets {
                 ("desiredHealthy", status.desired_healthy.map(Into::into)),
                 ("expectedPods", status.expected_pods.map(Into::into)),
             ],
-            &Path::new("status"),
+            &path,
             errors,
         );
     }
@@ -137,7 +144,7 @@ impl Kind for PodDisruptionBudgets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{check, create, now};
+    use crate::testing::{assert_errors, check, create, decode, now, update_status};
 
     #[test]
     fn a_disruption_budget_has_either_min_available_or_max_unavailable() {
@@ -154,5 +161,13 @@ mod tests {
                 "spec.unhealthyPodEvictionPolicy: Unsupported value: \"Some\": supported values: \"AlwaysAllow\", \"IfHealthyBudget\"",
             ],
         );
+    }
+
+    #[test]
+    fn the_conditions_of_a_disruption_budget_are_validated() {
+        let (old, _) = create(&PodDisruptionBudgets, "{metadata: {name: web}}");
+        let new = "{status: {conditions: [{type: A, status: Maybe, reason: R, lastTransitionTime: '2026-01-01T00:00:00Z'}]}}";
+        let (_, errors) = update_status(&PodDisruptionBudgets, &old, decode::<PodDisruptionBudgets>(new));
+        assert_errors(&errors, &["status.conditions[0].status: Unsupported value: \"Maybe\"…"], new);
     }
 }

@@ -9,7 +9,6 @@ mod apiservice;
 mod autoscaler;
 mod builtin;
 mod certificates;
-mod conditions; // `metav1.Condition`.
 mod configmap;
 mod controllerrevision;
 mod core_computed;

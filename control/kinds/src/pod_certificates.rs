@@ -6,17 +6,15 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
 };
 use naru_model::{
-    ResourceInfo,
-    validation::{FieldErrors, Path, names},
+    ResourceInfo, condition,
+    validation::{FieldErrors, Path, conditions, names},
 };
 use serde_json::{Value, json};
 use x509_parser::{
     certificate::Validity, certification_request::X509CertificationRequest, pem::Pem, prelude::FromDer as _,
 };
 
-use super::{
-    Behavior, Column, Kind, certificates::validate_signer, conditions, kind::Context, podspec::OrEmpty, table,
-};
+use super::{Behavior, Column, Kind, certificates::validate_signer, kind::Context, podspec::OrEmpty, table};
 use crate::auth::signing::check_request;
 
 pub struct PodCertificateRequests;
@@ -235,12 +233,11 @@ fn validate_decision(list: &[Condition], path: &Path, errors: &mut FieldErrors) 
             errors.not_supported(&path.child("status"), condition.status.as_str(), &["True"]);
         }
     }
-    conditions::validate(list, path, errors);
+    conditions::conditions(path, list, errors);
 }
 
 fn decision(status: &PodCertificateRequestStatus) -> Option<&'static str> {
-    let list = status.conditions.or_empty();
-    DECISIONS.iter().copied().find(|kind| conditions::is_true(list, kind))
+    DECISIONS.iter().copied().find(|kind| condition::is_true(status.conditions.as_ref(), kind))
 }
 
 /// Checks that the certificates match the request's key and the times in the status. Stops at the first error, because

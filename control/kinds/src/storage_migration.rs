@@ -10,11 +10,11 @@ use k8s_openapi::{
 };
 use naru_model::{
     ResourceInfo,
-    validation::{FieldErrors, Path, names},
+    validation::{FieldErrors, Path, conditions, names},
 };
 use serde_json::{Value, json};
 
-use super::{Column, Kind, conditions, kind::Context, table};
+use super::{Column, Kind, kind::Context, table};
 
 pub struct StorageVersionMigrations;
 
@@ -115,7 +115,7 @@ impl Kind for StorageVersionMigrations {
         }
         let (before, after) = (states(old.status.as_ref()), states(new.status.as_ref()));
         let path = path.child("conditions");
-        conditions::validate(after, &path, errors);
+        conditions::conditions(&path, after, errors);
         for why in contradictions(before, after) {
             errors.invalid(&path, json!(after), why);
         }
@@ -152,8 +152,10 @@ fn states(status: Option<&StorageVersionMigrationStatus>) -> &[Condition] {
 /// The errors in an update of a migration's conditions: success and failure are final and mutually exclusive. `Running`
 /// may stay true until the controller has cleaned up.
 fn contradictions(before: &[Condition], after: &[Condition]) -> Vec<&'static str> {
-    let is = |kind| conditions::is_true(after, kind);
-    let was = |kind| conditions::is_true(before, kind);
+    let is_true =
+        |list: &[Condition], kind: &str| list.iter().any(|it| it.type_ == kind && it.status == "True");
+    let is = |kind| is_true(after, kind);
+    let was = |kind| is_true(before, kind);
     let (succeeded, failed) = (is("Succeeded"), is("Failed"));
     [
         (succeeded && failed, "Both success and failed conditions cannot be true at the same time"),

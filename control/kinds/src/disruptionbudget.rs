@@ -74,6 +74,10 @@ impl Kind for PodDisruptionBudgets {
         new.spec.clone_from(&old.spec);
     }
 
+    fn validate_name(&self, name: &str, errors: &mut FieldErrors) {
+        check::path_segment(name, &Path::new("metadata").child("name"), errors);
+    }
+
     fn validate(&self, budget: &PodDisruptionBudget, errors: &mut FieldErrors) {
         let Some(spec) = &budget.spec else { return };
         let path = Path::new("spec");

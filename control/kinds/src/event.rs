@@ -6,10 +6,17 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{MicroTime, Time},
     jiff::Timestamp,
 };
-use naru_model::{ResourceInfo, duration, validation::FieldErrors};
+use naru_model::{
+    ResourceInfo, duration,
+    validation::{FieldErrors, Path},
+};
 use serde_json::{Map, Value};
 
-use super::{Behavior, Column, Conversion, Kind, podspec::OrEmpty, table};
+use super::{
+    Behavior, Column, Conversion, Kind,
+    podspec::{OrEmpty, check},
+    table,
+};
 
 mod rules; // Validation.
 
@@ -104,6 +111,11 @@ impl Kind for Events {
         event.source.get_or_insert_default();
         event.reporting_component.get_or_insert_default();
         event.reporting_instance.get_or_insert_default();
+    }
+
+    /// Events are named after their objects, which may have names such as `system:node`.
+    fn validate_name(&self, name: &str, errors: &mut FieldErrors) {
+        check::path_segment(name, &Path::new("metadata").child("name"), errors);
     }
 
     fn validate(&self, event: &Event, errors: &mut FieldErrors) {

@@ -78,11 +78,19 @@ fn is_ambiguous(finalizer: &str) -> bool {
     !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(&finalizer)
 }
 
-/// Refuses finalizers without a domain. As in Kubernetes, custom resources and some API groups are exempt.
+/// Refuses finalizers without a domain. As in Kubernetes, custom resources, core Events and some API groups are
+/// exempt.
 pub(super) fn validate_finalizers(call: &ApiCall<'_>, meta: &ObjectMeta, errors: &mut FieldErrors) {
-    const EXEMPT: &[&str] =
-        &["apiextensions.k8s.io", "apiregistration.k8s.io", "admissionregistration.k8s.io"];
-    if call.served.kind.is_custom() || EXEMPT.contains(&call.served.info.group) {
+    const EXEMPT: &[&str] = &[
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "coordination.k8s.io",
+        "node.k8s.io",
+        "policy",
+    ];
+    let (group, kind) = (call.served.info.group, call.served.info.kind);
+    if call.served.kind.is_custom() || EXEMPT.contains(&group) || (group, kind) == ("", "Event") {
         return;
     }
     let path = validation::Path::new("metadata").child("finalizers");

@@ -55,6 +55,18 @@ fn at_most(field: &str, text: &str, max: usize, errors: &mut FieldErrors) {
 
 /// Validates an Event that is created through `events.k8s.io`.
 pub(super) fn validate_create(event: &Event, errors: &mut FieldErrors) {
+    let meta = &event.metadata;
+    for (field, name, is_prefix) in
+        [("generateName", meta.generate_name.or_empty(), true), ("name", meta.name.or_empty(), false)]
+    {
+        if !name.is_empty() {
+            errors.problems(
+                &Path::new("metadata").child(field),
+                name,
+                names::subdomain_name(name, is_prefix),
+            );
+        }
+    }
     series(event, errors);
     if event.event_time.is_none() {
         errors.required(&Path::new("eventTime"), "");

@@ -167,6 +167,33 @@ async fn an_undecodable_object_is_deleted_only_with_the_ignore_read_error_option
 }
 
 #[tokio::test]
+async fn some_kinds_have_lax_rules_for_names_and_finalizers() {
+    let cluster = Cluster::start().await;
+    let new_event = json!({
+        "eventTime": "2026-01-01T00:00:00.000000Z", "type": "Normal", "reason": "R", "action": "A",
+        "reportingController": "example.com/c", "reportingInstance": "i", "regarding": { "namespace": "shop" },
+    });
+    for (version, resource, fields, expected) in [
+        ("api/v1", "events", json!({ "involvedObject": { "namespace": "shop" } }), [201, 201, 201]),
+        ("apis/events.k8s.io/v1", "events", new_event, [201, 422, 422]),
+        ("apis/policy/v1", "poddisruptionbudgets", json!({}), [201, 201, 201]),
+        ("apis/coordination.k8s.io/v1", "leases", json!({}), [201, 422, 201]),
+    ] {
+        let variants = [
+            json!({ "generateName": "a-" }),
+            json!({ "generateName": "system:A-" }),
+            json!({ "generateName": "a-", "finalizers": ["mine"] }),
+        ];
+        for (metadata, expected) in variants.into_iter().zip(expected) {
+            let mut object = fields.clone();
+            object["metadata"] = metadata;
+            let response = cluster.post(&format!("/{version}/namespaces/shop/{resource}"), &object).await;
+            assert_eq!(response.status, expected, "{version} {object}: {}", response.body);
+        }
+    }
+}
+
+#[tokio::test]
 async fn metadata_is_normalized_and_validated() {
     let cluster = Cluster::start().await;
     let of = |metadata: Value| json!({ "metadata": metadata });

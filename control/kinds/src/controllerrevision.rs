@@ -46,6 +46,8 @@ impl Kind for ControllerRevisions {
     fn validate(&self, revision: &ControllerRevision, errors: &mut FieldErrors) {
         if revision.data.0.is_null() {
             errors.required(&Path::new("data"), "data is mandatory");
+        } else if !revision.data.0.is_object() {
+            errors.required(&Path::new("data"), "data must be a valid JSON object");
         }
         check::not_negative(revision.revision.unwrap_or_default(), &Path::new("revision"), errors);
     }

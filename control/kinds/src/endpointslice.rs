@@ -3,7 +3,7 @@
 //! Unlike in Kubernetes, loopback addresses are valid: pods have them in network mode `loopback`. In mode `host`, nodes ignore them.
 
 use k8s_openapi::{
-    api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice},
+    api::discovery::v1::{Endpoint, EndpointHints, EndpointPort, EndpointSlice},
     jiff::Timestamp,
 };
 use naru_model::{
@@ -25,6 +25,7 @@ pub struct EndpointSlices;
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_ADDRESSES: usize = 100;
 const MAX_PORTS: usize = 20_000;
+const MAX_HINTS: usize = 8;
 
 static RESOURCE: ResourceInfo = ResourceInfo {
     group: "discovery.k8s.io",
@@ -165,7 +166,7 @@ fn validate_endpoint(endpoint: &Endpoint, kind: &str, path: &Path, errors: &mut 
     for (index, address) in endpoint.addresses.iter().enumerate() {
         let path = addresses.index(index);
         if kind == "FQDN" {
-            check::subdomain(address, &path, errors);
+            domain_name(address, &path, errors);
             continue;
         }
         check::destination_ip(address, true, &path, errors);
@@ -189,8 +190,53 @@ fn validate_endpoint(endpoint: &Endpoint, kind: &str, path: &Path, errors: &mut 
         check::label_name(key, &path.child("deprecatedTopology"), errors);
         check::label_value(value, &path.child("deprecatedTopology").key(key), errors);
     }
+    if let Some(hints) = &endpoint.hints {
+        validate_hints(hints, &path.child("hints"), errors);
+    }
 }
 
+/// Checks a fully qualified domain name, which may end in a dot.
+fn domain_name(name: &str, path: &Path, errors: &mut FieldErrors) {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let before = errors.0.len();
+    check::subdomain(name, path, errors);
+    if errors.0.len() > before {
+        return;
+    }
+    if !name.contains('.') {
+        errors.invalid(path, name, "should be a domain with at least two segments separated by dots");
+    }
+    for label in name.split('.') {
+        check::dns_label(label, path, errors);
+    }
+}
+
+fn validate_hints(hints: &EndpointHints, path: &Path, errors: &mut FieldErrors) {
+    let zones: Vec<_> = hints.for_zones.or_empty().iter().map(|zone| zone.name.as_str()).collect();
+    hinted_names(&zones, check::label_value, &path.child("forZones"), errors);
+    let nodes: Vec<_> = hints.for_nodes.or_empty().iter().map(|node| node.name.as_str()).collect();
+    hinted_names(&nodes, check::subdomain, &path.child("forNodes"), errors);
+}
+
+fn hinted_names(
+    names: &[&str],
+    rule: fn(&str, &Path, &mut FieldErrors),
+    path: &Path,
+    errors: &mut FieldErrors,
+) {
+    if names.len() > MAX_HINTS {
+        return errors.too_many(path, names.len(), MAX_HINTS);
+    }
+    for (index, name) in names.iter().enumerate() {
+        let path = path.index(index).child("name");
+        if names[..index].contains(name) {
+            errors.duplicate(&path, *name);
+        }
+        rule(name, &path, errors);
+    }
+}
+
+/// As in Kubernetes, a port may have any number. Nodes treat one that is out of range as unset.
 fn validate_ports(ports: &[EndpointPort], path: &Path, errors: &mut FieldErrors) {
     if ports.len() > MAX_PORTS {
         return errors.too_many(path, ports.len(), MAX_PORTS);
@@ -204,9 +250,6 @@ fn validate_ports(ports: &[EndpointPort], path: &Path, errors: &mut FieldErrors)
         }
         if !names.insert(name) {
             errors.duplicate(&path.child("name"), name);
-        }
-        if let Some(number) = port.port {
-            check::port(number, &path.child("port"), errors);
         }
         protocol(port.protocol.or_empty(), &path.child("protocol"), errors);
         if let Some(app) = &port.app_protocol {

@@ -18,6 +18,7 @@ use super::{
         canonical_quantities, check, container_resource_name,
         resources::{ResourceList, allows_overcommit},
     },
+    resourcequota::resource_name,
     table,
 };
 
@@ -116,7 +117,7 @@ fn validate_item(item: &LimitRangeItem, path: &Path, errors: &mut FieldErrors) {
             let path = path.key(name);
             match item.type_.as_str() {
                 "Pod" | "Container" => container_resource_name(name, &path, errors),
-                _ => check::qualified_name(name, &path, errors),
+                _ => resource_name(name, &path, errors),
             }
             names.insert(name);
         }
@@ -252,6 +253,10 @@ mod tests {
             (
                 "type: Pod, max: {cpu: '4'}, min: {cpu: '2'}, maxLimitRequestRatio: {cpu: '3'}",
                 "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater than max/min = 2.000000",
+            ),
+            (
+                "type: PersistentVolumeClaim, max: {storage: 1Gi, disks: '1'}",
+                "spec.limits[0].max[disks]: Invalid value: \"disks\": must be a standard resource type or fully qualified",
             ),
             (
                 "type: Pod, max: {pods: '4'}",

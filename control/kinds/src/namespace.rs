@@ -17,7 +17,7 @@ use super::{
     Behavior, Column, Kind,
     capabilities::Lifecycle,
     kind::Context,
-    podspec::{OrEmpty, check},
+    podspec::{OrEmpty, check, defaults::set_if_blank},
     table,
 };
 
@@ -69,6 +69,7 @@ impl Kind for Namespaces {
 
     fn prepare_status_update(&self, new: &mut Namespace, old: &Namespace, _context: &Context<'_>) {
         new.spec.clone_from(&old.spec);
+        set_if_blank(&mut new.status.get_or_insert_default().phase, "Active");
     }
 
     /// The name must be a single DNS label, because it is a part of the DNS names of Services.

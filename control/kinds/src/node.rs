@@ -6,7 +6,6 @@ use k8s_openapi::{
 };
 use naru_model::{
     ResourceInfo,
-    quantity::Quantity,
     validation::{
         FieldErrors, Path,
         network::{cidr_warning, parse_cidr},
@@ -18,7 +17,7 @@ use std::{cmp::Ordering, collections::BTreeSet};
 use super::{
     Behavior, Column, Kind,
     kind::Context,
-    podspec::{OrEmpty, check, resources, taint_effect},
+    podspec::{OrEmpty, annotated_list, canonical_quantities, check, resource_amount, taint_effect},
     table,
 };
 
@@ -26,6 +25,8 @@ pub struct Nodes;
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const OLD_ROLE: &str = "kubernetes.io/role";
+/// The annotation for taints, from before there was a field. It has no effect.
+const OLD_TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 
 static RESOURCE: ResourceInfo = ResourceInfo {
     namespaced: false,
@@ -81,9 +82,8 @@ impl Kind for Nodes {
         let status = node.status.get_or_insert_default();
         status.daemon_endpoints.get_or_insert_default().kubelet_endpoint.get_or_insert_default();
         status.node_info.get_or_insert_default();
-        for list in [status.capacity.as_mut(), status.allocatable.as_mut()].into_iter().flatten() {
-            list.values_mut().for_each(resources::canonicalize);
-        }
+        canonical_quantities(status.capacity.as_mut());
+        canonical_quantities(status.allocatable.as_mut());
         if status.allocatable.is_none() {
             status.allocatable.clone_from(&status.capacity);
         }
@@ -109,6 +109,9 @@ impl Kind for Nodes {
         let spec = node.spec.as_ref().unwrap_or(&empty);
         // Kubernetes reports taints below the metadata.
         taints(spec.taints.or_empty(), &Path::new("metadata").child("taints"), errors);
+        let annotations = Path::new("metadata").child("annotations");
+        let annotated = annotated_list::<Taint>(&node.metadata, OLD_TAINTS, &annotations, errors);
+        taints(&annotated, &annotations.child(OLD_TAINTS), errors);
         status(node.status.as_ref(), errors);
         pod_ranges(spec.pod_cidrs.or_empty(), &Path::new("spec").child("podCIDRs"), errors);
     }
@@ -126,6 +129,9 @@ impl Kind for Nodes {
         if !before.is_empty() && before != new.provider_id.or_empty() {
             let detail = "node updates may not change providerID except from \"\" to valid";
             errors.forbidden(&path.child("providerID"), detail);
+        }
+        if new.external_id.or_empty() != old.external_id.or_empty() {
+            errors.forbidden(&path.child("externalID"), "may not be updated");
         }
     }
 
@@ -240,14 +246,7 @@ fn status(status: Option<&NodeStatus>, errors: &mut FieldErrors) {
     let path = Path::new("status");
     for (name, list) in [("capacity", &status.capacity), ("allocatable", &status.allocatable)] {
         for (resource, quantity) in list.iter().flatten() {
-            let path = path.child(name).child(resource);
-            match Quantity::try_from(quantity) {
-                Ok(quantity) if quantity.is_negative() => {
-                    errors.invalid(&path, quantity.to_string(), check::NOT_NEGATIVE);
-                }
-                Ok(_) => {}
-                Err(error) => errors.invalid(&path, quantity.0.as_str(), &error.to_string()),
-            }
+            resource_amount(resource, quantity, &path.child(name).child(resource), errors);
         }
     }
     declared_features(status.declared_features.or_empty(), &path.child("declaredFeatures"), errors);

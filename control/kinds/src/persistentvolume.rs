@@ -35,6 +35,7 @@ static RESOURCE: ResourceInfo = ResourceInfo {
 };
 
 const MAX_CSI_DRIVER: usize = 63;
+const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 /// Annotations that were replaced by fields.
 const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
@@ -42,10 +43,7 @@ const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
         "volume.beta.kubernetes.io/storage-class",
         "deprecated since v1.8; use \"storageClassName\" attribute instead",
     ),
-    (
-        "volume.beta.kubernetes.io/mount-options",
-        "deprecated since v1.31; use \"mountOptions\" attribute instead",
-    ),
+    (MOUNT_OPTIONS_ANNOTATION, "deprecated since v1.31; use \"mountOptions\" attribute instead"),
 ];
 
 const COLUMNS: &[Column] = &[
@@ -182,6 +180,13 @@ impl Kind for PersistentVolumes {
             check::one_of(mode, &["Block", "Filesystem"], &path.child("volumeMode"), errors);
         }
         attributes_class(spec, &path, errors);
+        let annotations = volume.metadata.annotations.as_ref();
+        if annotations.is_some_and(|map| map.contains_key(MOUNT_OPTIONS_ANNOTATION))
+            && !takes_annotated_options(spec)
+        {
+            let path = Path::new("metadata").child("annotations").child(MOUNT_OPTIONS_ANNOTATION);
+            errors.forbidden(&path, "may not specify mount options for this volume type");
+        }
     }
 
     fn validate_update(&self, new: &PersistentVolume, old: &PersistentVolume, errors: &mut FieldErrors) {
@@ -377,9 +382,31 @@ fn csi(source: &CSIPersistentVolumeSource, path: &Path, errors: &mut FieldErrors
 }
 
 fn secret_reference(secret: &SecretReference, path: &Path, errors: &mut FieldErrors) {
-    for (name, value) in [("name", secret.name.or_empty()), ("namespace", secret.namespace.or_empty())] {
-        check::required_text(value, &path.child(name), errors);
+    match secret.name.or_empty() {
+        "" => errors.required(&path.child("name"), ""),
+        name => check::subdomain(name, &path.child("name"), errors),
     }
+    match secret.namespace.or_empty() {
+        "" => errors.required(&path.child("namespace"), ""),
+        namespace => check::dns_label(namespace, &path.child("namespace"), errors),
+    }
+}
+
+/// Whether the source is one of those that had mount options before there was a field for them.
+fn takes_annotated_options(spec: &PersistentVolumeSpec) -> bool {
+    spec.aws_elastic_block_store.is_some()
+        || spec.azure_disk.is_some()
+        || spec.azure_file.is_some()
+        || spec.cephfs.is_some()
+        || spec.cinder.is_some()
+        || spec.gce_persistent_disk.is_some()
+        || spec.glusterfs.is_some()
+        || spec.iscsi.is_some()
+        || spec.nfs.is_some()
+        || spec.photon_persistent_disk.is_some()
+        || spec.quobyte.is_some()
+        || spec.rbd.is_some()
+        || spec.vsphere_volume.is_some()
 }
 
 fn attributes_class(spec: &PersistentVolumeSpec, path: &Path, errors: &mut FieldErrors) {
@@ -457,9 +484,9 @@ spec:
     fn deprecated_persistent_volume_annotations_are_warned_of() {
         let (volume, errors) = create(
             &PersistentVolumes,
-            &DISK.replace("{name: disk}", "{name: disk, annotations: {volume.beta.kubernetes.io/mount-options: ro}}").replace(
+            &DISK.replace("{name: disk}", "{name: disk, annotations: {volume.beta.kubernetes.io/mount-options: ro}}").replace("{path:", "{server: s, path:").replace(
                 "hostPath:",
-                "nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: beta.kubernetes.io/arch, operator: Exists}]}]}}\n  hostPath:",
+                "nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: beta.kubernetes.io/arch, operator: Exists}]}]}}\n  nfs:",
             ),
         );
         assert_eq!(errors, [] as [&str; 0]);
@@ -506,6 +533,21 @@ spec:
             &[
                 "spec.csi.volumeHandle: Required value",
                 "spec.csi.controllerPublishSecretRef.namespace: Required value",
+            ],
+        );
+    }
+
+    #[test]
+    fn names_of_secrets_and_annotated_mount_options_are_validated() {
+        let csi = "csi: {driver: d, volumeHandle: h, nodePublishSecretRef: {name: A, namespace: a.b}}";
+        let annotated = "{name: disk, annotations: {volume.beta.kubernetes.io/mount-options: ro}}";
+        check(
+            &PersistentVolumes,
+            &DISK.replace("hostPath: {path: /data}", csi).replace("{name: disk}", annotated),
+            &[
+                "spec.csi.nodePublishSecretRef.name: Invalid value: \"A\"…",
+                "spec.csi.nodePublishSecretRef.namespace: Invalid value: \"a.b\"…",
+                "metadata.annotations.volume.beta.kubernetes.io/mount-options: Forbidden: …",
             ],
         );
     }

@@ -91,14 +91,17 @@ impl Kind for PersistentVolumeClaims {
 
     fn default(&self, claim: &mut PersistentVolumeClaim) {
         default_claim(claim);
+        if let Some(status) = &mut claim.status {
+            canonical_quantities(status.capacity.as_mut());
+            canonical_quantities(status.allocated_resources.as_mut());
+        }
     }
 
     fn prepare_create(&self, claim: &mut PersistentVolumeClaim, _context: &Context<'_>) {
         claim.status = Some(pending());
         let spec = claim.spec.get_or_insert_default();
         drop_other_namespaces(spec, None);
-        // `dataSource` only supports claims and snapshots; other kinds are dropped.
-        spec.data_source.take_if(|source| !is_claim_or_snapshot(source));
+        drop_unknown_source(spec, None);
         mirror_data_source(spec);
     }
 
@@ -111,6 +114,7 @@ impl Kind for PersistentVolumeClaims {
         new.status.clone_from(&old.status);
         let spec = new.spec.get_or_insert_default();
         drop_other_namespaces(spec, old.spec.as_ref());
+        drop_unknown_source(spec, old.spec.as_ref());
         // Old clients do not know `dataSourceRef`, so its absence does not remove it.
         if let Some(old) = &old.spec
             && spec.data_source == old.data_source
@@ -155,8 +159,8 @@ impl Kind for PersistentVolumeClaims {
         class_update(new, old, spec, before, &mut allowed, errors);
         if new.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")) {
             set_request(&mut allowed, spec);
+            allowed.volume_attributes_class_name.clone_from(&spec.volume_attributes_class_name);
         }
-        allowed.volume_attributes_class_name.clone_from(&spec.volume_attributes_class_name);
         if allowed != *spec {
             let detail = format!(
                 "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims\n{}",
@@ -166,13 +170,16 @@ impl Kind for PersistentVolumeClaims {
         }
         smaller_size(new, spec, before, errors);
         meta::immutable_field(&Path::new("volumeMode"), &spec.volume_mode, &before.volume_mode, errors);
-        let class_path = path.child("volumeAttributesClassName");
-        match (&before.volume_attributes_class_name, &spec.volume_attributes_class_name) {
-            (Some(_), None) => errors.forbidden(&class_path, "update from non-nil value to nil is forbidden"),
-            (Some(old), Some(new)) if new.is_empty() && !old.is_empty() => {
-                errors.forbidden(&class_path, "update from non-nil value to an empty string is forbidden");
-            }
-            _ => (),
+        // A class can be withdrawn only until one has been applied to the volume.
+        let is_applied =
+            old.status.as_ref().is_some_and(|it| it.current_volume_attributes_class_name.is_some());
+        let class = &spec.volume_attributes_class_name;
+        if is_applied && class.or_empty().is_empty() && *class != before.volume_attributes_class_name {
+            let value = if class.is_none() { "nil" } else { "empty string" };
+            let detail = format!(
+                "update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil"
+            );
+            errors.forbidden(&path.child("volumeAttributesClassName"), &detail);
         }
     }
 
@@ -265,6 +272,14 @@ fn is_claim_or_snapshot(source: &TypedLocalObjectReference) -> bool {
         (source.api_group.or_empty(), source.kind.as_str()),
         ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
     )
+}
+
+/// Drops a `dataSource` that is neither a claim nor a snapshot. Other kinds need `dataSourceRef`.
+fn drop_unknown_source(spec: &mut PersistentVolumeClaimSpec, old: Option<&PersistentVolumeClaimSpec>) {
+    let had_source = old.is_some_and(|old| old.data_source.is_some() || old.data_source_ref.is_some());
+    if !had_source && spec.data_source_ref.is_none() {
+        spec.data_source.take_if(|source| !is_claim_or_snapshot(source));
+    }
 }
 
 /// Drops cross-namespace data sources: the feature gate `CrossNamespaceVolumeDataSource` is off.
@@ -526,5 +541,39 @@ spec: {accessModes: [ReadWriteOnce], storageClassName: fast, resources: {request
             "status.allocatedResourceStatus: Unsupported value: \"storage\": supported values: …",
         ];
         assert_errors(&errors, &expected, "");
+    }
+
+    #[test]
+    fn a_data_source_of_another_kind_is_dropped_unless_there_is_a_reference() {
+        let odd = DATA.replace("spec: {", "spec: {dataSource: {apiGroup: a.b, kind: X, name: x}, ");
+        check_update(&PersistentVolumeClaims, DATA, &odd, &[]);
+        let both = odd.replace("spec: {", "spec: {dataSourceRef: {apiGroup: a.b, kind: X, name: other}, ");
+        check(
+            &PersistentVolumeClaims,
+            &both,
+            &["spec: Invalid value: \"spec.dataSource\": must match dataSourceRef"],
+        );
+    }
+
+    #[test]
+    fn the_attributes_class_of_a_bound_claim_may_change_but_not_be_removed_once_applied() {
+        let applied = json!({ "phase": "Bound", "currentVolumeAttributesClassName": "gold" });
+        for (status, class, expected) in [
+            (json!({ "phase": "Pending" }), Some("silver"), &["spec: Forbidden: spec is immutable…"][..]),
+            (json!({ "phase": "Bound" }), None, &[]),
+            (applied.clone(), Some("silver"), &[]),
+            (applied, None, &["spec.volumeAttributesClassName: Forbidden: update to nil is forbidden…"]),
+        ] {
+            let yaml = DATA.replace("spec: {", "spec: {volumeAttributesClassName: gold, ");
+            let (mut old, _) = create(&PersistentVolumeClaims, &yaml);
+            old.status = serde_json::from_value(status.clone()).expect("a status");
+            let mut new = old.clone();
+            new.spec.get_or_insert_default().volume_attributes_class_name = class.map(Into::into);
+            assert_errors(
+                &update_object(&PersistentVolumeClaims, &old, new).1,
+                expected,
+                &status.to_string(),
+            );
+        }
     }
 }

@@ -6,7 +6,6 @@ use k8s_openapi::{
 };
 use naru_model::{
     ResourceInfo,
-    quantity::Quantity,
     validation::{FieldErrors, Path, meta},
 };
 use serde_json::{Value, json};
@@ -15,7 +14,10 @@ use std::collections::BTreeSet;
 use super::{
     Behavior, Column, Kind,
     kind::Context,
-    podspec::{OrEmpty, canonical_quantities, check, resource_amount, resources::ResourceList},
+    podspec::{
+        OrEmpty, canonical_quantities, check, resource_amount,
+        resources::{OBJECT_COUNTS, ResourceList},
+    },
     table,
 };
 
@@ -26,18 +28,6 @@ static RESOURCE: ResourceInfo = ResourceInfo {
     ..ResourceInfo::core("ResourceQuota", "resourcequotas", "resourcequota", &["quota"])
 };
 
-/// Resources that count objects, so their quantities are whole numbers.
-const OBJECTS: &[&str] = &[
-    "configmaps",
-    "persistentvolumeclaims",
-    "pods",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "services",
-    "services.loadbalancers",
-    "services.nodeports",
-];
 const COMPUTE: &[&str] = &["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
 const STORAGE: &[&str] =
     &["ephemeral-storage", "limits.ephemeral-storage", "requests.ephemeral-storage", "requests.storage"];
@@ -152,29 +142,28 @@ impl Kind for ResourceQuotas {
 }
 
 fn is_known(name: &str) -> bool {
-    [OBJECTS, COMPUTE, STORAGE].iter().any(|names| names.contains(&name))
+    [OBJECT_COUNTS, COMPUTE, STORAGE].iter().any(|names| names.contains(&name))
         || name.starts_with("hugepages-")
         || name.starts_with("requests.hugepages-")
+}
+
+/// Checks that a resource has a domain, or is one that Kubernetes defines.
+pub(super) fn resource_name(name: &str, path: &Path, errors: &mut FieldErrors) {
+    let before = errors.0.len();
+    check::qualified_name(name, path, errors);
+    if errors.0.len() == before && !name.contains('/') && !is_known(name) && name != "storage" {
+        errors.invalid(path, name, "must be a standard resource type or fully qualified");
+    }
 }
 
 fn amounts(list: Option<&ResourceList>, path: &Path, errors: &mut FieldErrors) {
     for (name, quantity) in list.into_iter().flatten() {
         let path = path.key(name);
-        let before = errors.0.len();
-        check::qualified_name(name, &path, errors);
-        let is_qualified = errors.0.len() == before;
+        resource_name(name, &path, errors);
         if !name.contains('/') && !is_known(name) {
-            if is_qualified && name != "storage" {
-                errors.invalid(&path, name.as_str(), "must be a standard resource type or fully qualified");
-            }
             errors.invalid(&path, name.as_str(), "must be a standard resource for quota");
         }
         resource_amount(name, quantity, &path, errors);
-        if OBJECTS.contains(&name.as_str())
-            && Quantity::try_from(quantity).is_ok_and(|parsed| !parsed.is_whole())
-        {
-            errors.invalid(&path, quantity.0.as_str(), "must be an integer");
-        }
     }
 }
 

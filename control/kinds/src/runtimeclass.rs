@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::{
     Behavior, Column, Kind,
     podspec::{
-        OrEmpty, canonical_quantities, check, container_resource_name, resource_amount, tolerations, warnings,
+        OrEmpty, canonical_quantities, check, container_amount, container_resource_name, tolerations,
+        warnings,
     },
     table,
 };
@@ -60,7 +61,7 @@ impl Kind for RuntimeClasses {
         for (name, quantity) in costs.into_iter().flatten() {
             let path = Path::new("overhead").child("limits").key(name);
             container_resource_name(name, &path, errors);
-            resource_amount(name, quantity, &path, errors);
+            container_amount(name, quantity, &path, errors);
         }
         let Some(scheduling) = &class.scheduling else { return };
         let path = Path::new("scheduling");

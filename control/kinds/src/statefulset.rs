@@ -286,13 +286,15 @@ fn template(spec: &StatefulSetSpec, path: &Path, errors: &mut FieldErrors) {
         let detail = "`selector` does not match template `labels`";
         errors.invalid(&path.child("metadata").child("labels"), json!(labels), detail);
     }
-    podspec::validate_template(&with_claims(spec), path, errors);
+    podspec::validate_template(&as_used(spec), path, errors);
     workload::restarts(&spec.template, "StatefulSet", path, errors);
 }
 
-fn with_claims(spec: &StatefulSetSpec) -> PodTemplateSpec {
+/// The template as the controller uses it: with the claims' volumes, and without its own host name and subdomain.
+fn as_used(spec: &StatefulSetSpec) -> PodTemplateSpec {
     let mut template = spec.template.clone();
     let Some(pod) = &mut template.spec else { return template };
+    (pod.hostname, pod.subdomain) = (None, None);
     for claim in spec.volume_claim_templates.or_empty() {
         let name = claim.metadata.name.or_empty();
         let volumes = pod.volumes.get_or_insert_default();
@@ -340,6 +342,11 @@ spec:
         assert_eq!(at(&set, "/spec/volumeClaimTemplates/0/status/phase"), "Pending");
         assert_eq!(at(&set, "/spec/volumeClaimTemplates/0/spec/volumeMode"), "Filesystem");
         assert_eq!(StatefulSets.row(&set, crate::testing::now())[1], "0/1");
+    }
+
+    #[test]
+    fn the_host_name_in_the_template_is_ignored() {
+        check(&StatefulSets, &DB.replace("{containers:", "{hostname: a b, subdomain: a/b, containers:"), &[]);
     }
 
     #[test]

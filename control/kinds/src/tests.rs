@@ -13,6 +13,7 @@ use super::{
     lease::Leases,
     namespace::Namespaces,
     node::Nodes,
+    resourcequota::ResourceQuotas,
     secret::Secrets,
     testing::{self, at, cells, check, check_update, create},
 };
@@ -61,6 +62,9 @@ fn namespaces_have_dns_label_names_and_a_finalizer() {
         ],
         "a status",
     );
+    let (kept, errors) = testing::update_status(&Namespaces, &namespace, Default::default());
+    assert_eq!(errors, [] as [&str; 0]);
+    assert_eq!(at(&kept, "/status/phase"), "Active");
 }
 
 #[test]
@@ -94,12 +98,27 @@ fn pod_ranges_and_provider_id_of_a_node_cannot_change() {
     check_update(
         &Nodes,
         "{metadata: {name: n}, spec: {podCIDR: 10.0.0.0/24, providerID: a}}",
-        "{metadata: {name: n}, spec: {podCIDR: 10.0.1.0/24, podCIDRs: [10.0.0.0/24], providerID: b}}",
+        "{metadata: {name: n}, spec: {podCIDR: 10.0.1.0/24, podCIDRs: [10.0.0.0/24], providerID: b, externalID: c}}",
         &[
             "spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid",
             "spec.providerID: Forbidden: node updates may not change providerID except from \"\" to valid",
+            "spec.externalID: Forbidden: may not be updated",
         ],
     );
+    check(
+        &Nodes,
+        "{metadata: {name: n, annotations: {scheduler.alpha.kubernetes.io/taints: '[{\"key\": \"k\"}]'}}, \
+         status: {allocatable: {pods: 500m}}}",
+        &[
+            "metadata.annotations.scheduler.alpha.kubernetes.io/taints[0].effect: Required value",
+            "status.allocatable.pods: Invalid value: \"500m\": must be an integer",
+        ],
+    );
+}
+
+#[test]
+fn a_quota_may_have_any_amount_of_huge_pages() {
+    check(&ResourceQuotas, "{metadata: {name: q}, spec: {hard: {hugepages-1Gi: '1', pods: '1e30'}}}", &[]);
 }
 
 #[test]
@@ -319,9 +338,19 @@ fn endpoint_slice_addresses_must_match_the_address_type() {
         ),
         (
             "addressType: IPv4, ports: [{name: a, port: 1}, {name: a, port: 0}]",
+            &["ports[1].name: Duplicate value: \"a\""],
+        ),
+        (
+            "addressType: FQDN, endpoints: [{addresses: [a.example., a]}]",
             &[
-                "ports[1].name: Duplicate value: \"a\"",
-                "ports[1].port: Invalid value: 0: must be between 1 and 65535, inclusive",
+                "endpoints[0].addresses[1]: Invalid value: \"a\": should be a domain with at least two segments…",
+            ],
+        ),
+        (
+            "addressType: IPv4, endpoints: [{addresses: [10.0.0.1], hints: {forZones: [{name: A}, {name: A}], forNodes: [{name: A}]}}]",
+            &[
+                "endpoints[0].hints.forZones[1].name: Duplicate value: \"A\"",
+                "endpoints[0].hints.forNodes[0].name: Invalid value: \"A\"…",
             ],
         ),
     ] {
@@ -429,6 +458,7 @@ fn lease_durations_are_positive_and_controller_revisions_immutable() {
             "revision: Invalid value: -1: must be greater than or equal to 0",
         ],
     );
+    check(&ControllerRevisions, &revision("[]"), &["data: Required value: data must be a valid JSON object"]);
     check_update(
         &ControllerRevisions,
         &revision("{a: 1}"),

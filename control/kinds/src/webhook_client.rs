@@ -34,7 +34,14 @@ fn validate_url(url: &str, path: &Path, errors: &mut FieldErrors) {
         let detail = format!("url must be a valid URL: parse {url:?}: invalid character in URL{FORM}");
         return errors.required(path, &detail);
     }
-    if scheme != "https" {
+    let port = host.rsplit_once(':').map_or("", |(_, port)| port);
+    // The colons of an IPv6 address are in brackets.
+    if !host.ends_with(']') && !port.bytes().all(|byte| byte.is_ascii_digit()) {
+        let detail =
+            format!("url must be a valid URL: parse {url:?}: invalid port \":{port}\" after host{FORM}");
+        return errors.required(path, &detail);
+    }
+    if !scheme.eq_ignore_ascii_case("https") {
         errors.invalid(path, scheme, &format!("'https' is the only allowed URL scheme{FORM}"));
     }
     if host.is_empty() {
@@ -116,6 +123,8 @@ mod tests {
                     "c.url: Invalid value: \"b=c\": query parameters are not permitted in the URL",
                 ],
             ),
+            ("HTTPS://[::1]/x", &[]),
+            ("https://a.example:x", &["c.url: Required value: url must be a valid URL: …"]),
             ("https://a b", &["c.url: Required value: url must be a valid URL: …"]),
         ] {
             assert_errors(&found(Some(url), None), expected, url);

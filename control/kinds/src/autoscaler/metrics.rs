@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, MetricTarget};
 use naru_model::{
-    quantity::{self, Quantity},
+    quantity::Quantity,
     validation::{FieldErrors, Path},
 };
 
-use super::{check, path_segment, reference};
-use crate::podspec::container_resource_name;
+use super::{check, group_version, path_segment, reference};
+use crate::podspec::{canonical_quantity, container_resource_name};
 
 const TYPES: &[&str] = &["ContainerResource", "External", "Object", "Pods", "Resource"];
 const BOTH: &str = "may not set both a target raw value and a target utilization";
@@ -25,10 +25,8 @@ pub(super) fn canonicalize<'a>(metrics: impl Iterator<Item = &'a mut MetricSpec>
         .into_iter()
         .flatten()
         {
-            for value in [&mut target.value, &mut target.average_value].into_iter().flatten() {
-                // Malformed quantities are reported by validation.
-                let _ = quantity::canonicalize(value);
-            }
+            canonical_quantity(target.value.as_mut());
+            canonical_quantity(target.average_value.as_mut());
         }
     }
 }
@@ -71,6 +69,7 @@ fn source(metric: &MetricSpec, name: &str, path: &Path, errors: &mut FieldErrors
         "object" => {
             let Some(source) = &metric.object else { return };
             reference(&source.described_object, &path.child("describedObject"), errors);
+            group_version(&source.described_object, &path.child("describedObject"), errors);
             identifier(&source.metric, &path.child("metric"), errors);
             target(&source.target, &target_path, errors);
             if source.target.value.is_none() && source.target.average_value.is_none() {

@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::{
     Column, Kind,
     kind::Context,
-    podspec::{OrEmpty, check},
+    podspec::{OrEmpty, canonical_quantity, check},
     workload,
 };
 
@@ -189,6 +189,7 @@ fn cpu_utilization() -> MetricSpec {
 }
 
 fn default_rules(rules: &mut HPAScalingRules, policies: &[(&str, i32)]) {
+    canonical_quantity(rules.tolerance.as_mut());
     rules.select_policy.get_or_insert_with(|| "Max".into());
     rules.policies.get_or_insert_with(|| {
         let policy = |(kind, value): &(&str, i32)| HPAScalingPolicy {
@@ -211,15 +212,26 @@ fn reference(reference: &CrossVersionObjectReference, path: &Path, errors: &mut 
 /// group.
 fn group(reference: &CrossVersionObjectReference, path: &Path, errors: &mut FieldErrors) {
     let version = reference.api_version.or_empty();
-    let slashes = version.matches('/').count();
-    let problem = match slashes {
-        0 if reference.kind == "ReplicationController" => return,
-        0 => "apiVersion must specify API group".into(),
-        1 if version.starts_with('/') => "apiVersion must specify API group".into(),
-        1 => return,
-        _ => format!("unexpected GroupVersion string: {version}"),
+    let has_group = match version.split_once('/') {
+        Some((group, _)) => !group.is_empty(),
+        None => reference.kind == "ReplicationController",
     };
-    errors.invalid(&path.child("apiVersion"), version, &problem);
+    if !has_group {
+        errors.invalid(&path.child("apiVersion"), version, "apiVersion must specify API group");
+    }
+    group_version(reference, path, errors);
+}
+
+/// Checks that the `apiVersion` has the form `GROUP/VERSION` or `VERSION`.
+fn group_version(reference: &CrossVersionObjectReference, path: &Path, errors: &mut FieldErrors) {
+    let version = reference.api_version.or_empty();
+    if version.matches('/').count() > 1 {
+        errors.invalid(
+            &path.child("apiVersion"),
+            version,
+            &format!("unexpected GroupVersion string: {version}"),
+        );
+    }
 }
 
 fn path_segment(value: &str, missing: &str, path: &Path, errors: &mut FieldErrors) {

@@ -13,8 +13,10 @@ fn autoscaler(fields: &str) -> String {
 
 #[test]
 fn an_autoscaler_without_metrics_targets_80_percent_cpu() {
-    let (object, errors) =
-        create(&HorizontalPodAutoscalers, &autoscaler("behavior: {scaleDown: {selectPolicy: Disabled}}"));
+    let (object, errors) = create(
+        &HorizontalPodAutoscalers,
+        &autoscaler("behavior: {scaleDown: {selectPolicy: Disabled, tolerance: '0.5'}}"),
+    );
     assert_eq!(errors, [] as [&str; 0]);
     assert_eq!(at(&object, "/spec/minReplicas"), 1);
     assert_eq!(at(&object, "/spec/metrics/0/resource/target/averageUtilization"), 80);
@@ -27,6 +29,7 @@ fn an_autoscaler_without_metrics_targets_80_percent_cpu() {
     });
     assert_eq!(at(&object, "/spec/behavior/scaleUp"), up);
     assert_eq!(at(&object, "/spec/behavior/scaleDown/selectPolicy"), "Disabled");
+    assert_eq!(at(&object, "/spec/behavior/scaleDown/tolerance"), "500m");
     let row = HorizontalPodAutoscalers.row(&object, now());
     assert_eq!(json!(row[1..6]), json!(["Deployment/web", "cpu: <unknown>/80%", "1", 5, 0]));
 }
@@ -44,6 +47,10 @@ fn invalid_autoscaler_specs_are_refused() {
         (
             "minReplicas: 0, metrics: [{type: External, external: {metric: {name: q}, target: {type: Value, value: 1}}}]",
             &[],
+        ),
+        (
+            "metrics: [{type: Object, object: {describedObject: {apiVersion: a/b/c, kind: K, name: o}, metric: {name: q}, target: {type: Value, value: 1}}}]",
+            &["spec.metrics[0].object.describedObject.apiVersion: Invalid value: \"a/b/c\": unexpected…"],
         ),
         (
             "minReplicas: 6",

@@ -95,6 +95,7 @@ impl Kind for Pods {
         if spec.resources.is_none() && before.is_some() {
             spec.resources = before.cloned();
         }
+        update::keep_equivalent_volumes(spec, old.spec.as_ref());
         podspec::drop_disabled(spec, old.spec.as_ref());
     }
 

@@ -5,7 +5,7 @@ use naru_model::{
     pod,
     validation::{FieldErrors, Path, names},
 };
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use crate::podspec::{self, OrEmpty, check};
 
@@ -123,6 +123,54 @@ pub(super) fn validate(new: &Pod, old: &Pod, errors: &mut FieldErrors) {
     addresses(new_status, old_status, &path, errors);
     for (name, statuses) in container_lists(new_status) {
         users(statuses, spec, &path.child(name), errors);
+        allocated_resources(statuses, spec, &path.child(name), errors);
+    }
+    resource_claims(new_status, spec, &path.child("resourceClaimStatuses"), errors);
+}
+
+/// Checks that each status belongs to a different one of `spec.resourceClaims`.
+fn resource_claims(status: &PodStatus, spec: &PodSpec, path: &Path, errors: &mut FieldErrors) {
+    let known: BTreeSet<_> = spec.resource_claims.or_empty().iter().map(|claim| &claim.name).collect();
+    let mut seen = BTreeSet::new();
+    for (index, claim) in status.resource_claim_statuses.or_empty().iter().enumerate() {
+        let (path, name) = (path.index(index), claim.name.as_str());
+        if !known.contains(&claim.name) {
+            errors.invalid(
+                &path.child("name"),
+                name,
+                "must match the name of an entry in `spec.resourceClaims`",
+            );
+        }
+        if !seen.insert(name) {
+            errors.duplicate(&path.child("name"), name);
+        }
+        if let Some(claim) = &claim.resource_claim_name {
+            check::subdomain(claim, &path.child("resourceClaimName"), errors);
+        }
+    }
+}
+
+/// Checks that the health of devices is reported only for a container's own requests and claims.
+fn allocated_resources(statuses: &[ContainerStatus], spec: &PodSpec, path: &Path, errors: &mut FieldErrors) {
+    for (index, status) in statuses.iter().enumerate() {
+        let Some(reported) = &status.allocated_resources_status else { continue };
+        let mut containers = spec.containers.iter().chain(spec.init_containers.or_empty());
+        let Some(container) = containers.find(|container| container.name == status.name) else { continue };
+        let mut known = BTreeSet::new();
+        if let Some(resources) = &container.resources {
+            known.extend(resources.requests.iter().flatten().map(|(name, _)| name.clone()));
+            known.extend(resources.claims.or_empty().iter().map(|claim| match claim.request.or_empty() {
+                "" => format!("claim:{}", claim.name),
+                request => format!("claim:{}/{request}", claim.name),
+            }));
+        }
+        let path = path.index(index).child("allocatedResourcesStatus");
+        for (index, resource) in reported.iter().enumerate() {
+            if !known.contains(&resource.name) {
+                let detail = "must match one of the container's resource requests or claims";
+                errors.invalid(&path.index(index).child("name"), resource.name.as_str(), detail);
+            }
+        }
     }
 }
 

@@ -108,6 +108,7 @@ fn other_pod_fields_are_immutable() {
         |pod| pod["spec"]["containers"][0]["command"] = json!(["x"]),
         &[&format!("{FROZEN}+ spec.containers[0].command: [\"x\"]\n")],
     );
+    check_update(|pod| pod["spec"]["affinity"] = json!({}), &[&format!("{FROZEN}+ spec.affinity: {{}}\n")]);
     check_update(
         |pod| pod["spec"]["restartPolicy"] = json!("Never"),
         &[&format!("{FROZEN}- spec.restartPolicy: \"Always\"\n+ spec.restartPolicy: \"Never\"\n")],
@@ -138,6 +139,34 @@ fn other_pod_fields_are_immutable() {
             "spec.schedulingGates[0].name: Forbidden: only deletion is allowed, but found new scheduling gate 'g'",
         ],
     );
+}
+
+#[test]
+fn a_pod_that_was_stored_without_a_default_of_its_volumes_can_be_updated() {
+    let yaml = "{metadata: {name: p}, spec: {containers: [{name: a, image: i}], volumes: [{name: v, downwardAPI: \
+                {items: [{path: p, resourceFieldRef: {containerName: a, resource: limits.cpu}}]}}]}}";
+    let mut value = json!(stored(yaml));
+    let divisor = value.pointer_mut("/spec/volumes/0/downwardAPI/items/0/resourceFieldRef/divisor");
+    assert_eq!(divisor.map(Value::take), Some(json!("0")));
+    let old: Pod = serde_json::from_value(value).expect("a pod");
+    let (new, errors) = testing::update_object(&Pods, &old, old.clone());
+    assert_eq!(errors, [] as [&str; 0]);
+    assert_eq!(new.spec, old.spec);
+}
+
+#[test]
+fn the_old_annotation_for_tolerations_is_validated() {
+    for (value, expected) in [
+        (r#"[{"key":"a"}]"#, &[][..]),
+        ("a", &["metadata.annotations: Invalid value: …"]),
+        (
+            r#"[{"key":"a b"}]"#,
+            &["metadata.annotations.scheduler.alpha.kubernetes.io/tolerations[0].key: Invalid…"],
+        ),
+    ] {
+        let annotations = json!({ "scheduler.alpha.kubernetes.io/tolerations": value });
+        check_update(|pod| pod["metadata"]["annotations"] = annotations, expected);
+    }
 }
 
 #[test]
@@ -252,6 +281,21 @@ fn check_status_of(container: &str, old: &str, new: &str, expected: &[&str]) {
     changed.status = Some(serde_yaml::from_str(new).expect("a status"));
     let (_, errors) = testing::update_status(&Pods, &base, changed);
     testing::assert_errors(&errors, expected, new);
+}
+
+#[test]
+fn a_status_may_only_name_the_pods_own_claims_and_requests() {
+    check_status(
+        "{}",
+        "{resourceClaimStatuses: [{name: gpu}]}",
+        &["status.resourceClaimStatuses[0].name: Invalid value: \"gpu\": must match the name of an entry…"],
+    );
+    check_status_of(
+        "{name: a, image: i, resources: {limits: {example.com/x: 1}}}",
+        "{}",
+        "{containerStatuses: [{name: a, allocatedResourcesStatus: [{name: example.com/x}, {name: example.com/y}]}]}",
+        &["status.containerStatuses[0].allocatedResourcesStatus[1].name: Invalid value: \"example.com/y\"…"],
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{
     Affinity, Container, NodeAffinity, NodeSelectorTerm, Pod, PodSchedulingGate, PodSpec, Toleration,
 };
+use naru_apimachinery::protobuf::drop_redundant;
 use naru_model::validation::{FieldErrors, Path};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -53,6 +54,16 @@ pub(super) fn validate(new: &Pod, old: &Pod, errors: &mut FieldErrors) {
         let detail =
             format!("pod updates may not change fields other than {UPDATABLE}\n{}\n", lines.join("\n"));
         errors.forbidden(&path, &detail);
+    }
+}
+
+/// Keeps the stored volumes if the new ones differ in defaults only, as in pods that an earlier version has stored.
+pub(super) fn keep_equivalent_volumes(new: &mut PodSpec, old: Option<&PodSpec>) {
+    let Some(old) = old.filter(|old| old.volumes != new.volumes) else { return };
+    let mut defaulted = old.volumes.clone();
+    defaulted.iter_mut().flatten().for_each(podspec::default_pod_volume);
+    if defaulted == new.volumes {
+        new.volumes.clone_from(&old.volumes);
     }
 }
 
@@ -172,46 +183,12 @@ fn json(value: &impl serde::Serialize) -> Value {
     serde_json::to_value(value).unwrap_or_default()
 }
 
-/// The spec as Kubernetes compares it, without empty fields.
+/// The spec as Kubernetes compares it: without the zero values that mean "unset". Others count, because an empty
+/// `namespaceSelector`, for example, selects more than none does.
 pub(super) fn essence(spec: &PodSpec) -> Value {
-    let mut value = json(spec);
-    prune(&mut value);
-    value
-}
-
-/// Fields for which Kubernetes does not distinguish between unset and false or zero.
-const PLAIN_FIELDS: &[&str] = &[
-    "hostIPC",
-    "hostNetwork",
-    "hostPID",
-    "hostPort",
-    "initialDelaySeconds",
-    "readOnly",
-    "stdin",
-    "stdinOnce",
-    "tty",
-];
-
-/// Removes empty fields, and returns whether the value itself is empty. Items of lists remain.
-fn prune(value: &mut Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Bool(_) | Value::Number(_) => false,
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => {
-            for item in &mut *items {
-                prune(item);
-            }
-            items.is_empty()
-        }
-        Value::Object(fields) => {
-            fields.retain(|name, field| {
-                let is_zero = *field == Value::Bool(false) || field.as_i64() == Some(0);
-                !(prune(field) || (is_zero && PLAIN_FIELDS.contains(&name.as_str())))
-            });
-            fields.is_empty()
-        }
-    }
+    let mut pod = serde_json::json!({ "spec": spec });
+    drop_redundant("v1", "Pod", &mut pod);
+    pod["spec"].take()
 }
 
 /// Adds a line for each field that was removed (`-`) or added (`+`).

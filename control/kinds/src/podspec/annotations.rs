@@ -1,20 +1,24 @@
 //! Validates annotations that have been replaced by fields.
 
-use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec, SeccompProfile};
+use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec, SeccompProfile, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use naru_model::validation::{FieldErrors, Path};
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
-use super::{OrEmpty, check, visit_containers};
+use super::{OrEmpty, check, tolerations, visit_containers};
 
 const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 pub(super) const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 pub(super) const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 pub(super) const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 /// Checks the annotations of a pod or template, which are at `path`.
 pub(crate) fn pod_annotations(meta: &ObjectMeta, spec: &PodSpec, path: &Path, errors: &mut FieldErrors) {
+    let annotated = annotated_list::<Toleration>(meta, TOLERATIONS, path, errors);
+    tolerations(&annotated, &path.child(TOLERATIONS), errors);
     for (key, value) in meta.annotations.iter().flatten() {
         if key == MIRROR_POD && spec.node_name.or_empty().is_empty() {
             errors.invalid(
@@ -33,6 +37,21 @@ pub(crate) fn pod_annotations(meta: &ObjectMeta, spec: &PodSpec, path: &Path, er
             app_armor_annotation(container, value, spec, &path.key(key), errors);
         }
     }
+}
+
+/// Decodes an annotation that holds a list in JSON. A malformed one is reported at `path`, and gives an empty list.
+pub(crate) fn annotated_list<T: DeserializeOwned>(
+    meta: &ObjectMeta,
+    key: &str,
+    path: &Path,
+    errors: &mut FieldErrors,
+) -> Vec<T> {
+    let text = meta.annotations.as_ref().and_then(|annotations| annotations.get(key));
+    let Some(text) = text.filter(|text| !text.is_empty()) else { return Vec::new() };
+    naru_model::json::from_slice(text.as_bytes()).unwrap_or_else(|error| {
+        errors.invalid(path, key, &error.to_string());
+        Vec::new()
+    })
 }
 
 /// Whether the value is a 32-bit number without a plus sign or leading zeros.

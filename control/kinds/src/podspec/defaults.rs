@@ -6,6 +6,7 @@
 use k8s_openapi::{
     api::core::v1::{
         Container, EnvVar, EphemeralContainer, LifecycleHandler, ObjectFieldSelector, PodSpec, Probe,
+        ResourceFieldSelector,
     },
     apimachinery::pkg::api::resource::Quantity,
 };
@@ -47,6 +48,7 @@ pub fn default_pod(spec: &mut PodSpec) {
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
         requests_from_limits(container);
     }
+    spec.volumes.iter_mut().flatten().for_each(volume_defaults::default_pod_volume);
     spec.enable_service_links.get_or_insert(true);
     if let Some(seconds) = spec.termination_grace_period_seconds.as_mut().filter(|seconds| **seconds < 0) {
         *seconds = 1;
@@ -61,11 +63,12 @@ pub fn default_pod(spec: &mut PodSpec) {
     }
 }
 
-/// `Always` for the tag `latest` or no tag, otherwise `IfNotPresent`.
+/// `Always` for the tag `latest` or no tag. `IfNotPresent` for other tags, digests, image IDs and invalid names.
 pub fn pull_policy_for(image: &str) -> &'static str {
-    let name = ImageName::split(image);
-    let is_latest =
-        name.tag.map_or(name.digest.is_none() && !name.base_name().is_empty(), |tag| tag == "latest");
+    let is_id = image.len() == 64 && image.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_latest = !is_id
+        && ImageName::parse(image)
+            .is_ok_and(|name| name.tag.map_or(name.digest.is_none(), |tag| tag == "latest"));
     if is_latest { "Always" } else { "IfNotPresent" }
 }
 
@@ -127,7 +130,9 @@ fn default_container_image(
     message_path: &mut Option<String>,
     message_policy: &mut Option<String>,
 ) {
-    set_if_blank(pull_policy, pull_policy_for(image.unwrap_or_default()));
+    if pull_policy.or_empty().is_empty() {
+        *pull_policy = Some(pull_policy_for(image.unwrap_or_default()).into());
+    }
     set_if_blank(message_path, "/dev/termination-log");
     set_if_blank(message_policy, "File");
 }
@@ -135,9 +140,7 @@ fn default_container_image(
 fn default_env(env: Option<&mut Vec<EnvVar>>) {
     for source in env.into_iter().flatten().filter_map(|variable| variable.value_from.as_mut()) {
         source.field_ref.iter_mut().for_each(default_field_ref);
-        if let Some(reference) = &mut source.resource_field_ref {
-            reference.divisor.get_or_insert_with(|| Quantity("0".into()));
-        }
+        source.resource_field_ref.iter_mut().for_each(default_resource_ref);
         if let Some(reference) = &mut source.file_key_ref {
             reference.optional.get_or_insert(false);
         }
@@ -146,6 +149,10 @@ fn default_env(env: Option<&mut Vec<EnvVar>>) {
 
 pub(super) fn default_field_ref(reference: &mut ObjectFieldSelector) {
     set_if_blank(&mut reference.api_version, "v1");
+}
+
+pub(super) fn default_resource_ref(reference: &mut ResourceFieldSelector) {
+    reference.divisor.get_or_insert_with(|| Quantity("0".into()));
 }
 
 fn default_probe(probe: &mut Probe) {

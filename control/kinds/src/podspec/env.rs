@@ -106,7 +106,8 @@ impl Check<'_> {
         if reference.path.is_empty() {
             errors.required(&path.child("path"), "");
         } else {
-            check::local_unreserved_path(&reference.path, &path.child("path"), errors);
+            // As in Kubernetes, the path may begin with a slash, which stands for the volume's root.
+            check::no_backsteps(&reference.path, &path.child("path"), errors);
         }
     }
 }
@@ -169,6 +170,8 @@ pub(super) fn field_reference(
     }
     let (base, subscript) = match field.strip_suffix("']").and_then(|field| field.split_once("['")) {
         Some((base, key)) => (base, Some(key)),
+        // The old name of the field.
+        None if field == "spec.host" => ("spec.nodeName", None),
         None => (field, None),
     };
     match (base, subscript) {
@@ -187,7 +190,7 @@ pub(super) fn field_reference(
 fn is_known_field(field: &str) -> bool {
     ENV_FIELDS.contains(&field)
         || FILE_FIELDS.contains(&field)
-        || matches!(field, "spec.restartPolicy" | "spec.schedulerName" | "status.phase" | "spec.host")
+        || matches!(field, "spec.restartPolicy" | "spec.schedulerName" | "status.phase")
 }
 
 /// Checks a `resourceFieldRef`. In a volume, it must name a container.

@@ -40,13 +40,16 @@ mod tests;
 
 pub(super) use affinity::node_selector;
 pub(super) use annotations::{
-    annotation_updates, match_profiles, pod_annotations, profiles_from_annotations,
+    annotated_list, annotation_updates, match_profiles, pod_annotations, profiles_from_annotations,
 };
 pub(super) use claim_template::{access_modes, claim_spec};
 pub(super) use containers::protocol;
 pub(super) use disabled::{drop_disabled, drop_disabled_in_template};
-pub(super) use resources::{canonical_quantities, container_resource_name, resource_amount};
+pub(super) use resources::{
+    canonical_quantities, canonical_quantity, container_amount, container_resource_name, resource_amount,
+};
 pub(super) use scheduling::{taint_effect, tolerations};
+pub(super) use volume_defaults::default_pod_volume;
 pub(super) use volumes::storage_source;
 
 /// Reads a missing list or string as an empty one. The API does not distinguish between them.

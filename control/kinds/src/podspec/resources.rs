@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceClaim, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use naru_model::{
-    quantity::{Format, Quantity},
+    quantity::{self, Format, Quantity},
     validation::{FieldErrors, Path},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +14,32 @@ pub type ResourceList = BTreeMap<String, ApiQuantity>;
 
 const HUGE_PAGES: &str = "hugepages-";
 const NATIVE_PREFIX: &str = "kubernetes.io/";
+/// Resources that count objects, so their quantities are whole numbers.
+pub(crate) const OBJECT_COUNTS: &[&str] = &[
+    "configmaps",
+    "persistentvolumeclaims",
+    "pods",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "services",
+    "services.loadbalancers",
+    "services.nodeports",
+];
 
-/// Converts a quantity to its canonical form, rounded up to thousandths as in Kubernetes.
-pub fn canonicalize(quantity: &mut ApiQuantity) {
-    let Ok(parsed) = Quantity::try_from(&*quantity) else { return };
-    let canonical = if parsed.is_whole_milli() { parsed } else { Quantity::from_milli(parsed.milli_value()) };
-    *quantity = canonical.into();
+/// Converts a quantity to its canonical form, rounded up to thousandths as in Kubernetes' lists of resources.
+fn canonicalize(amount: &mut ApiQuantity) {
+    match Quantity::try_from(&*amount) {
+        Ok(parsed) if !parsed.is_whole_milli() => *amount = Quantity::from_milli(parsed.milli_value()).into(),
+        _ => canonical_quantity(Some(amount)),
+    }
+}
+
+/// Converts a quantity to its canonical form, without rounding. A malformed one is reported by validation.
+pub(crate) fn canonical_quantity(amount: Option<&mut ApiQuantity>) {
+    if let Some(amount) = amount {
+        let _ = quantity::canonicalize(amount);
+    }
 }
 
 /// Converts all quantities in a list to their canonical form. Malformed ones are reported by validation.
@@ -56,8 +76,7 @@ pub(crate) fn allows_overcommit(name: &str) -> bool {
 }
 
 fn must_be_whole(name: &str) -> bool {
-    // Kubernetes has this rule for resources that quotas count, too, but containers cannot request those.
-    is_extended(name)
+    OBJECT_COUNTS.contains(&name) || is_extended(name)
 }
 
 /// Whether `spec.resources` may have the resource.
@@ -83,12 +102,12 @@ impl Check<'_> {
         for (name, quantity) in resources.limits.iter().flatten() {
             let path = limits_path.key(name);
             resource_name(name, owner, &path, errors);
-            resource_amount(name, quantity, &path, errors);
+            container_amount(name, quantity, &path, errors);
         }
         for (name, quantity) in resources.requests.iter().flatten() {
             let path = requests_path.key(name);
             resource_name(name, owner, &path, errors);
-            resource_amount(name, quantity, &path, errors);
+            container_amount(name, quantity, &path, errors);
             let limit = resources.limits.as_ref().and_then(|limits| limits.get(name));
             request_within_limit(name, quantity, limit, &limits_path, &requests_path, errors);
         }
@@ -215,6 +234,7 @@ fn resource_name(name: &str, owner: &Owner, path: &Path, errors: &mut FieldError
     }
 }
 
+/// Checks an amount in any list of resources.
 pub(crate) fn resource_amount(name: &str, quantity: &ApiQuantity, path: &Path, errors: &mut FieldErrors) {
     let parsed = match Quantity::try_from(quantity) {
         Ok(parsed) => parsed,
@@ -226,7 +246,14 @@ pub(crate) fn resource_amount(name: &str, quantity: &ApiQuantity, path: &Path, e
     if must_be_whole(name) && !parsed.is_whole() {
         errors.invalid(path, parsed.to_string(), "must be an integer");
     }
-    if let Some(size) = name.strip_prefix(HUGE_PAGES) {
+}
+
+/// Checks an amount that a container requests. Huge pages come in whole pages.
+pub(crate) fn container_amount(name: &str, quantity: &ApiQuantity, path: &Path, errors: &mut FieldErrors) {
+    resource_amount(name, quantity, path, errors);
+    if let Some(size) = name.strip_prefix(HUGE_PAGES)
+        && let Ok(parsed) = Quantity::try_from(quantity)
+    {
         let fits = size
             .parse::<Quantity>()
             .is_ok_and(|size| size > Quantity::ZERO && parsed.nanos() % size.nanos() == 0);

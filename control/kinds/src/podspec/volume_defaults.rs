@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, EmptyDirVolumeSource, Volume};
 
-use super::OrEmpty;
-use super::defaults::{default_field_ref, pull_policy_for, set_if_blank};
+use super::defaults::{default_field_ref, default_resource_ref, pull_policy_for, set_if_blank};
+use super::{OrEmpty, canonical_quantities, canonical_quantity};
 
 /// `rw-r--r--`, the mode of projected files.
 const FILE_MODE: i32 = 0o644;
@@ -27,12 +27,24 @@ pub fn default_volume(volume: &mut Volume) {
         template.metadata.get_or_insert_default();
         template.spec.volume_mode.get_or_insert_with(|| "Filesystem".into());
     }
-    if let Some(source) = &mut volume.empty_dir
-        && let Some(limit) = &mut source.size_limit
-    {
-        super::resources::canonicalize(limit);
-    }
+    canonical_quantity(volume.empty_dir.as_mut().and_then(|source| source.size_limit.as_mut()));
     default_network_disks(volume);
+}
+
+/// Writes the quantities in a pod's volume as Kubernetes does, after [`default_volume`]. Templates keep their notation:
+/// stored ones would otherwise seem to change at their next update, and their pods would be replaced.
+pub fn default_pod_volume(volume: &mut Volume) {
+    let projections = volume.projected.iter_mut().flat_map(|source| source.sources.iter_mut().flatten());
+    let projected = projections.filter_map(|projection| projection.downward_api.as_mut()?.items.as_mut());
+    let plain = volume.downward_api.as_mut().and_then(|source| source.items.as_mut());
+    for file in projected.chain(plain).flatten() {
+        file.resource_field_ref.iter_mut().for_each(default_resource_ref);
+    }
+    let template = volume.ephemeral.as_mut().and_then(|source| source.volume_claim_template.as_mut());
+    if let Some(resources) = template.and_then(|template| template.spec.resources.as_mut()) {
+        canonical_quantities(resources.limits.as_mut());
+        canonical_quantities(resources.requests.as_mut());
+    }
 }
 
 fn has_no_source(volume: &Volume) -> bool {

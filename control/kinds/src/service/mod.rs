@@ -268,8 +268,11 @@ fn default_spec(spec: &mut ServiceSpec) {
     if is_externally_accessible(spec) && spec.external_traffic_policy.or_empty().is_empty() {
         spec.external_traffic_policy = Some("Cluster".into());
     }
-    if has_cluster_ip(spec) && spec.internal_traffic_policy.is_none() {
-        spec.internal_traffic_policy = Some("Cluster".into());
+    if has_cluster_ip(spec) {
+        spec.internal_traffic_policy.get_or_insert_with(|| "Cluster".into());
+    } else {
+        // The policy means nothing without a cluster IP. An invalid one is left for validation to report.
+        spec.internal_traffic_policy.take_if(|policy| matches!(policy.as_str(), "Cluster" | "Local"));
     }
     if is_load_balancer(spec) {
         spec.allocate_load_balancer_node_ports.get_or_insert(true);

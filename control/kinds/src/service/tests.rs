@@ -384,3 +384,11 @@ fn topology_aware_routing_is_warned_of() {
         assert_eq!(warnings.contains("topology-mode has no effect"), is_warned, "{mode}: {warnings}");
     }
 }
+
+#[test]
+fn an_external_name_has_no_internal_traffic_policy() {
+    let yaml = service("type: ExternalName, externalName: a.example, internalTrafficPolicy: Local");
+    let (object, errors) = testing::create(&Services, &yaml);
+    assert_eq!(errors, [] as [&str; 0]);
+    assert!(testing::at(&object, "/spec/internalTrafficPolicy").is_null());
+}

@@ -30,7 +30,7 @@ pub fn value(pod: &Pod, path: &str, addresses: &Addresses) -> Result<String, Str
         "metadata.uid" => text(&metadata.uid),
         "metadata.labels" => format_map(metadata.labels.as_ref()),
         "metadata.annotations" => format_map(metadata.annotations.as_ref()),
-        "spec.nodeName" => spec.map(|spec| text(&spec.node_name)).unwrap_or_default(),
+        "spec.nodeName" | "spec.host" => spec.map(|spec| text(&spec.node_name)).unwrap_or_default(),
         "spec.serviceAccountName" => spec.map(|spec| text(&spec.service_account_name)).unwrap_or_default(),
         "status.hostIP" => addresses.host_ips.first().cloned().unwrap_or_default(),
         "status.hostIPs" => addresses.host_ips.join(","),
@@ -93,6 +93,7 @@ mod tests {
             ("metadata.annotations['example.com/x']", "y"),
             ("metadata.labels", "a=\"say \\\"hi\\\"\"\nb=\"2\""),
             ("spec.nodeName", "n1"),
+            ("spec.host", "n1"),
             ("status.podIP", "127.5.0.2"),
             ("status.hostIPs", "127.7.255.1"),
         ] {

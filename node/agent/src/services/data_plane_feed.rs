@@ -490,7 +490,8 @@ fn slice_to_wire(slice: &EndpointSlice) -> Option<wire::EndpointSlice> {
     let ports = slice.ports.iter().flatten().map(|port| wire::EndpointPort {
         name: port.name.clone().unwrap_or_default(),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-        port: port.port.unwrap_or(0) as u32,
+        // The API accepts any number. One that is out of range must not wrap around to another port.
+        port: port.port.and_then(|number| u16::try_from(number).ok()).unwrap_or(0).into(),
     });
     let endpoints = slice.endpoints.iter().flatten().map(|endpoint| {
         let conditions = endpoint.conditions.clone().unwrap_or_default();
@@ -540,11 +541,12 @@ mod tests {
     fn an_endpoint_without_conditions_is_ready() {
         let slice: EndpointSlice = serde_json::from_value(json!({
             "metadata": { "namespace": "shop", "name": "back-x", "labels": { "kubernetes.io/service-name": "back" } },
-            "addressType": "IPv4", "ports": [{ "port": 8080 }],
+            "addressType": "IPv4", "ports": [{ "port": 8080 }, { "name": "odd", "port": 65558 }],
             "endpoints": [{ "addresses": ["127.5.0.2"] }, { "addresses": ["127.5.0.3"], "conditions": { "ready": false, "serving": true, "terminating": true } }]
         }))
         .unwrap();
         let converted = slice_to_wire(&slice).unwrap();
+        assert_eq!((converted.ports[0].port, converted.ports[1].port), (8080, 0));
         assert_eq!(converted.service.unwrap().name, "back");
         assert!(converted.endpoints[0].ready && converted.endpoints[0].serving);
         assert!(!converted.endpoints[1].ready && converted.endpoints[1].terminating);

@@ -159,6 +159,7 @@ fn field_references_must_name_supported_fields() {
                 "spec.containers[0].env[0].valueFrom.fieldRef.fieldPath: Invalid value: \"metadata.name\": error converting fieldPath: unsupported pod version: v2",
             ],
         ),
+        ("{fieldRef: {fieldPath: spec.host}}", &[]),
         ("{resourceFieldRef: {resource: limits.memory, divisor: 1Mi}}", &[]),
         (
             "{resourceFieldRef: {resource: limits.cpu, divisor: 1Mi}}",

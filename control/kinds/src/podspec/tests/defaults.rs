@@ -59,11 +59,30 @@ fn the_pull_policy_is_always_only_for_latest() {
         ("localhost:5000/hello:v1", "IfNotPresent"),
         ("hello:v1", "IfNotPresent"),
         ("hello@sha256:00", "IfNotPresent"),
-        ("hello:latest@sha256:00", "Always"),
+        (format!("hello:latest@sha256:{}", "0".repeat(64)).as_str(), "Always"),
+        ("Hello", "IfNotPresent"),
+        ("a".repeat(64).as_str(), "IfNotPresent"),
         ("", "IfNotPresent"),
     ] {
         assert_eq!(pull_policy_for(image), expected, "{image}");
     }
+}
+
+#[test]
+fn quantities_are_rounded_in_lists_of_resources_only() {
+    check(
+        "resources: {limits: {cpu: '0.0001', memory: '1e30'}}",
+        "volumes: [{name: a, emptyDir: {sizeLimit: '0.0001'}}, \
+         {name: b, ephemeral: {volumeClaimTemplate: {spec: {resources: {requests: {storage: 1.5Gi}}}}}}]",
+        &[
+            ("/spec/containers/0/resources/limits", json!({ "cpu": "1m", "memory": "1e30" })),
+            ("/spec/volumes/0/emptyDir/sizeLimit", json!("100u")),
+            (
+                "/spec/volumes/1/ephemeral/volumeClaimTemplate/spec/resources/requests/storage",
+                json!("1536Mi"),
+            ),
+        ],
+    );
 }
 
 #[test]

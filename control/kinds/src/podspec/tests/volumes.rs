@@ -218,3 +218,16 @@ fn mounts_of_invalid_volumes_are_reported_as_not_found() {
         ],
     );
 }
+
+#[test]
+fn the_file_of_a_variable_must_be_inside_its_volume() {
+    for (path, expected) in [
+        ("/env", &[][..]),
+        ("../env", &["spec.containers[0].env[0].valueFrom.fileKeyRef.path: Invalid value: \"../env\"…"]),
+    ] {
+        let env =
+            format!("[{{name: A, valueFrom: {{fileKeyRef: {{volumeName: v, key: K, path: '{path}'}}}}}}]");
+        let spec = format!("  containers: [{{name: a, image: i, env: {env}}}]\n  volumes: [{{name: v}}]");
+        crate::testing::check(&crate::pod::Pods, &super::pod(&spec), expected);
+    }
+}

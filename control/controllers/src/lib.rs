@@ -195,6 +195,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(Typed(volumes::Expansion)),
         Arc::new(Typed(volume_protection::Claims)),
         Arc::new(Typed(volume_protection::Volumes)),
+        Arc::new(Typed(volume_protection::AttributesClasses)),
         Arc::new(Typed(service_cidrs::ServiceCidrs)),
         Arc::new(Typed(pod_certificates::PodCertificateRequests)),
         Arc::new(Typed(storage_migration::Migrations::new(client))),

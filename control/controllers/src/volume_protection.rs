@@ -1,20 +1,24 @@
-//! Keeps deleted PersistentVolumeClaims and PersistentVolumes, by a finalizer, until nothing uses them.
+//! Keeps deleted PersistentVolumeClaims, PersistentVolumes and VolumeAttributesClasses, by a finalizer, until nothing
+//! uses them.
 //!
 //! Admission adds the finalizer to new objects. It is restored here if somebody removes it by replacing the
 //! object.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::{
+    core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
+    storage::v1::VolumeAttributesClass,
+};
 use naru_model::{
     Object,
     owner::is_controlled_by,
-    storage::{CLAIM_FINALIZER, VOLUME_FINALIZER},
+    storage::{ATTRIBUTES_CLASS_FINALIZER, CLAIM_FINALIZER, VOLUME_FINALIZER},
 };
 use naru_store::Key;
 use serde_json::json;
 
 use super::{
     common::is_deleting,
-    framework::{Cache, Change, ClusterView, Member, Plan, Reconciler, Write, brief, key_of},
+    framework::{Cache, Change, ClusterView, Member, Plan, Reconciler, Write, brief, key_of, resource_of},
 };
 
 /// Protects claims that are used by pods.
@@ -77,6 +81,49 @@ impl Reconciler for Volumes {
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
         protect(volume, VOLUME_FINALIZER, || phase == Some("Bound"))
     }
+}
+
+/// Protects VolumeAttributesClasses that a claim or a volume refers to.
+pub struct AttributesClasses;
+
+impl Reconciler for AttributesClasses {
+    type Object = VolumeAttributesClass;
+
+    fn name(&self) -> &'static str {
+        "volumeattributesclass-protection-controller"
+    }
+
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
+        if !change.is::<PersistentVolumeClaim>() && !change.is::<PersistentVolume>() {
+            return;
+        }
+        let classes = cache.entries(&resource_of::<VolumeAttributesClass>(), None);
+        for class in classes.filter(|class| class.meta.deletion_timestamp.is_some()) {
+            enqueue(class.key.clone());
+        }
+    }
+
+    fn reconcile(&self, class: &VolumeAttributesClass, view: &ClusterView<'_>) -> Plan {
+        protect(class, ATTRIBUTES_CLASS_FINALIZER, || is_class_used(class.name(), view.cache))
+    }
+}
+
+/// Whether a volume or a claim has the VolumeAttributesClass, or is changing to or from it.
+fn is_class_used(name: &str, cache: &Cache) -> bool {
+    let by_volume = cache.list::<PersistentVolume>(None).any(|volume| {
+        volume.spec.as_ref().is_some_and(|spec| spec.volume_attributes_class_name.as_deref() == Some(name))
+    });
+    by_volume
+        || cache.list::<PersistentVolumeClaim>(None).any(|claim| {
+            let status = claim.status.as_ref();
+            let change = status.and_then(|status| status.modify_volume_status.as_ref());
+            [
+                claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref()),
+                status.and_then(|status| status.current_volume_attributes_class_name.as_deref()),
+                change.and_then(|change| change.target_volume_attributes_class_name.as_deref()),
+            ]
+            .contains(&Some(name))
+        })
 }
 
 /// Adds the finalizer, and removes it when the object is being deleted and not in use.
@@ -160,5 +207,24 @@ mod tests {
         assert!(is_there(&mut cluster));
         let claim = cluster.get::<PersistentVolumeClaim>("default", "data");
         assert_eq!(claim.metadata.finalizers, Some(vec![CLAIM_FINALIZER.into()]));
+    }
+
+    #[test]
+    fn a_deleted_attributes_class_stays_while_a_claim_refers_to_it() {
+        let mut cluster = SimulatedCluster::default();
+        let mut metadata = named("gold");
+        metadata.namespace = None;
+        metadata.finalizers = Some(vec![ATTRIBUTES_CLASS_FINALIZER.into()]);
+        cluster.add(VolumeAttributesClass { metadata, ..Default::default() });
+        let mut claim = PersistentVolumeClaim { metadata: named("data"), ..Default::default() };
+        claim.spec.get_or_insert_default().volume_attributes_class_name = Some("gold".into());
+        cluster.add(claim);
+        let class = key_of::<VolumeAttributesClass>("", "gold");
+        cluster.delete(&class, &Default::default());
+        cluster.settle(&Typed(AttributesClasses), &class);
+        assert!(cluster.cache.entry(&class).is_some(), "a claim refers to it");
+        cluster.delete(&key(), &Default::default());
+        cluster.settle(&Typed(AttributesClasses), &class);
+        assert!(cluster.cache.entry(&class).is_none());
     }
 }

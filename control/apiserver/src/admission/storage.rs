@@ -3,12 +3,14 @@
 
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
-    storage::v1::StorageClass,
+    storage::v1::{StorageClass, VolumeAttributesClass},
 };
 use naru_apimachinery::AnyObject;
 use naru_model::{
     ApiError,
-    storage::{CLAIM_FINALIZER, IS_DEFAULT_CLASS, VOLUME_FINALIZER, class_of, requested},
+    storage::{
+        ATTRIBUTES_CLASS_FINALIZER, CLAIM_FINALIZER, IS_DEFAULT_CLASS, VOLUME_FINALIZER, class_of, requested,
+    },
 };
 use naru_store::{Key, Snapshot};
 
@@ -49,6 +51,8 @@ impl Plugin for ProtectInUse {
             CLAIM_FINALIZER
         } else if object.get::<PersistentVolume>().is_some() {
             VOLUME_FINALIZER
+        } else if object.get::<VolumeAttributesClass>().is_some() {
+            ATTRIBUTES_CLASS_FINALIZER
         } else {
             return Ok(());
         };

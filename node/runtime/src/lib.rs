@@ -174,7 +174,8 @@ pub async fn serve(
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.clone().cancelled_owned());
     tracing::info!(socket = %settings.socket.display(), "the runtime serves");
 
-    let mut server = std::pin::pin!(server);
+    // Boxed, so that the timeout of the last calls closes the socket. One that accepts nothing would look like a hang.
+    let mut server = Box::pin(server);
     let mut is_node_down = false;
     // The agent is served during the wait, since requests may need it.
     let shutdown = async {

@@ -208,6 +208,12 @@ impl Order<'_> {
     }
 
     fn request(&self, cache: &Cache) -> Result<CreateVolumeRequest, String> {
+        // Without these there can be no PersistentVolume, and the driver's volume would be lost.
+        for purpose in
+            ["controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand"]
+        {
+            self.secret(purpose)?;
+        }
         let spec = self.claim.spec.clone().unwrap_or_default();
         let parameters = self.class.parameters.clone().unwrap_or_default();
         let limit = spec.resources.and_then(|resources| resources.limits?.remove("storage"));

@@ -14,7 +14,7 @@ use naru_csi::{
     capability,
     v1::{Topology, TopologyRequirement, VolumeCapability, volume_capability::MountVolume},
 };
-use naru_model::{Object, csi::TRUSTED_NODES, storage::is_allowed_in};
+use naru_model::{Object, csi::TRUSTED_NODES, storage::is_allowed_in, validation::names};
 
 use super::service::Service;
 use crate::framework::Cache;
@@ -41,10 +41,15 @@ pub fn secret(
     let parameter = |what: &str| class.get(&format!("{PREFIX}{purpose}-secret-{what}"));
     match (parameter("name"), parameter("namespace")) {
         (None, None) => Ok(None),
-        (Some(name), Some(namespace)) => Ok(Some(SecretReference {
-            name: Some(complete(name, claim, volume)?),
-            namespace: Some(complete(namespace, claim, volume)?),
-        })),
+        (Some(name), Some(namespace)) => {
+            let (name, namespace) = (complete(name, claim, volume)?, complete(namespace, claim, volume)?);
+            if !names::dns1123_subdomain(&name).is_empty() || !names::dns1123_label(&namespace).is_empty() {
+                return Err(format!(
+                    "the {purpose} secret {namespace}/{name} has an invalid name or namespace"
+                ));
+            }
+            Ok(Some(SecretReference { name: Some(name), namespace: Some(namespace) }))
+        }
         _ => Err(format!("the StorageClass needs both name and namespace of the {purpose} secret")),
     }
 }

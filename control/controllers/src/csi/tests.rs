@@ -243,6 +243,22 @@ fn a_driver_that_fails_is_retried_with_growing_backoff() {
 }
 
 #[test]
+fn no_volume_is_created_for_a_class_with_an_invalid_secret_name() {
+    let mut fixture = Fixture::new();
+    let claim = fixture.claim();
+    fixture.cluster.edit::<StorageClass>("", "disks", |class| {
+        for what in ["name", "namespace"] {
+            let parameter = format!("csi.storage.k8s.io/node-publish-secret-{what}");
+            class.parameters.get_or_insert_default().insert(parameter, "A b".into());
+        }
+    });
+    fixture.cluster.reconcile(&fixture.provisioner(), &claim);
+    fixture.cluster.reconcile(&fixture.provisioner(), &claim);
+    assert!(fixture.driver.calls().is_empty());
+    assert!(fixture.reasons().contains(&"ProvisioningFailed".to_owned()));
+}
+
+#[test]
 fn a_driver_whose_responses_cannot_be_read_is_retried_with_backoff() {
     let mut fixture = Fixture::new();
     let claim = fixture.claim();

@@ -45,7 +45,10 @@ pub type WatchEvent<K> = Result<watcher::Event<K>, watcher::Error>;
 
 /// A client of the API server. Clones share its connections.
 #[derive(Clone)]
-pub struct KubeClient(Client);
+pub struct KubeClient {
+    client: Client,
+    servers: Option<ApiServers>,
+}
 
 impl KubeClient {
     /// Creates a client that connects on the first request. With HTTP/2, hundreds of requests share one connection.
@@ -57,7 +60,7 @@ impl KubeClient {
     ) -> Result<Self, kube::Error> {
         // This fails if another part of the process has installed a provider already, which is fine.
         let _ = naru_trust::crypto_provider().install_default();
-        connect(config, certificate, servers, metrics).map(Self)
+        Ok(Self { client: connect(config, certificate, servers, metrics)?, servers: servers.cloned() })
     }
 
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> ClusterResult<K> {
@@ -123,18 +126,18 @@ impl KubeClient {
         kind: &ApiResource,
         config: watcher::Config,
     ) -> BoxStream<'static, WatchEvent<K>> {
-        decode_events(watcher(Api::all_with(self.0.clone(), kind), config).boxed())
+        decode_events(watcher(Api::all_with(self.client.clone(), kind), config).boxed())
     }
 
     /// Watches the objects of a namespace.
     pub fn watch_namespace<K: Kind>(&self, namespace: &str) -> BoxStream<'static, WatchEvent<K>> {
-        let api = Api::namespaced_with(self.0.clone(), namespace, &ApiResource::erase::<K>(&()));
+        let api = Api::namespaced_with(self.client.clone(), namespace, &ApiResource::erase::<K>(&()));
         decode_events(watcher(api, watcher::Config::default()).boxed())
     }
 
     /// Watches a single object.
     pub fn watch_one<K: Kind>(&self, namespace: &str, name: &str) -> BoxStream<'static, WatchEvent<K>> {
-        let api = Api::namespaced_with(self.0.clone(), namespace, &ApiResource::erase::<K>(&()));
+        let api = Api::namespaced_with(self.client.clone(), namespace, &ApiResource::erase::<K>(&()));
         // The name may come from a user's object, so it may have a comma.
         let selector = FieldSelector::equal("metadata.name", name).to_string();
         let config = watcher::Config::default().fields(&selector);
@@ -147,10 +150,13 @@ impl KubeClient {
         request: Result<http::Request<Vec<u8>>, request::Error>,
     ) -> BoxFuture<'_, ClusterResult<String>> {
         async move {
-            let response = self.0.request_text(request.map_err(kube::Error::BuildRequest)?);
-            Ok(tokio::time::timeout(REQUEST_TIMEOUT, response)
-                .await
-                .map_err(|_| ClusterError::no_response())??)
+            let response = self.client.request_text(request.map_err(kube::Error::BuildRequest)?);
+            let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
+            let response = response.map_err(|_| ClusterError::no_response())?.map_err(ClusterError::from);
+            if let (Err(ClusterError::Unavailable(message)), Some(servers)) = (&response, &self.servers) {
+                servers.leave_if_full(message);
+            }
+            response
         }
         .boxed()
     }
@@ -158,7 +164,7 @@ impl KubeClient {
     /// The response to a GET request, whatever its status.
     pub fn get_raw(&self, path: String) -> BoxFuture<'_, ClusterResult<http::Response<Body>>> {
         let request = http::Request::get(path).body(Body::empty()).expect("the path is percent-encoded");
-        async move { Ok(self.0.send(request).await?) }.boxed()
+        async move { Ok(self.client.send(request).await?) }.boxed()
     }
 }
 

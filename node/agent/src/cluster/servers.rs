@@ -11,7 +11,7 @@ use std::{
     path::PathBuf,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
@@ -43,6 +43,10 @@ const MAX_CONNECTIONS: usize = 64;
 const MAX_SERVERS: usize = 16;
 /// The delay before a watch that has ended is restarted.
 const RETRY: Duration = Duration::from_secs(5);
+/// A part of the error of a server whose disk is full, while others have space.
+const FULL_DISK: &str = "the disk of this server is full";
+/// The time after leaving a server in which further errors are taken to be from that server.
+const LATE_ERRORS: Duration = Duration::from_secs(1);
 
 /// The servers' addresses. Clones share them.
 #[derive(Debug, Clone)]
@@ -57,6 +61,8 @@ struct ApiServersInner {
     file: PathBuf,
     /// The most recent connections, kept so that they can be closed from here.
     connections: Mutex<VecDeque<std::net::TcpStream>>,
+    /// When a server was last left for its full disk.
+    left_at: Mutex<Option<Instant>>,
 }
 
 impl ApiServers {
@@ -71,6 +77,7 @@ impl ApiServers {
             first: Mutex::new(first),
             file,
             connections: Mutex::default(),
+            left_at: Mutex::default(),
         }))
     }
 
@@ -146,6 +153,15 @@ impl ApiServers {
         addresses.rotate_left(current);
         drop(addresses);
         self.reconnect();
+    }
+
+    /// Fails over at once if the current server's `error` says that its disk is full: its watches are stale, too.
+    pub(super) fn leave_if_full(&self, error: &str) {
+        let mut left_at = self.0.left_at.lock();
+        if error.contains(FULL_DISK) && left_at.is_none_or(|at| at.elapsed() >= LATE_ERRORS) {
+            *left_at = Some(Instant::now());
+            self.leave();
+        }
     }
 
     /// Closes the connections of the node's API clients, which then open new ones.
@@ -312,6 +328,18 @@ mod tests {
     use tokio::{io::AsyncReadExt as _, net::TcpListener};
 
     use super::*;
+
+    #[test]
+    fn a_node_leaves_a_server_whose_disk_is_full() {
+        let [first, second] =
+            ["10.0.0.1:6443", "10.0.0.2:6443"].map(|text| text.parse::<SocketAddr>().unwrap());
+        let servers = ApiServers::only(first);
+        servers.set_first(second);
+        servers.leave_if_full("no leader is elected right now");
+        assert_eq!(servers.known(), [first, second]);
+        servers.leave_if_full("the disk of this server is full, so it lags behind the others");
+        assert_eq!(servers.known(), [second, first]);
+    }
 
     #[tokio::test]
     async fn a_server_that_accepts_connections_but_completes_no_handshake_is_left() {

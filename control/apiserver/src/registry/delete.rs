@@ -167,7 +167,7 @@ fn set_deadline(meta: &mut ObjectMeta, now: Timestamp, seconds: i64) {
         _ => now,
     };
     if meta.deletion_timestamp.is_none() {
-        meta.generation = meta.generation.map(|generation| generation + 1);
+        meta.generation = meta.generation.map(|generation| generation.saturating_add(1));
     }
     meta.deletion_timestamp =
         Some(Time(began.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(latest)));

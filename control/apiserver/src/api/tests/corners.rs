@@ -445,6 +445,16 @@ async fn a_pod_needs_an_existing_or_well_known_runtime_class() {
 }
 
 #[tokio::test]
+async fn an_object_with_the_highest_generation_can_be_deleted() {
+    let cluster = Cluster::start().await;
+    let metadata = json!({ "name": "a", "generation": i64::MAX, "finalizers": ["example.com/a"] });
+    assert_eq!(cluster.post(LEASES, &json!({ "metadata": metadata })).await.status, 201);
+    let path = format!("{LEASES}/a");
+    cluster.delete(&path, &json!({})).await;
+    assert_eq!(cluster.get(&path).await.body["metadata"]["generation"], i64::MAX);
+}
+
+#[tokio::test]
 async fn field_validation_applies_to_duplicate_yaml_keys() {
     let cluster = Cluster::start().await;
     let body =

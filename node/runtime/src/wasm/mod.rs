@@ -707,15 +707,19 @@ fn is_volume(config: &ContainerConfig, mount: &k8s_cri::v1::Mount) -> bool {
         || backends::is_for_backends(mount))
 }
 
+/// The most mounts of a container. Arranging them takes quadratic time, and each path of a guest is compared with all.
+const MAX_MOUNTS: usize = 500;
+
 /// The mounts that wasm containers get, and the hosts file.
 fn mounts(config: &ContainerConfig, is_http: bool) -> Result<(Vec<Mounted>, Vec<Mounted>), String> {
+    if config.mounts.len() > MAX_MOUNTS {
+        return Err(format!("a WebAssembly container can have {MAX_MOUNTS} mounts; mount whole directories"));
+    }
+    let paths: Vec<_> = config.mounts.iter().map(|mount| files::normalized(&mount.container_path)).collect();
     let (mut mounts, mut hosts) = (Vec::new(), Vec::new());
     for (index, mount) in config.mounts.iter().enumerate() {
         let path = mount.container_path.as_str();
-        let normalized = files::normalized(path);
-        let is_covered = config.mounts[index + 1..]
-            .iter()
-            .any(|later| files::normalized(&later.container_path) == normalized);
+        let is_covered = paths[index + 1..].contains(&paths[index]);
         if is_covered || backends::is_for_backends(mount) {
             // Guests do not see it.
         } else if path == HOSTS && !is_http {
@@ -758,6 +762,19 @@ fn options(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_mount_at_a_path_wins_and_their_number_is_bounded() {
+        let mount = |host_path: &str, container_path: &str| k8s_cri::v1::Mount {
+            host_path: host_path.into(),
+            container_path: container_path.into(),
+            ..Default::default()
+        };
+        let config = |mounts| ContainerConfig { mounts, ..ContainerConfig::default() };
+        let (found, _) = mounts(&config(vec![mount("/one", "/a/b"), mount("/two", "/a//b/")]), true).unwrap();
+        assert_eq!(found.iter().map(Mounted::path).collect::<Vec<_>>(), [PathBuf::from("/two")]);
+        assert!(mounts(&config(vec![mount("/one", "/a"); MAX_MOUNTS + 1]), true).is_err());
+    }
 
     #[test]
     fn limits_come_from_the_cgroup_numbers() {

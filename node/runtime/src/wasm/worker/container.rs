@@ -600,7 +600,10 @@ impl HostedContainer for RemoteContainer {
             Report::Exited(status, stats) => {
                 self.set_stats(stats);
                 let message = truncated(&status.message, 16 << 10).to_owned();
-                self.exit(status.code.clamp(0, 255), status.reason, message);
+                // A worker that claimed its own loss would spare its containers the back-off.
+                let reason =
+                    if status.reason == ExitReason::WorkerLost { ExitReason::Error } else { status.reason };
+                self.exit(status.code.clamp(0, 255), reason, message);
             }
         }
     }

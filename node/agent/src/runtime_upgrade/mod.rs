@@ -2,7 +2,7 @@
 //!
 //! The runtime outlives the agent, and its WebAssembly containers stop with it. So the agent first waits for those that would not be
 //! restarted, and then for its turn among the nodes, which it keeps until its pods are ready again. Every wait but that for the
-//! control plane and for the other nodes is bounded. Not here: starting and stopping processes ([`UpgradableRuntime`]).
+//! control plane is bounded. Not here: starting and stopping processes ([`UpgradableRuntime`]).
 
 mod turn; // One node at a time.
 
@@ -32,6 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest wait for Jobs, and for a control plane that refuses the shared Lease, as older ones and those of others do.
 const WAIT_LIMIT: Duration = Duration::from_mins(10);
+/// The longest wait for other nodes. A hostile one could renew the Lease for ever, and so hold back a security update.
+const TURN_LIMIT: Duration = Duration::from_hours(12);
 /// The longest time that a node keeps its turn for pods that are not ready again. Their modules may have to be compiled.
 const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
 /// The time for the pods' new addresses to reach the other nodes, before the next one stops its replicas.
@@ -104,7 +106,8 @@ impl RuntimeUpgrade {
     }
 
     async fn try_to_replace(&mut self) {
-        let may_wait = self.outdated_since.get_or_insert_with(Instant::now).elapsed() < WAIT_LIMIT;
+        let waited = self.outdated_since.get_or_insert_with(Instant::now).elapsed();
+        let may_wait = waited < WAIT_LIMIT;
         let minutes = WAIT_LIMIT.as_secs() / 60;
         if may_wait && !self.knows_all_pods().await {
             return self.report("WaitingForPods", "it is replaced once the agent knows the node's pods");
@@ -116,6 +119,7 @@ impl RuntimeUpgrade {
         }
         match self.turn.take().await {
             Ok(None) => {}
+            Ok(Some(_)) | Err(ClusterError::Conflict(_)) if waited >= TURN_LIMIT => {}
             Ok(Some(other)) => {
                 return self.report("WaitingForTurn", &format!("it is replaced after that of node {other}"));
             }

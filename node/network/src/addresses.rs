@@ -1,15 +1,24 @@
 //! Pod addresses of this node, from the range that the agent hands down.
 //!
 //! Invariant: an address is given to one pod at a time. Released addresses come back as late as possible, so that
-//! a connection meant for an old pod does not reach a new one.
+//! a connection meant for an old pod does not reach a new one. So do those of the last runtime process, which
+//! EndpointSlices still have for a while.
 
 use std::{
     collections::HashSet,
+    fs::{self, File},
     hash::{BuildHasher as _, RandomState},
+    io, mem,
     net::Ipv4Addr,
+    os::unix::fs::FileExt as _,
+    path::Path,
 };
 
 use ipnet::Ipv4Net;
+use naru_files::durable::{self, Flush};
+
+/// The number of addresses that an [`AddressRecord`] tells apart.
+const SLOTS: usize = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
@@ -34,13 +43,37 @@ pub(super) struct AddressPool {
     begin: u32,
     next: u32,
     used: HashSet<Ipv4Addr>,
+    record: Option<AddressRecord>,
+}
+
+/// The state record for the next process: one byte for each slot, which is 1 while its address is in use, and then the offset
+/// of the next allocation. It is changed in place, so that it needs no space on a full disk, and never flushed.
+#[derive(Debug)]
+struct AddressRecord {
+    file: File,
+    /// The slots as the last process left them. Each is cleared when allocation has skipped it once.
+    earlier: Vec<u8>,
 }
 
 impl AddressPool {
-    /// Starts at a random offset. After a restart, the API server still reports the addresses that an earlier process
-    /// gave to other pods.
+    /// Starts at a random offset, for lack of a record of the addresses that an earlier process gave to other pods.
     pub(super) fn anywhere() -> Self {
         Self { begin: RandomState::new().hash_one(()) as u32, ..Self::default() }
+    }
+
+    /// Continues where the process that wrote this file stopped, and writes it from now on. To be called before
+    /// [`Self::set_range`].
+    pub(super) fn open_record(&mut self, path: &Path) -> io::Result<()> {
+        let mut earlier = fs::read(path).unwrap_or_default();
+        if let Some(next) = earlier.get(SLOTS..).and_then(|rest| <[u8; 4]>::try_from(rest).ok()) {
+            self.begin = u32::from_be_bytes(next);
+        } else {
+            earlier = vec![0; SLOTS];
+            earlier.extend(self.begin.to_be_bytes());
+            durable::replace(path, &earlier, 0o600, Flush::Skip)?;
+        }
+        self.record = Some(AddressRecord { file: File::options().write(true).open(path)?, earlier });
+        Ok(())
     }
 
     /// Allocates from `cidr` from now on. Addresses in use stay valid.
@@ -72,12 +105,20 @@ impl AddressPool {
 
     pub(super) fn allocate(&mut self) -> Result<Ipv4Addr, AddressError> {
         let range = self.range.ok_or(AddressError::NoRange)?;
-        for _ in 0..range.count {
+        // The second round takes the addresses of the last process, too.
+        for _ in 0..2 * range.count {
             let address = Ipv4Addr::from(range.first + self.next);
             self.next = (self.next + 1) % range.count;
-            if self.used.insert(address) {
-                return Ok(address);
+            if self.used.contains(&address) || self.record.as_mut().is_some_and(|record| record.skip(address))
+            {
+                continue;
             }
+            self.used.insert(address);
+            if let Some(record) = &self.record {
+                record.write(slot(address), &[1]);
+                record.write(SLOTS, &self.next.to_be_bytes());
+            }
+            return Ok(address);
         }
         Err(AddressError::Exhausted(range.count))
     }
@@ -88,7 +129,31 @@ impl AddressPool {
 
     pub(super) fn release(&mut self, address: Ipv4Addr) {
         self.used.remove(&address);
+        if let Some(record) = &self.record {
+            record.write(slot(address), &[0]);
+        }
     }
+}
+
+impl AddressRecord {
+    /// Returns true, once, for an address that the last process had in use.
+    fn skip(&mut self, address: Ipv4Addr) -> bool {
+        let was_used = mem::take(&mut self.earlier[slot(address)]) != 0;
+        if was_used {
+            self.write(slot(address), &[0]);
+        }
+        was_used
+    }
+
+    fn write(&self, offset: usize, bytes: &[u8]) {
+        if let Err(error) = self.file.write_all_at(bytes, offset as u64) {
+            tracing::debug!(%error, "cannot update the record of pod addresses");
+        }
+    }
+}
+
+fn slot(address: Ipv4Addr) -> usize {
+    address.to_bits() as usize % SLOTS
 }
 
 /// Parses a CIDR into its usable addresses, excluding the network and broadcast addresses.
@@ -137,6 +202,29 @@ mod tests {
         pool.keep(Ipv4Addr::new(127, 5, 0, 1));
         pool.set_range("127.5.0.0/24").unwrap();
         assert_eq!(pool.allocate(), Ok(Ipv4Addr::new(127, 5, 0, 2)));
+    }
+
+    #[test]
+    fn the_addresses_of_the_last_process_are_reused_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || {
+            let mut pool = AddressPool::default();
+            pool.open_record(&dir.path().join("record")).unwrap();
+            pool.set_range("127.5.0.0/29").unwrap();
+            pool
+        };
+        let allocate = |pool: &mut AddressPool, count: usize| -> Vec<u8> {
+            (0..count).map(|_| pool.allocate().unwrap().octets()[3]).collect()
+        };
+        let mut first = start();
+        assert_eq!(allocate(&mut first, 4), [1, 2, 3, 4]);
+        first.release(Ipv4Addr::new(127, 5, 0, 2));
+        first.release(Ipv4Addr::new(127, 5, 0, 4));
+        assert_eq!(allocate(&mut start(), 1), [5]);
+        let mut third = start();
+        assert_eq!(allocate(&mut third, 6), [6, 2, 4, 1, 3, 5]);
+        assert_eq!(third.allocate(), Err(AddressError::Exhausted(6)));
+        assert_eq!(allocate(&mut start(), 1), [6]);
     }
 
     #[test]

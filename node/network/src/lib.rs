@@ -40,6 +40,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
     sync::{
         Arc, LazyLock, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -262,6 +263,16 @@ impl Network {
     /// What the node records of the requests that pass through it.
     pub fn telemetry(&self) -> &Telemetry {
         &self.shared.telemetry
+    }
+
+    /// Records the pod addresses in this file, and gives those of the last process to pods as late as possible. To be called
+    /// before [`Network::set_pod_cidr`].
+    pub fn record_addresses(&self, path: &Path) {
+        let opened = self.pods().open_record(path);
+        if let Err(error) = opened {
+            let path = path.display();
+            tracing::warn!(%path, %error, "cannot record pod addresses, so the next runtime may reuse them early");
+        }
     }
 
     /// Allocates pod addresses from this range from now on.

@@ -268,6 +268,7 @@ async fn open(
     let containers = settings.data_dir.join("containers");
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
+    network.record_addresses(&settings.data_dir.join("pod-addresses"));
     network.reserve_ports(settings.reserved_ports.iter().copied());
     if let Some(agent_dir) = &settings.agent_dir {
         network.inherit_listeners(keeper_socket(agent_dir)).await;

@@ -84,13 +84,15 @@ impl Network {
 
     /// The form of a slice for the table. Records it in `held_slices` if it differs.
     fn hold(&self, sent: EndpointSlice, node: &Settings, held_slices: &mut HeldSlices) -> EndpointSlice {
-        let is_gone =
-            |address: IpAddr| !node.node_addresses.contains(&address) && self.recorder(address).is_none();
         let (mut applied, mut awaits_pod) = (sent.clone(), false);
         for endpoint in &mut applied.endpoints {
             if endpoint.node_name != node.node_name || endpoint.pod_name.is_empty() {
                 continue;
             }
+            let is_gone = |address: IpAddr| {
+                !node.node_addresses.contains(&address)
+                    && self.recorder(address).is_none_or(|pod| pod.namespace() != endpoint.pod_namespace)
+            };
             if endpoint.addresses.first().is_some_and(|address| address.parse().is_ok_and(is_gone)) {
                 (endpoint.ready, endpoint.serving) = (false, false);
             }
@@ -121,7 +123,11 @@ mod tests {
     async fn a_service_waits_for_a_pod_of_this_node_only_if_it_has_no_other() {
         let network = Network::new();
         *network.shared.hand_over.held_slices.lock() = Some(HeldSlices::new());
-        let pod = |address, state| Endpoint { pod_name: "web".to_owned(), ..endpoint(address, state) };
+        let pod = |address, state| Endpoint {
+            pod_namespace: "shop".to_owned(),
+            pod_name: "web".to_owned(),
+            ..endpoint(address, state)
+        };
         let (here, elsewhere) = ("192.0.2.1", "192.0.2.2");
         let services = [
             ("alone", vec![pod(here, "ready")]),
@@ -146,6 +152,10 @@ mod tests {
         assert_eq!(outcomes(), ["waits", "waits", elsewhere, "fails", "fails"]);
 
         assert!(!network.update_held_slices(false));
+        let stranger = network.telemetry().pod("bank", "Pod.web", "web");
+        network.traffic(here.parse().unwrap()).set_recorder(&stranger);
+        assert!(!network.update_held_slices(false), "a pod of another namespace has the address");
+        network.release(here.parse().unwrap());
         let recorder = network.telemetry().pod("shop", "Pod.web", "web");
         network.traffic(here.parse().unwrap()).set_recorder(&recorder);
         assert!(network.update_held_slices(false));

@@ -4,17 +4,18 @@
 //! the endpoint's address and a newline. It gets one byte back, or nothing for as long as the worker is frozen. The pod
 //! notices none of this.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use ipnet::Ipv4Net;
+use naru_shares::{Permit, Pool};
 use socket2::SockRef;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpSocket, TcpStream},
-    sync::Semaphore,
     time::{sleep, timeout},
 };
 
+use super::witness::Witness;
 use crate::Network;
 
 const PORT: u16 = 10271;
@@ -23,8 +24,8 @@ const SERVED: u8 = b'+';
 /// The response for all other addresses, such as those of Linux containers.
 const NOT_SERVED: u8 = b'-';
 const MAX_QUERY_BYTES: u64 = 64;
-/// The maximum number of probes in flight. Further ones are closed, which clients take for a sign of life.
-const MAX_CONNECTIONS: usize = 1024;
+/// The maximum number of probes in flight; one source gets half. Further ones are closed, which clients take for a sign of life.
+const MAX_CONNECTIONS: u64 = 2048;
 /// The longest life of a connection. Clients give up much earlier.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BACKLOG: u32 = 4096;
@@ -47,13 +48,13 @@ pub(super) async fn query(mut stream: TcpStream, endpoint: SocketAddr) -> bool {
 
 /// Serves probes until the future is dropped.
 pub(super) async fn run(network: Network, address: SocketAddr) {
-    let (listener, slots) = (listen(address).await, Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+    let (listener, slots) = (listen(address).await, connection_slots());
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, client)) = listener.accept().await else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
+        let Some(slot) = take_slot(&network, &slots, client) else { continue };
         if !network.is_short_of_descriptors() {
             let network = network.clone();
             tokio::spawn(async move {
@@ -62,6 +63,17 @@ pub(super) async fn run(network: Network, address: SocketAddr) {
             });
         }
     }
+}
+
+pub(super) fn connection_slots() -> Pool {
+    Pool::with_reserve("probes of other nodes", MAX_CONNECTIONS, MAX_CONNECTIONS / 2)
+}
+
+/// `None` if the client's address has its share. All pods count as one source, because a tenant can have many addresses.
+pub(super) fn take_slot(network: &Network, slots: &Pool, client: SocketAddr) -> Option<Permit> {
+    let is_pod = network.witness(client) != Witness::Unknown;
+    let source = if is_pod { String::new() } else { client.ip().to_string() };
+    slots.share(&source).try_take(1).ok()
 }
 
 async fn listen(address: SocketAddr) -> TcpListener {

@@ -214,3 +214,19 @@ async fn the_witness_of_a_pod_is_at_the_start_of_its_range() {
     assert_eq!(["10.5.9.7", "fd6e:6172:7500::a05:807"].map(witness), [node("10.5.9.0"), node("10.5.8.0")]);
     assert_eq!(witness("10.5.10.7"), Witness::Unknown);
 }
+
+#[tokio::test]
+async fn neither_pods_nor_one_host_can_crowd_out_the_probes_of_a_node() {
+    let (network, slots) = (Network::new(), server::connection_slots());
+    // The test never yields, so the server does not start.
+    network.set_pod_cidr("10.5.0.0/21").unwrap();
+    network.serve_probes();
+    let take_all = |client: &str| {
+        let client = SocketAddr::new(client.parse().unwrap(), 40_000);
+        std::iter::from_fn(|| server::take_slot(&network, &slots, client)).collect::<Vec<_>>()
+    };
+    let held = ["10.5.0.7", "10.5.0.8", "10.5.9.7", "192.0.2.1", "192.0.2.2"].map(take_all);
+    let counts = held.each_ref().map(Vec::len);
+    assert_eq!(counts[..3], [1024, 0, 0]);
+    assert!(counts[3..].iter().all(|count| *count > 200), "{counts:?}");
+}

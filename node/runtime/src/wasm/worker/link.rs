@@ -68,8 +68,8 @@ pub struct Link {
     cgroup: OnceLock<Cgroup>,
     /// The number of reports that were handled.
     reports: AtomicU64,
-    /// The time of the last sign of life that a probe has waited for. Locked while one waits, so that all share its ping.
-    seen_alive_at: tokio::sync::Mutex<Instant>,
+    /// Locked while a probe waits, so that all share its ping.
+    probes: tokio::sync::Mutex<ProbeState>,
     pub abandoned: AbandonedRequests,
     /// `None` once the worker has ended. Locked only briefly.
     state: Mutex<Option<LinkState>>,
@@ -89,6 +89,13 @@ pub struct Link {
 struct LinkState {
     containers: HashMap<ContainerId, Weak<dyn HostedContainer>>,
     replies: HashMap<u64, oneshot::Sender<Vec<u8>>>,
+}
+
+struct ProbeState {
+    /// The time of the last sign of life that a probe has waited for.
+    seen_alive_at: Instant,
+    /// The reply to the last ping. It outlives a probe that gives up, so that callers cannot pile up pings.
+    reply: Option<oneshot::Receiver<Vec<u8>>>,
 }
 
 struct StatsRound {
@@ -128,7 +135,7 @@ impl Link {
             pid: SetOnce::new(),
             cgroup: OnceLock::new(),
             reports: AtomicU64::new(0),
-            seen_alive_at: Instant::now().into(),
+            probes: tokio::sync::Mutex::new(ProbeState { seen_alive_at: Instant::now(), reply: None }),
             abandoned: AbandonedRequests::default(),
             state: Mutex::new(Some(LinkState::default())),
             last_call: AtomicU64::new(0),
@@ -291,6 +298,20 @@ impl Link {
         command: Command,
         descriptors: Vec<OwnedFd>,
     ) -> Result<T, String> {
+        let reply = self.begin_call(container, command, descriptors)?;
+        let reply = reply.await.map_err(|_| self.end_message())?;
+        let reply = protocol::decode::<Result<T, String>>(&reply)
+            .map_err(|error| format!("the worker's reply is invalid: {error}"))?;
+        reply.map_err(|message| format!("{message:.2000}"))
+    }
+
+    /// Sends a command. It counts against the worker until that replies, even if the receiver is dropped.
+    fn begin_call(
+        &self,
+        container: ContainerId,
+        command: Command,
+        descriptors: Vec<OwnedFd>,
+    ) -> Result<oneshot::Receiver<Vec<u8>>, String> {
         let (call, (sender, reply)) = (self.last_call.fetch_add(1, Relaxed), oneshot::channel());
         {
             let mut state = self.state.lock();
@@ -301,10 +322,7 @@ impl Link {
             replies.insert(call, sender);
         }
         self.enqueue(&ToWorker::Call { call, container, command }, descriptors, None);
-        let reply = reply.await.map_err(|_| self.end_message())?;
-        let reply = protocol::decode::<Result<T, String>>(&reply)
-            .map_err(|error| format!("the worker's reply is invalid: {error}"))?;
-        reply.map_err(|message| format!("{message:.2000}"))
+        Ok(reply)
     }
 
     /// Handles the worker's messages until it has ended, and then ends its containers.
@@ -353,17 +371,25 @@ impl Link {
 
     /// Waits until the worker has responded or ended, or turns out to be slow rather than frozen.
     pub async fn wait_for_sign_of_life(&self) {
-        let (asked_at, mut seen_alive_at) = (Instant::now(), self.seen_alive_at.lock().await);
-        let Some(pid) = self.pid.get().filter(|_| *seen_alive_at < asked_at) else { return };
+        let (asked_at, mut probes) = (Instant::now(), self.probes.lock().await);
+        let Some(pid) = self.pid.get().filter(|_| probes.seen_alive_at < asked_at) else { return };
+        // A reply that has already arrived says nothing about the present.
+        let is_in_flight = probes
+            .reply
+            .as_mut()
+            .is_some_and(|reply| matches!(reply.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
+        if !is_in_flight {
+            probes.reply = self.begin_call(0, Command::Ping, Vec::new()).ok();
+        }
+        let Some(reply) = probes.reply.as_mut() else { return };
         let mut detector = HangDetector::new(*pid);
-        let mut reply = std::pin::pin!(self.call::<()>(0, Command::Ping, Vec::new()));
-        while tokio::time::timeout(TICK, &mut reply).await.is_err() {
+        while tokio::time::timeout(TICK, &mut *reply).await.is_err() {
             detector.tick();
             if !detector.is_motionless() {
                 break;
             }
         }
-        *seen_alive_at = Instant::now();
+        probes.seen_alive_at = Instant::now();
     }
 
     async fn until_hung(&self) -> Hang {
@@ -464,4 +490,36 @@ async fn write(output: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<Queue
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use futures::FutureExt as _;
+    use naru_worker_protocol::WorkerSettings;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn probes_that_give_up_leave_only_one_ping_in_flight() {
+        let settings = WorkerSettings {
+            group: "frozen".to_owned(),
+            user: None,
+            is_shared: true,
+            is_unconfined: false,
+            max_instances: None,
+        };
+        let command = Vec::from(["/bin/sh", "-c", "exec sleep 600"].map(OsString::from));
+        let link = Link::start(Launch { command, settings, cgroup: None }).unwrap();
+        link.pid.wait().await;
+        let pings = || link.state.lock().as_ref().map_or(0, |state| state.replies.len());
+        // The test does not yield in between, so the detector of hangs adds no ping of its own.
+        let before = pings();
+        let finished = (0..20).filter_map(|_| link.wait_for_sign_of_life().now_or_never()).count();
+        let after = pings();
+        link.kill("the test is over");
+        link.ended().await;
+        assert_eq!((finished, after), (0, before + 1));
+    }
 }

@@ -179,8 +179,8 @@ impl Network {
         Self::default()
     }
 
-    /// A network whose listeners are run by `supervisor`. They refuse connections while `is_short` says that the process has too
-    /// few file descriptors left.
+    /// A network whose listeners are run by `supervisor`. They refuse connections, and no more are opened, while `is_short` says
+    /// that the process has too few file descriptors left.
     pub fn with(supervisor: Supervisor, is_short: fn() -> bool) -> Self {
         LazyLock::force(&traffic::START); // A pod that gets no request is idle from now on.
         let pods = Mutex::new(AddressPool::anywhere());

@@ -28,6 +28,7 @@ use super::{
 const BACKLOG: i32 = 4096;
 /// The time that another program gets to restart, before a published port replaces it.
 const RESTART_TIME: Duration = Duration::from_secs(10);
+const SHORT_OF_DESCRIPTORS: &str = "the runtime is short of file descriptors; raise the limit of open files";
 
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
@@ -120,6 +121,9 @@ impl Listeners {
         {
             let is_local = !socket.freebind_v4().unwrap_or(false);
             accept_from(network, listen, socket, is_local)
+        } else if network.is_short_of_descriptors() {
+            // Without the last ones, the runtime could not accept the agent's connections, and would look hung.
+            Err(io::Error::new(io::ErrorKind::QuotaExceeded, SHORT_OF_DESCRIPTORS))
         } else {
             open(network, listen, wanted.is_shared, may_be_foreign)
         };
@@ -140,7 +144,9 @@ impl Listeners {
         let service = is_denied.then(|| network.table().service_at(listen)).flatten();
         let message = explain(listen, &error, service.as_deref());
         // Without root, that is so for most Services. Programs of the host use gateways and the kubeconfig instead.
-        let is_harmless = wanted.is_best_effort || service.is_some();
+        let is_tolerated = wanted.is_best_effort || service.is_some();
+        // A shortage passes, and only a reported failure is sure to be retried.
+        let is_harmless = is_tolerated && error.kind() != io::ErrorKind::QuotaExceeded;
         if is_harmless {
             tracing::debug!("{message}");
         } else {

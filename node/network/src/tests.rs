@@ -4,7 +4,10 @@ use std::{
     collections::{HashMap, HashSet},
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -179,11 +182,17 @@ async fn an_endpoint_that_refuses_connections_is_skipped() {
 }
 
 #[tokio::test]
-async fn connections_are_refused_while_file_descriptors_are_short() {
+async fn connections_are_refused_while_file_descriptors_are_short_and_so_are_listeners() {
+    static IS_SHORT: AtomicBool = AtomicBool::new(true);
     naru_test_needs::privileged_ports();
-    let mut plane = Plane::feed(Network::with(Supervisor::default(), || true), address()).await;
+    let mut plane =
+        Plane::feed(Network::with(Supervisor::default(), || IS_SHORT.load(Relaxed)), address()).await;
     let service = SocketAddr::new(address(), 80);
-    assert!(plane.apply([back(service.ip()), to("a", backend("one").await)]).await.is_empty());
+    let errors = plane.apply([back(service.ip()), to("a", backend("one").await)]).await;
+    assert!(errors.iter().any(|error| error.contains("short of file descriptors")), "{errors:?}");
+    IS_SHORT.store(false, Relaxed);
+    eventually("the listener is opened", async || greeted(service).await.is_ok()).await;
+    IS_SHORT.store(true, Relaxed);
     assert!(greeted(service).await.is_err());
 }
 

@@ -128,14 +128,18 @@ impl Pool {
         original: &Resendable,
         delivery: &Delivery,
     ) -> Result<Response<PooledBody>, NoResponse> {
-        let mut may_be_kept = true;
+        let mut is_repeat = false;
         loop {
-            delivery.set_sent(false);
-            let kept = may_be_kept.then(|| self.kept(endpoint)).flatten();
+            // A request that is repeated may have begun, whatever becomes of its new connection.
+            delivery.set_sent(is_repeat);
+            let not_accepted = move |reason: String| {
+                if is_repeat { NoResponse::failed(reason) } else { NoResponse::refused(reason) }
+            };
+            let kept = if is_repeat { None } else { self.kept(endpoint) };
             let was_used = kept.is_some();
             let mut connection = match kept {
                 Some(kept) => kept,
-                None => Connection::open(endpoint).await.map_err(NoResponse::refused)?,
+                None => Connection::open(endpoint).await.map_err(not_accepted)?,
             };
             let mut request = original.copy();
             *request.version_mut() = Version::HTTP_11;
@@ -170,8 +174,8 @@ impl Pool {
             };
             match error.take_message() {
                 Some(_) if was_used => {} // The endpoint had closed the connection.
-                Some(_) => return Err(NoResponse::refused(innermost(&error.into_error()))),
-                None if can_repeat && !error.error().is_parse() => may_be_kept = false,
+                Some(_) => return Err(not_accepted(innermost(&error.into_error()))),
+                None if can_repeat && !error.error().is_parse() => is_repeat = true,
                 None => return Err(NoResponse::failed(innermost(&error.into_error()))),
             }
         }
@@ -424,6 +428,29 @@ mod tests {
         let error = Arc::new(Pool::default()).send(address, &request, &delivery).await.err();
         assert!(error.expect("nobody listens").is_refused);
         assert_eq!(request.progress(&delivery), naru_network::Progress::Unsent);
+    }
+
+    #[tokio::test]
+    async fn a_request_stays_sent_if_its_repeat_is_refused() {
+        use naru_network::Progress::{Committed, Repeatable};
+        for (method, expected) in [(Method::GET, Repeatable), (Method::DELETE, Committed)] {
+            let (listener, address) = listen().await;
+            tokio::spawn(async move {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                drop(listener);
+                read_head(&mut stream).await.unwrap();
+                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n1").await.unwrap();
+                read_head(&mut stream).await.unwrap(); // This request crashes the server.
+            });
+            let pool = Arc::new(Pool::default());
+            assert_eq!(text(send(&pool, address, get()).await).await, "1");
+            let (mut parts, body) = get().into_parts();
+            parts.method = method;
+            let (request, delivery) = (Resendable::new(parts, body), Delivery::default());
+            let error = pool.send(address, &request, &delivery).await.err().expect("the server is gone");
+            assert!(!error.is_refused, "{}", error.reason);
+            assert_eq!(request.progress(&delivery), expected);
+        }
     }
 
     /// The server reads the rest of the request while the client does not read the response.

@@ -127,9 +127,9 @@ packaging: build samples
 demo-with-kubectl: setup-demo tools build samples
 	@PATH="$(NARU_TOOLS):$$PATH" env -u KUBECTL tools/demo.sh $(NARU) $(SAMPLES)
 
-torture: setup-system build ## clients of three members under crashes and partitions, for an hour or NARU_TORTURE_SECONDS
+torture: setup-system build samples guests ## applications under each fault; then clients of three members, for an hour or NARU_TORTURE_SECONDS
 	NARU_BIN=$(NARU) NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
-	  cargo test $(DEV) --test resilience torture:: -- --nocapture
+	  cargo test $(DEV) --test resilience torture:: -- --nocapture --test-threads=1
 
 fuzz: setup-fuzz ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
 	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)

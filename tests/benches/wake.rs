@@ -240,7 +240,7 @@ async fn deploy_and_call(cluster: &Cluster, file: &Path, name: &str) -> String {
     url
 }
 
-/// A GET that does not ask the host's resolver for a name under `.localhost`.
+/// A GET that does not query the host's resolver for a name under `.localhost`.
 fn request(http: &reqwest::Client, url: &str) -> reqwest::RequestBuilder {
     let mut url = reqwest::Url::parse(url).expect("a URL");
     let host = url.host_str().expect("a host").to_owned();

@@ -30,7 +30,7 @@ fn only_complete_messages_are_decoded() {
     assert_eq!(wire::decode::<Operation>(wire::encode(&too_many)), None);
 }
 
-/// What a server does with the only request of a connection.
+/// A server's reaction to the only request of a connection.
 enum Step {
     Respond(Result<Response, Error>),
     Close,

@@ -1,6 +1,6 @@
 //! One probe of an endpoint.
 //!
-//! It asks the endpoint's node, and not the endpoint: a server that is busy with a request could not respond, and an idle
+//! It queries the endpoint's node, and not the endpoint: a server that is busy with a request could not respond, and an idle
 //! pod would wake up. It connects to the endpoint only if that has refused a client, or if no node responds.
 
 use std::{io::ErrorKind, net::SocketAddr, time::Duration};

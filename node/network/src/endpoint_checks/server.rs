@@ -38,7 +38,7 @@ pub(super) fn address(range: Ipv4Net) -> SocketAddr {
     (range.network(), PORT).into()
 }
 
-/// Asks a node whether it serves the endpoint. Does not return while the node or the endpoint's worker is frozen.
+/// Queries a node whether it serves the endpoint. Does not return while the node or the endpoint's worker is frozen.
 pub(super) async fn query(mut stream: TcpStream, endpoint: SocketAddr) -> bool {
     // A reset leaves no socket in `TIME_WAIT`.
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));

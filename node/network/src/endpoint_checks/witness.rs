@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::server;
 use crate::Network;
 
-/// The party that is asked about an endpoint.
+/// The target of the probes for an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Witness {
     ThisNode,

@@ -381,7 +381,7 @@ impl OnDemandContainer {
         }
     }
 
-    /// What the components import. `name` is that of the container in its pod.
+    /// The imports of the components. `name` is that of the container in its pod.
     pub fn imports(&self, name: &str) -> Vec<ComponentImports> {
         let spec = self.spec.lock();
         recording::imports(name, &spec.components, &spec.settings)

@@ -183,7 +183,9 @@ async fn check_grants(shop: &Guest) {
         ("read | /assets/images/large", "@5000"),
         ("write | /assets/small | changed", "error: *"),
         ("write | /new | new", "error: *"),
-        ("list | /assets/../..", "error: *"),
+        // As in a container, the root directory is its own parent. Spin refuses this path.
+        ("list | /assets/../..", "assets"),
+        ("read | /assets/../../var/run/secrets/kubernetes.io/serviceaccount/token", "error: *"),
         ("read | /var/run/secrets/kubernetes.io/serviceaccount/token", "error: *"),
         ("kv | default | get | absent", "none"),
     ];

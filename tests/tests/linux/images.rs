@@ -1,9 +1,9 @@
 //! Image layers, wasm layouts, archives, and the removal of images from a disk that fills up.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use naru_tests::{
-    Kubectl, eventually,
+    DEADLINE, Kubectl, eventually, eventually_within,
     linux::{LinuxCluster, PRIVATE_REGISTRY, REGISTRY, SmallDisk, get, image, leaves_nothing, run},
     sample,
 };
@@ -300,20 +300,24 @@ async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_st
     }
     let sum = in_pod(&kubectl, "running", "md5sum /running");
     kubectl.run(&["delete", "pod", "older", "old", "recent"]).ok();
-    // Images stay for two minutes after their last use, which a new runtime does not know.
+    // A new runtime removes no image for two minutes, since its pods may not have their containers yet.
     linux.cluster.stop();
     linux.cluster.up();
     let kubectl = linux.cluster.kubectl();
     let has_images = async |expected: &[&str]| {
-        eventually(&format!("the node has the images {expected:?}"), async || {
-            let names = kubectl.field("node/naru", ".status.images[*].names[*]");
-            let all = ["running", "older", "old", "recent"].into_iter();
-            if all.filter(|name| names.contains(&image(name))).eq(expected.iter().copied()) {
-                Ok(())
-            } else {
-                Err(names)
-            }
-        })
+        eventually_within(
+            Duration::from_mins(2) + DEADLINE,
+            &format!("the node has the images {expected:?}"),
+            async || {
+                let names = kubectl.field("node/naru", ".status.images[*].names[*]");
+                let all = ["running", "older", "old", "recent"].into_iter();
+                if all.filter(|name| names.contains(&image(name))).eq(expected.iter().copied()) {
+                    Ok(())
+                } else {
+                    Err(names)
+                }
+            },
+        )
         .await;
     };
     has_images(&["running", "older", "old", "recent"]).await;

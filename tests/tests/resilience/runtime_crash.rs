@@ -31,7 +31,12 @@ type Client = RuntimeServiceClient<Channel>;
 async fn linux_containers_survive_a_runtime_that_is_killed_at_any_moment() {
     let mut node = Node::start().await;
     let mut lives: Vec<_> = (0..3).map(|index| Life::new(&node, index)).collect();
-    let (mut survivors, mut rng) = (0, rand::rng());
+    // The other containers run for only a small share of the time, so on a busy host no kill may meet one.
+    let mut steady = Life::new(&node, 3);
+    let (_, container) = run_sleeper(&mut node.client().await, &steady).await;
+    let process = async || steady.processes().first().copied().ok_or("no process");
+    steady.running = Some((container, eventually("the container runs", process).await));
+    let mut rng = rand::rng();
     for _ in 0..rounds(ROUNDS) {
         let lifetime = Duration::from_millis(rng.random_range(20..1500));
         let client = node.client().await;
@@ -42,15 +47,13 @@ async fn linux_containers_survive_a_runtime_that_is_killed_at_any_moment() {
         (lives, ()) = tokio::join!(join_all(lives.into_iter().map(|life| life.go_on(client.clone()))), end);
         node.start_runtime();
         let mut client = node.client().await;
-        for life in &lives {
+        for life in lives.iter().chain([&steady]) {
             assert!(life.processes().len() <= 1, "{} runs twice after {lifetime:?}", life.name);
             let Some((id, process)) = &life.running else { continue };
             assert_eq!(life.processes(), [*process], "the process of {} after {lifetime:?}", life.name);
             assert_eq!(status(&mut client, id).await.state(), cri::ContainerState::ContainerRunning);
-            survivors += 1;
         }
     }
-    assert!(survivors > 0, "no container was running when the runtime was killed");
     node.remove_pods().await;
     node.stop().await;
 }

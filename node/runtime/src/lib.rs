@@ -96,7 +96,7 @@ const LAST_GRACE: Duration = Duration::from_secs(2);
 const HAND_OVER_GRACE: Duration = Duration::from_secs(5);
 /// The time that in-flight calls get to finish when the process shuts down.
 const LAST_CALLS: Duration = Duration::from_secs(1);
-/// The time limit for the runtime of a dead parent to exit: twice the two limits above.
+/// The time limit for the runtime of a dead parent to exit: twice the sum of [`LAST_GRACE`] and [`LAST_CALLS`].
 const PREDECESSOR: Duration = Duration::from_secs(6);
 /// How long to wait for the lock, because another process may hold it briefly to probe it.
 const GLANCE: Duration = Duration::from_millis(100);

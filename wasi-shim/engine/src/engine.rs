@@ -281,7 +281,7 @@ impl Engine {
         }
     }
 
-    /// Reads all compiled code. What is damaged is deleted, and no longer [intact](MachineCode::is_intact). Blocks.
+    /// Reads all compiled code. Damaged code is deleted, and no longer [intact](MachineCode::is_intact). Blocks.
     pub fn verify_cache(&self) {
         module_cache::verify_all(&self.0.settings.cache_dir);
     }

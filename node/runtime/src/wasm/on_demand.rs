@@ -116,7 +116,7 @@ struct InUse {
     _token: TaskTrackerToken,
 }
 
-/// Has a container loaded.
+/// A caller that waits for its container to be loaded. Its token makes an idle container load.
 struct Waiting {
     residence: watch::Receiver<Residence>,
     since: Timestamp,
@@ -134,7 +134,7 @@ impl OnDemandContainer {
         modules: Vec<Arc<Module>>,
     ) -> Result<(Arc<Self>, AbortOnDropHandle<()>), String> {
         let users = TaskTracker::new();
-        users.close(); // Waiting then ends whenever it is empty.
+        users.close(); // `wait` then returns whenever the tracker has no tokens.
         let this = Arc::new(Self {
             placement,
             host: spec.host.clone(),
@@ -280,7 +280,7 @@ impl OnDemandContainer {
         *self.listeners.lock() = Listeners::default();
     }
 
-    /// The container in its worker, without loading it.
+    /// The container in its worker, if it is there. Does not load it.
     fn resident(&self) -> Option<Arc<RemoteContainer>> {
         self.residence.borrow().phase.resident()
     }
@@ -327,7 +327,7 @@ impl OnDemandContainer {
         matches!(self.residence.borrow().phase, Phase::Idle)
     }
 
-    /// Completes when the container is idle, or else when it is loaded.
+    /// Completes when the container is idle if `is_idle`, and otherwise when it is loaded. Never completes after its exit.
     pub async fn wait_until_idle_is(&self, is_idle: bool) {
         let is_so = |residence: &Residence| match residence.phase {
             Phase::Idle => is_idle,

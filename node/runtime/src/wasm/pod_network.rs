@@ -99,7 +99,7 @@ impl PodNet {
         Self { dns: Arc::new(DnsView { hosts: hosts(text), ..(*self.dns).clone() }), ..self }
     }
 
-    /// Chooses the endpoint for an HTTP request to `address`. `failed` lists endpoints that the request has left. If the
+    /// Chooses the endpoint for an HTTP request to `address`. `failed` lists endpoints on which the request has failed. If the
     /// Service is scaled to zero, waits until it wakes.
     pub async fn route(
         &self,

@@ -1,4 +1,4 @@
-//! The part of a module that needs no memory beyond a few names.
+//! A module's compiled code as an open file, which an idle container keeps without mapping it.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! Requests whose clients have given up, and whose worker may hang.
 //!
-//! A worker records its requests itself, abandoned ones too. So these are only recorded here if it ends without another sign of
+//! A worker records its requests itself, abandoned ones too. So these are only recorded here if it exits without another sign of
 //! life.
 
 use std::sync::Arc;

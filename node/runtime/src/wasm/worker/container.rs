@@ -1,4 +1,6 @@
-//! The runtime's side of a container, for one stay in a worker. Its methods are those of [`naru_wasi_shim::Container`].
+//! The runtime's side of a container, from one load into a worker until its exit or unload.
+//!
+//! Its methods are those of [`naru_wasi_shim::Container`].
 
 use std::{
     collections::HashMap,
@@ -473,7 +475,7 @@ impl RemoteContainer {
         true
     }
 
-    /// This and the next two are as in [`LocalContainer`](crate::wasm::local_containers::LocalContainer).
+    /// See [`LocalContainer`](crate::wasm::local_containers::LocalContainer), also for `serve_connection` and `shortcut_target`.
     pub async fn handle_request(
         &self,
         service: Option<&Arc<Traffic>>,

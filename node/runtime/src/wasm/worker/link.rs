@@ -369,10 +369,10 @@ impl Link {
         self.ended.cancel();
     }
 
-    /// Waits until the worker has responded or ended, or turns out to be slow rather than frozen.
+    /// Waits until the worker has responded or exited, or turns out to be slow rather than frozen.
     pub async fn wait_for_sign_of_life(&self) {
-        let (asked_at, mut probes) = (Instant::now(), self.probes.lock().await);
-        let Some(pid) = self.pid.get().filter(|_| probes.seen_alive_at < asked_at) else { return };
+        let (called_at, mut probes) = (Instant::now(), self.probes.lock().await);
+        let Some(pid) = self.pid.get().filter(|_| probes.seen_alive_at < called_at) else { return };
         // A reply that has already arrived says nothing about the present.
         let is_in_flight = probes
             .reply

@@ -173,7 +173,7 @@ impl Channel {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 result => return result,
             }
-            // A compiler may compute for minutes without a word. Its CPU time has a limit.
+            // A compiler may compute for minutes without sending a message. Its CPU time has a limit.
             if let Some(hang) =
                 detector.as_mut().and_then(HangDetector::tick).filter(|hang| *hang != Hang::Silent)
             {

@@ -142,7 +142,8 @@ impl Gateways {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Closes HTTP connections after their requests in flight, and waits until all connections have ended.
+    /// Closes HTTP connections after their requests in flight, and waits until all connections are closed. It does not wait
+    /// for upgraded ones, such as WebSockets.
     pub async fn drain(&self) {
         self.shared.draining.cancel();
         self.shared.connection_tasks.close();

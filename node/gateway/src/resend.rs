@@ -1,4 +1,4 @@
-//! Requests that can go to another endpoint as long as nobody has read from their bodies. Guests' requests use this, too.
+//! Requests of gateways and guests that can go to another endpoint as long as their bodies are unread.
 
 use std::{
     pin::Pin,

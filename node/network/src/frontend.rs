@@ -252,7 +252,7 @@ impl Frontend {
         let first = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
         let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied();
         let Some((skipped, endpoint)) = in_turn.enumerate().find(|(_, endpoint)| is_usable(*endpoint)) else {
-            self.next.fetch_sub(1, Ordering::Relaxed); // Nobody has had a turn.
+            self.next.fetch_sub(1, Ordering::Relaxed); // No endpoint was chosen, so the rotation stays.
             return None;
         };
         if skipped > 0 {

@@ -122,7 +122,7 @@ impl Listeners {
             let is_local = !socket.freebind_v4().unwrap_or(false);
             accept_from(network, listen, socket, is_local)
         } else if network.is_short_of_descriptors() {
-            // Without the last ones, the runtime could not accept the agent's connections, and would look hung.
+            // With no descriptor left, the runtime could not accept the agent's connections, and would look hung.
             Err(io::Error::new(io::ErrorKind::QuotaExceeded, SHORT_OF_DESCRIPTORS))
         } else {
             open(network, listen, wanted.is_shared, may_be_foreign)

@@ -368,7 +368,7 @@ async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_b
     assert!(!scratch.trim().is_empty(), "the pod has no volume");
     let scratch = Path::new(scratch.trim()).join("file");
     std::fs::write(&scratch, "kept").unwrap();
-    let is_told = async |part: &str| {
+    let has_event = async |part: &str| {
         eventually(&format!("an event says {part:?}"), async || {
             let selector = "--field-selector=involvedObject.kind=Node";
             let events = kubectl.run(&["get", "events", selector, "-o", "jsonpath={.items[*].message}"]).ok();
@@ -389,7 +389,7 @@ async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_b
     eventually("the runtime has exited", is_gone).await;
     get(&client, &url).await.expect("the first request after the kill is served");
     let load = Load::start(client, url);
-    is_told("the installed binary is not the agent's own").await;
+    has_event("the installed binary is not the agent's own").await;
     let outdated = cluster.runtime_pid("amber").expect("a runtime");
 
     kubectl.apply(UPGRADE_DELAYS);
@@ -397,7 +397,7 @@ async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_b
     cluster.kill_node("amber");
     install(&built);
     cluster.start_node_with(&installed, "amber", credentials);
-    is_told("when pod default/job has finished").await;
+    has_event("when pod default/job has finished").await;
     let has_reason = async |reason: &str| {
         let now = async || Some(condition()).filter(|now| now != reason).map_or(Ok(()), Err);
         eventually(&format!("the node's condition has the reason {reason}"), now).await;
@@ -405,9 +405,9 @@ async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_b
     has_reason("WaitingForJobs").await;
     assert_eq!(cluster.runtime_pid("amber"), Some(outdated));
     kubectl.run(&["delete", "pod/job", "--grace-period=1"]).ok();
-    is_told("after that of node birch").await;
+    has_event("after that of node birch").await;
     kubectl.run(&["delete", "lease/runtime-upgrade.naru.dev", "-n", "kube-node-lease"]).ok();
-    is_told("the outdated container runtime was replaced").await;
+    has_event("the outdated container runtime was replaced").await;
     has_reason("NoUpgradePending").await;
     let runtime = cluster.runtime_pid("amber").expect("a runtime");
     assert_eq!(std::fs::read_link(format!("/proc/{runtime}/exe")).unwrap(), built);

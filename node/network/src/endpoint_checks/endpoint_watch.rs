@@ -144,7 +144,7 @@ impl EndpointWatch {
     /// Completes when a slow request must leave the endpoint.
     async fn give_up(&self, client: IpAddr, failed: &[SocketAddr], progress: impl Fn() -> Progress) {
         let (network, since) = (&self.network, Instant::now());
-        // Only a connection could probe a program of this host, and it would say nothing new.
+        // A loopback endpoint cannot lose its host, and has no node that could report it as frozen.
         if self.endpoint.ip().is_loopback() && network.witness(self.endpoint) == Witness::Unknown {
             return pending().await;
         }

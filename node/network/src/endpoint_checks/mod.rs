@@ -43,7 +43,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const DIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many probes without any packet from the endpoint or its node, the endpoint is lost: 4.5 seconds.
 const LOST_AFTER: u32 = 3;
-/// The same without a known node: a minute. A server with a full accept queue is just as silent as a lost host.
+/// [`LOST_AFTER`] without a known node: a minute. A server with a full accept queue is just as silent as a lost host.
 const LOST_WITHOUT_WITNESS_AFTER: u32 = 40;
 /// An endpoint returns after this many refused probes in a row, because a NetworkPolicy may admit its clients and not this
 /// node. A refusal costs a client little.

@@ -75,10 +75,10 @@ impl Node {
         self.network.watch(service, to.endpoint).wait(CLIENT, &[], || progress, response).await;
     }
 
-    /// Waits until the endpoint of `of` is in this state after `count` more probes.
-    async fn probes(&self, service: &Arc<Frontend>, of: &Self, count: usize, expected: Health) {
+    /// Waits until the endpoint of `node` is in this state after `count` more probes.
+    async fn probes(&self, service: &Arc<Frontend>, node: &Self, count: usize, expected: Health) {
         for _ in 0..count {
-            let mut health = self.network.check(service, of.endpoint, Health::Unknown).unwrap();
+            let mut health = self.network.check(service, node.endpoint, Health::Unknown).unwrap();
             while health.changed().await.is_ok() && *health.borrow() != expected {}
         }
     }

@@ -52,7 +52,7 @@ impl ListenerKeeper {
                 }
             };
             let result = self.follow(stream, &mut sockets).await;
-            tracing::debug!(?result, "the runtime has left its listening sockets");
+            tracing::debug!(?result, "the link to the runtime is closed");
             // Runtimes that exit before they serve do not extend the time.
             if self.is_linked.send_replace(false) {
                 expiry = Instant::now() + HOLD_TIME;

@@ -196,7 +196,7 @@ async fn connect(keeper: &Path) -> io::Result<(Link, HashMap<SocketAddr, Socket>
     let mut sockets = HashMap::new();
     loop {
         match link.receive().await? {
-            // The last process may have shut a socket down without a word.
+            // The last process may have shut a socket down and exited before it notified the keeper.
             Message::Open(address, socket) if socket.is_listener().unwrap_or(false) => {
                 sockets.insert(address, socket);
             }

@@ -16,10 +16,11 @@ use naru_model::{
     Object as _,
     owner::{controller_reference, is_controlled_by},
     selector::matches_api,
+    spread::LABEL,
 };
 use naru_store::Entry;
 
-use super::SuitableNodes;
+use super::{SuitableNodes, is_marked, mark};
 use crate::{
     common::{is_deleting, reference},
     framework::{Cache, Event, Report, Write, controller_of, decoded},
@@ -32,7 +33,9 @@ pub fn write(deployment: &Deployment, nodes: &SuitableNodes, cache: &Cache) -> O
     match cache.get::<PodDisruptionBudget>(deployment.namespace(), deployment.name()) {
         None => is_wanted.then(|| create(deployment)),
         Some(budget) => {
-            let is_own = is_controlled_by(&budget.metadata, deployment) && !is_deleting(&*budget);
+            let is_own = is_marked(&budget.metadata)
+                && is_controlled_by(&budget.metadata, deployment)
+                && !is_deleting(&*budget);
             (is_own && !is_wanted).then(|| Write::delete(&*budget))
         }
     }
@@ -40,7 +43,8 @@ pub fn write(deployment: &Deployment, nodes: &SuitableNodes, cache: &Cache) -> O
 
 /// Whether a budget is one of those that [`write`] creates.
 pub fn is_of_deployment(budget: &Entry) -> bool {
-    controller_of(&budget.meta).is_some_and(|owner| owner.kind == "Deployment")
+    budget.meta.labels.contains_key(LABEL)
+        && controller_of(&budget.meta).is_some_and(|owner| owner.kind == "Deployment")
 }
 
 fn has_other_budget(deployment: &Deployment, cache: &Cache) -> bool {
@@ -54,12 +58,13 @@ fn has_other_budget(deployment: &Deployment, cache: &Cache) -> bool {
 }
 
 fn create(deployment: &Deployment) -> Write {
-    let metadata = ObjectMeta {
+    let mut metadata = ObjectMeta {
         name: deployment.metadata.name.clone(),
         namespace: deployment.metadata.namespace.clone(),
         owner_references: Some(vec![controller_reference(deployment)]),
         ..ObjectMeta::default()
     };
+    mark(&mut metadata);
     let spec = PodDisruptionBudgetSpec {
         selector: Some(deployment.spec.selector.clone()),
         min_available: Some(IntOrString::Int(1)),

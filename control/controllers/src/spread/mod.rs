@@ -14,11 +14,14 @@ mod tests;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::{
-    apps::v1::Deployment,
-    autoscaling::v2::HorizontalPodAutoscaler,
-    core::v1::{Node, Pod, PodSpec, Taint},
-    policy::v1::PodDisruptionBudget,
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        autoscaling::v2::HorizontalPodAutoscaler,
+        core::v1::{Node, Pod, PodSpec, Taint},
+        policy::v1::PodDisruptionBudget,
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use naru_model::{
     Object as _, Patch, node_affinity,
@@ -163,6 +166,15 @@ fn second_replica(deployment: &Deployment, nodes: &SuitableNodes, cache: &Cache)
     let success = Some(Event::normal("SecondReplica", "Scaled to 2 replicas, since there are several nodes"));
     let report = Report { about: reference(deployment), success, failure: None };
     Some(Write::from(Action::Patch { key, subresource: "", patch: Patch::Json(patch) }).reported(report))
+}
+
+/// Labels an object as made by this controller. Its owner is no proof: operators give their objects to Deployments, too.
+fn mark(metadata: &mut ObjectMeta) {
+    metadata.labels.get_or_insert_default().insert(LABEL.into(), "true".into());
+}
+
+fn is_marked(metadata: &ObjectMeta) -> bool {
+    metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(LABEL))
 }
 
 fn is_labelled_deployment(entry: &Entry) -> bool {

@@ -20,7 +20,7 @@ use naru_model::{
 };
 use serde_json::json;
 
-use super::SuitableNodes;
+use super::{SuitableNodes, is_marked, mark};
 use crate::{
     common::{is_deleting, later, reference, selects, until},
     framework::{Cache, ClusterView, Event, Member, Plan, Report, Write, key_of},
@@ -44,7 +44,9 @@ pub fn writes(
         crowded_node(deployment, &pods).filter(|node| nodes.available.iter().any(|other| other != node));
 
     // An owner reference may name any uid, also one of another namespace.
-    let is_extra = |pod: &Arc<Pod>| pod.namespace() == deployment.namespace() && !is_deleting(&**pod);
+    let is_extra = |pod: &Arc<Pod>| {
+        pod.namespace() == deployment.namespace() && is_marked(&pod.metadata) && !is_deleting(&**pod)
+    };
     let extra_pods: Vec<_> = view.cache.controlled_by::<Pod>(deployment.uid()).filter(is_extra).collect();
     if extra_pods.is_empty() {
         // The ReplicaSet would rather delete the extra pod than one with a higher deletion cost.
@@ -91,6 +93,7 @@ fn crowded_node<'a>(deployment: &Deployment, pods: &'a [Member]) -> Option<&'a s
 fn create(deployment: &Deployment, set: &ReplicaSet, crowded: &str) -> Write {
     let mut pod = new_pod(set, &set.spec);
     pod.metadata.owner_references = Some(vec![controller_reference(deployment)]);
+    mark(&mut pod.metadata);
     let affinity = pod.spec.get_or_insert_default().affinity.get_or_insert_default();
     let required = &mut affinity
         .node_affinity

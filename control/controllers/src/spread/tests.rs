@@ -160,3 +160,14 @@ fn there_is_a_budget_only_where_a_drain_can_end() {
     settle(&mut cluster);
     assert_eq!(budgets(&cluster), ["mine"]);
 }
+
+#[test]
+fn a_budget_that_an_operator_has_given_to_the_deployment_stays() {
+    let mut cluster = cluster_with_web(2);
+    let owner = naru_model::owner::controller_reference(&*cluster.get::<Deployment>("default", "web"));
+    let metadata = json!({ "name": "web", "namespace": "default", "ownerReferences": [owner] });
+    let spec = json!({ "selector": selector("web"), "maxUnavailable": 1 });
+    add::<PodDisruptionBudget>(&mut cluster, json!({ "metadata": metadata, "spec": spec }));
+    settle(&mut cluster);
+    assert_eq!(budgets(&cluster), ["web"]);
+}

@@ -26,6 +26,7 @@ impl Directory {
     /// Creates the directory if it is missing, and locks it. Refuses one with a newer format.
     pub fn lock(dir: &Path) -> Result<Self, StoreError> {
         check_format(dir)?;
+        check_replacement(dir)?;
         let refuse = |error: std::io::Error| {
             StoreError::Unusable(format!(
                 "cannot write to the data directory {}: {error}; make it writable for this user, or choose another",
@@ -66,6 +67,18 @@ impl Directory {
         let _ = lock.write_all_at(format!("{:<10}\n", std::process::id()).as_bytes(), 0);
         Ok(Self { _lock: lock })
     }
+}
+
+/// Refuses to begin an empty store where [`replace`] was interrupted between two renames.
+fn check_replacement(dir: &Path) -> Result<(), StoreError> {
+    let draft = draft_dir(dir);
+    if log_dir(dir).exists() || !log_dir(&draft).exists() {
+        return Ok(());
+    }
+    let (dir, draft) = (dir.display(), draft.display());
+    Err(StoreError::Unusable(format!(
+        "{dir} has no data, but {draft} has, since a recovery was interrupted: rename it to {dir}"
+    )))
 }
 
 fn check_format(dir: &Path) -> Result<(), StoreError> {
@@ -182,6 +195,11 @@ pub fn set_identity(dir: &Path, identity: Identity) -> io::Result<()> {
     writeln!(file, "{} {}", identity.id, if identity.begins { BEGINS } else { "" })?;
     file.sync_all()?;
     File::open(dir)?.sync_all()
+}
+
+/// The directory of a store that is to replace the one in `dir`.
+pub fn draft_dir(dir: &Path) -> PathBuf {
+    dir.with_extension("new")
 }
 
 /// Gives the complete store `draft` the name `dir`, and the store there the name `old`. All three are siblings.

@@ -523,7 +523,7 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     if members <= 1 && secondary.as_ref().is_none_or(|(_, members)| *members <= 1) {
         return Ok(None);
     }
-    let (draft, old) = (dir.with_extension("new"), dir.with_extension(format!("before-{}", view.revision.0)));
+    let (draft, old) = (directory::draft_dir(dir), dir.with_extension(format!("before-{}", view.revision.0)));
     let _ = fs::remove_dir_all(&draft);
     if let Some((values, _)) = secondary {
         create(&secondary_dir(&draft), &values, encryptor.clone())?;

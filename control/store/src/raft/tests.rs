@@ -244,6 +244,20 @@ async fn a_directory_of_an_older_build_opens_and_one_of_a_newer_build_is_refused
 }
 
 #[tokio::test]
+async fn no_empty_store_begins_beside_that_of_an_interrupted_recovery() {
+    let parent = tempfile::tempdir().unwrap();
+    let (dir, draft) = (parent.path().join("store"), parent.path().join("store.new"));
+    let store = open(&draft).await;
+    write(&store, vec![put("a", "1", Precondition::Any)]).await;
+    store.close().await;
+
+    let reason = rejection(&dir).await;
+    assert!(reason.contains("a recovery was interrupted: rename it to"), "{reason}");
+    fs::rename(draft, &dir).unwrap();
+    assert_eq!(contents(&open(&dir).await.snapshot()), ["a=1@1"]);
+}
+
+#[tokio::test]
 async fn a_corrupted_format_version_is_refused() {
     expect_rejections("format is corrupted: ", |dir| {
         let damaged = [&b""[..], b"0\n", b"one", b"\xff1"];

@@ -1,6 +1,7 @@
 //! Compares this member's blobs with their digests: when they are requested, for a snapshot, and daily.
 //!
-//! A damaged blob is deleted. It is then missing, and is copied from another member like any other.
+//! A damaged blob is deleted. It is then missing, and is copied from another member like any other. One that cannot be
+//! read stays: the error may pass, as on network storage, and this may be the only copy.
 
 use std::{
     collections::HashMap,
@@ -13,7 +14,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, oneshot};
 
@@ -79,10 +79,8 @@ impl Verifier {
 
 /// Returns whether `file`, which was opened at `path`, was damaged.
 fn delete_if_damaged(file: &File, path: &Path) -> io::Result<bool> {
-    match digest_of(file) {
-        Ok(digest) if path.ends_with(&digest) => return Ok(false),
-        Err(error) if Errno::from_io_error(&error) != Some(Errno::IO) => return Err(error),
-        _ => (),
+    if path.ends_with(digest_of(file)?) {
+        return Ok(false);
     }
     // An upload may have replaced the file meanwhile.
     if path.metadata()?.ino() == file.metadata()?.ino() {
@@ -103,5 +101,20 @@ fn digest_of(mut file: &File) -> io::Result<String> {
             0 => return Ok(hex::encode(hash.finalize())),
             length => hash.update(&buffer[..length]),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_blob_that_cannot_be_read_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let blob = dir.path().join("0".repeat(64));
+        // Reading this file at its start fails with EIO.
+        std::os::unix::fs::symlink("/proc/self/mem", &blob).unwrap();
+        Verifier::default().verify(blob.clone()).await;
+        assert!(blob.is_symlink());
     }
 }

@@ -10,6 +10,7 @@ check() { # name, seconds, command: the command must succeed within that time.
       echo "FAILED: $1"
       tail -n 15 /tmp/output
       journalctl --boot --lines 15 --no-pager --output cat --unit 'naru-*'
+      kubectl get events --field-selector type=Warning --request-timeout 20s | tail -n 15
       return 1
     fi
     sleep 2

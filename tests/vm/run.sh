@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs Naru's .deb on an emulated Debian server with systemd, udev, cgroup v2 and firewalls, and runs checks.sh there.
 # The server has no connection to anything. Needs root on Debian for x86-64, but no KVM.
+# Keep the host's cores free: the server counts its waits for them as CPU time, and its compiler then exceeds its limit.
 # usage: run.sh NARU HELLO.WASM TOOLS; with VM_CHECKS=package, one short boot tries only the package
 set -euo pipefail
 naru=${1:?naru binary} hello=${2:?the sample hello.wasm} tools=${3:?the directory with kubectl}

@@ -3,6 +3,7 @@
 use naru_wasm_settings::{
     AllowedHosts, ComponentSettings, Grant, HttpTarget, HttpTrigger, MessageTrigger, Secret, Triggers,
 };
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
@@ -13,9 +14,9 @@ use crate::{
 /// The environment variable that lists the components to run, separated by commas.
 const RETAIN: &str = "SPIN_COMPONENTS_TO_RETAIN";
 /// The longest setting of a trigger, in bytes. One of the application is copied to each trigger.
-const MAX_SETTING: usize = 4096;
+pub const MAX_SETTING: usize = 4096;
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Application {
     pub name: String,
     pub components: Vec<Component>,
@@ -23,7 +24,7 @@ pub struct Application {
     pub triggers: Option<Triggers>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Component {
     /// The digest of the wasm file.
     pub digest: String,

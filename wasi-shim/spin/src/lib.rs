@@ -3,6 +3,7 @@
 //! Pure: the caller reads the files. Errors are messages for the user, and contain no values of variables.
 
 mod application;
+mod description;
 mod locked;
 mod manifest;
 mod runtime_config;
@@ -10,6 +11,7 @@ mod templates;
 mod toml_file;
 
 pub use application::{Application, Component};
+pub use description::{Description, respond};
 pub use locked::{FileContent, LockedApplication};
 pub use manifest::{Manifest, Source};
 pub use runtime_config::RuntimeConfig;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// Each component is compiled.
 pub const MAX_COMPONENTS: usize = 200;
-const MAX_TRIGGERS: usize = 1000;
+pub const MAX_TRIGGERS: usize = 1000;
 /// The most JSON objects and arrays. Each file is one, and even a small one can take 600 bytes of memory.
 const MAX_COLLECTIONS: usize = 110_000;
 /// Middleware is composed into its component when the application is pushed.

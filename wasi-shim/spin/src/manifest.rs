@@ -373,6 +373,8 @@ mod tests {
         resolve("allowed_outbound_hosts = ['{{ host }}']").unwrap();
         for (component, expected) in [
             ("files = ['../x']", "leaves its directory"),
+            ("files = ['/assets/../..']", "leaves its directory"),
+            ("files = [{ source = 'assets', destination = '/assets/../..' }]", "leaves its directory"),
             ("variables.a = '{{ other }}'", "undeclared variable \"other\""),
             ("allowed_outbound_hosts = ['a.example']", "has no scheme"),
             ("dependencies.auth = '1.0'", "auth is not composed"),

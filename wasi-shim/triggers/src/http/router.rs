@@ -168,6 +168,7 @@ mod tests {
             ("/ab", 0, "/ab"),
             ("/a", 2, ""),
             ("/a/b/?c", 3, "/b/"),
+            ("/a/../users/me", 3, "/../users/me"),
             ("/users/7", 4, ""),
             ("/users/7/x.y", 4, "/x.y"),
             ("/users/me", 5, ""),

@@ -26,9 +26,9 @@ use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
     EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
-    LogWriter, MachineCode, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError,
-    NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent,
-    RequestObserver, Reuse, SpaceRequest, WasmFiles, event_loops,
+    LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind,
+    Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program,
+    Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, event_loops,
 };
 use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
@@ -59,6 +59,7 @@ fn extensions() -> Extensions {
             is_needed: needs_conversion,
             convert: |module| convert(module)?.ok_or_else(|| "it needs no conversion".into()),
         })
+        .with_manifest_reader(naru_wasm_spin::respond)
 }
 
 /// Creates a node's engine, with all capabilities.

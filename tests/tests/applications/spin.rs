@@ -3,7 +3,7 @@
 use naru_tests::{
     Echo,
     applications::{Fixture, Guest, Image, Pod, Server, SpinApp, assert_matches, guest_bytes},
-    eventually, linux,
+    eventually, linux, write_guest,
 };
 use serde_json::json;
 
@@ -297,6 +297,55 @@ async fn a_faulty_application_does_not_start_and_its_pod_says_why() {
     let lenient = app().variable("host", Some("")).component("later", "spin5", later).route("/...", "later");
     fixture.import("lenient:v1", &lenient.image());
     assert_eq!(fixture.run(Pod::spin("lenient", "lenient:v1")).await.call("env | ID").await, "later");
+}
+
+/// An image whose file patterns take minutes to match.
+fn costly_patterns(wasm: &[u8]) -> Image {
+    let patterns = json!(vec![format!("*a{}[cd]*", "?".repeat(100)); 200]);
+    let manifest = format!(
+        "spin_manifest_version = 2\napplication.name = 'costly'\n\
+         trigger.http = [{{ route = '/...', component = {{ source = 'm.wasm', files = {patterns} }} }}]"
+    );
+    // Names without a period keep the matcher from reusing its states.
+    let mut state = 1_u64;
+    let mut letter = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        if state >> 63 == 0 { 'a' } else { 'b' }
+    };
+    let names: Vec<String> = (0..200).map(|_| (0..1000).map(|_| letter()).collect()).collect();
+    let mut files = vec![("/spin.toml", manifest.as_bytes()), ("/m.wasm", wasm)];
+    files.extend(names.iter().map(|name| (name.as_str(), "".as_bytes())));
+    Image::scratch(&files, &[])
+}
+
+#[tokio::test]
+async fn costly_manifests_hold_up_no_plain_pod_end_with_their_pods_and_count_as_memory() {
+    let fixture = Fixture::start(&[]).await;
+    let (cluster, command) =
+        (&fixture.cluster, wat::parse_str(r#"(module (func (export "_start")))"#).unwrap());
+    cluster.import(&write_guest(cluster.temp_dir(), "plain.wasm", &command), "plain:v1");
+    fixture.import("costly:v1", &costly_patterns(&command));
+    let variables = json!({"config": {"a": "x".repeat(3 << 20)}});
+    let large = SpinApp::new("large").component_of("app", &command, variables).route("/...", "app");
+    fixture.import("large:v1", &large.image());
+
+    // Even at their limit of CPU time, these manifests together take longer than the test waits for anything.
+    let names: Vec<_> = (0..8).map(|number| format!("costly-{number}")).collect();
+    for name in &names {
+        fixture.create(Pod::spin(name, "costly:v1")).await;
+    }
+    for name in &names {
+        fixture.event(name, "Compiling").await;
+    }
+    fixture.create(Pod::new("plain", "plain:v1").spec(json!({"restartPolicy": "Never"}))).await;
+    cluster.kubectl().eventually_field("plain", ".status.phase", "Succeeded").await;
+
+    for name in &names {
+        fixture.delete(name).await;
+    }
+    let limit = json!({"resources": {"limits": {"memory": "4Mi"}}});
+    fixture.create(Pod::spin("large", "large:v1").container(limit)).await;
+    assert_matches(&fixture.event("large", "Failed").await, "*memory limit is 4194304*");
 }
 
 /// Runs the pods of `spin_pods.yaml`, which listen on port 80, and calls them through Services and a gateway.

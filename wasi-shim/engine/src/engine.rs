@@ -21,8 +21,9 @@ use tokio::sync::oneshot;
 
 use crate::{
     compile::{
-        BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, Module, ModuleCode,
-        ModuleKind, NextTier, Origin, PooledEngine, Reuse, SpaceRequest, WasmFiles, module_cache,
+        BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, ManifestQueue,
+        ManifestReader, Module, ModuleCode, ModuleKind, NextTier, Origin, PooledEngine, Reuse, SpaceRequest,
+        WasmFiles, module_cache,
     },
     instance::Limits,
     limits::{CpuAccount, CpuScheduler, EventLoops, MemoryAccount, MemoryGuard},
@@ -59,6 +60,7 @@ struct EngineInner {
     /// Created for the first module that needs it.
     baseline: Mutex<Option<Arc<PooledEngine>>>,
     compiler: Arc<Compiler>,
+    manifests: ManifestQueue,
     cpu: Arc<CpuScheduler>,
     event_loops: EventLoops,
     supervisor: Supervisor,
@@ -135,6 +137,7 @@ impl Engine {
             concurrent: Mutex::default(),
             baseline: Mutex::default(),
             compiler,
+            manifests: ManifestQueue::default(),
             cpu,
             event_loops: EventLoops::default(),
             supervisor: Supervisor::default(),
@@ -192,6 +195,20 @@ impl Engine {
             }
         }
         self.load_for(path, key, namespace).await
+    }
+
+    /// Runs `work`, which may block, when it is the turn of `namespace` to have a manifest read. Dropping the call gives up
+    /// the turn, and kills the reader's process.
+    ///
+    /// # Errors
+    /// No thread can be started, or `work` has panicked.
+    pub async fn with_manifest_reader<T: Send + 'static>(
+        &self,
+        namespace: &str,
+        work: impl FnOnce(&ManifestReader) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (reader, _cancels) = self.0.manifests.wait(self.0.compiler.clone(), namespace).await;
+        on_own_thread(move || work(&reader)).await
     }
 
     /// Loads the [`ModuleCode::machine_code`] that a runtime has sent to this worker process. The code is trusted. Blocks.

@@ -23,8 +23,8 @@ mod tiers;
 pub use capability::Capability;
 pub use compile::{
     Converter, EngineKind, Extensions, FileFormat, Inspection, Linkers, LoadError, MachineCode,
-    MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError, SpaceRequest,
-    WASI_02, WASI_03, WasmFiles, inspect, run_compiler,
+    ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError,
+    SpaceRequest, WASI_02, WASI_03, WasmFiles, inspect, run_compiler,
 };
 pub use engine::{Engine, EngineSettings};
 pub use instance::{

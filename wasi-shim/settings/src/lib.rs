@@ -29,6 +29,8 @@ pub struct ContainerSettings {
     pub blob_store: BlobStore,
     pub sqlite: SqliteSettings,
     pub requests: RequestLimits,
+    /// The bytes that the node keeps of the application's manifest. They count towards the container's memory.
+    pub manifest_bytes: u64,
 }
 
 /// Limits on the requests to a container. `None` is no limit beyond the container's own.

@@ -20,6 +20,7 @@ use naru_network::{DnsView, HostPort, Network};
 use naru_protocol::{USES_NODE_DNS, WORKLOAD};
 use naru_telemetry::{PodRecorder, Telemetry};
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::clock::now;
 
@@ -56,6 +57,7 @@ pub(super) struct Sandbox {
     pub recorder: Arc<PodRecorder>,
     network: Network,
     is_ready: AtomicBool,
+    stopped: CancellationToken,
     /// Held for reading while a Linux container is created.
     creations: RwLock<()>,
 }
@@ -93,6 +95,7 @@ impl Sandbox {
             cpu_nanoseconds: AtomicU64::default(),
             network: network.clone(),
             is_ready: AtomicBool::new(true),
+            stopped: CancellationToken::new(),
             creations: RwLock::default(),
         }
     }
@@ -147,7 +150,14 @@ impl Sandbox {
 
     /// Marks the sandbox as stopped. Returns whether it was ready until now.
     pub(super) fn stop(&self) -> bool {
-        self.is_ready.swap(false, Ordering::AcqRel)
+        let was_ready = self.is_ready.swap(false, Ordering::AcqRel);
+        self.stopped.cancel();
+        was_ready
+    }
+
+    /// Runs `work`, and drops it if the sandbox is stopped first.
+    pub(super) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.stopped.run_until_cancelled(work).await
     }
 
     /// Returns a guard that blocks the sandbox's removal. `None` if the sandbox is stopped.

@@ -57,7 +57,12 @@ impl BackendMounts {
             .map(Self)
     }
 
-    /// `application` is the name of a Spin application, and `own_dir` is removed with the container. Reads files.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// `application` is the name of a Spin application, and `own_dir` is removed with the container. Reads files, unless
+    /// there are no mounts.
     ///
     /// # Errors
     /// A user-facing message.
@@ -76,6 +81,7 @@ impl BackendMounts {
         let mut settings = ContainerSettings {
             allowed_hosts: options.allowed_outbound_hosts,
             requests: options.requests,
+            manifest_bytes: 0,
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
             blob_store: BlobStore::Directory(temporary("blobs")),
             sqlite: SqliteSettings {
@@ -117,7 +123,7 @@ pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings)
     let check = |grant: &Grant, table: &str, exists: &dyn Fn(&String) -> bool| {
         let Grant::Only(labels) = grant else { return Ok(()) };
         labels.iter().find(|label| !exists(label)).map_or(Ok(()), |label| {
-            Err(format!("component \"{}\" uses \"{label}\", which is not defined: add [{table}.{label}] to {RUNTIME_CONFIG}", component.id))
+            Err(format!("component \"{:.200}\" uses \"{label:.200}\", which is not defined: add [{table}.{label:.200}] to {RUNTIME_CONFIG}", component.id))
         })
     };
     check(&component.key_value_stores, "key_value_store", &|label| {

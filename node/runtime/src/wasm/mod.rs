@@ -48,9 +48,10 @@ use naru_model::{pod::SPIN_HANDLERS, telemetry::ComponentImports};
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
+use naru_shares::Pool;
 use naru_telemetry::ContainerRecorder;
 use naru_wasi_shim::{ComponentSpec, Engine, Limits, Module, Program, Reuse};
-use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
+use naru_wasm_settings::{ContainerSettings, HttpTarget, HttpTrigger, Triggers};
 use on_demand::{OnDemandContainer, Placement};
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
@@ -58,8 +59,7 @@ use pod_host::ContainerHost;
 use pod_network::PodNet;
 use program::{ChosenProgram, MissingProgram};
 use recording::RecordedLog;
-use spin::SpinComponent;
-use tokio::sync::Semaphore;
+use spin::{SpinApplication, SpinComponent};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use worker::{PreparedComponent, PreparedContainer, TrustGroup, Workers};
 
@@ -74,8 +74,9 @@ use super::{
     warnings::Warnings,
 };
 
-/// The number of manifests that are parsed at a time. A hostile one can take 100 MB.
-const MAX_PARSERS: usize = 4;
+/// The number of containers whose runtime configuration and migrations are read at a time, and the part of it that one
+/// namespace cannot simply take. That takes linear time, and up to 100 MB.
+const MAX_SETTINGS_READERS: (u64, u64) = (4, 3);
 const HOSTS: &str = "/etc/hosts";
 /// The maximum number of bytes read from a hosts file.
 const MAX_HOSTS: u64 = 1 << 20;
@@ -93,9 +94,10 @@ pub struct Wasm {
     images: ImageStore,
     network: Network,
     pub local_containers: Arc<LocalContainers>,
-    /// The digests of the images of which modules other than the image's own are being loaded.
+    /// The digests of the images of which modules other than the image's own are being loaded, or whose manifests
+    /// are being read.
     loading: Mutex<Vec<Weak<str>>>,
-    parsers: Arc<Semaphore>,
+    settings_readers: Pool,
     pub warnings: Warnings,
     pub key_value: KeyValueBroker,
     /// The parent of the per-container directories.
@@ -113,7 +115,11 @@ impl Wasm {
             network,
             local_containers,
             loading: Mutex::default(),
-            parsers: Arc::new(Semaphore::new(MAX_PARSERS)),
+            settings_readers: Pool::with_reserve(
+                "readers of settings",
+                MAX_SETTINGS_READERS.0,
+                MAX_SETTINGS_READERS.1,
+            ),
             warnings,
             key_value,
             dir,
@@ -133,17 +139,21 @@ impl Wasm {
         )
     }
 
-    /// Runs `work`, which reads and parses a container's files, when it has its turn.
-    async fn parse<T: Send + 'static, E: ToString>(
+    /// Reads a container's Spin application in a confined process, when it is the turn of its namespace.
+    async fn read_manifest(
         &self,
-        work: impl FnOnce() -> Result<T, E> + Send + 'static,
-    ) -> Result<T, String> {
-        let turn = Arc::clone(&self.parsers).acquire_owned().await;
-        blocking(move || {
-            let _turn = turn;
-            work()
-        })
-        .await
+        request: CreateRequest<'_>,
+        files: Arc<ImageFiles>,
+        file: PathBuf,
+        layout: WasmLayout,
+    ) -> Result<SpinApplication, String> {
+        let resources = request.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
+        let memory_limit = limits(resources).memory_bytes.unwrap_or(self.engine.default_memory_limit());
+        let (env, namespace) = (request.env(), request.sandbox.metadata().namespace);
+        let read = self.engine.with_manifest_reader(&namespace, move |reader| {
+            spin::read(reader, &files, &file, layout, env, memory_limit)
+        });
+        read.await.and_then(|application| application).map_err(|error| error.to_string())
     }
 
     async fn module(
@@ -202,10 +212,11 @@ impl Wasm {
                 .map(Ok)
                 .map_err(PodError::Start);
         };
-        let env = request.env();
-        let application =
-            self.parse(move || spin::read(&of_spin, &file, layout, &env)).await.map_err(failed)?;
+        // The agent then starts other containers, while this one waits for its turn.
         let _loading = self.mark_loading(image);
+        let read = request.sandbox.until_stopped(self.read_manifest(request, of_spin, file, layout)).await;
+        let application =
+            read.ok_or_else(|| PodError::SandboxNotReady(request.sandbox.id.clone()))?.map_err(failed)?;
         let mut components = Vec::new();
         for SpinComponent { file, digest, mut program } in application.components {
             let module = self.module(&file, &digest, reuse, request).await;
@@ -218,6 +229,7 @@ impl Wasm {
         }
         Ok(Ok(Loaded {
             application: Some(application.name),
+            manifest_bytes: application.kept_bytes,
             components,
             triggers: application.triggers,
             files,
@@ -238,6 +250,7 @@ impl Wasm {
 struct Loaded {
     /// The name of a Spin application.
     application: Option<String>,
+    manifest_bytes: u64,
     components: Vec<ComponentSpec>,
     triggers: Option<Triggers>,
     files: ContainerFiles,
@@ -309,7 +322,14 @@ impl Loaded {
             let root = Root { read_only, working_dir, files: &hosts, image, volumes: &volumes };
             program.mounts = files.arrange(mounts, has_root.then_some(&root))?;
             let components = vec![ComponentSpec { module, program }];
-            Ok::<_, String>(Self { application: None, components, triggers, files, image_files })
+            Ok::<_, String>(Self {
+                application: None,
+                manifest_bytes: 0,
+                components,
+                triggers,
+                files,
+                image_files,
+            })
         })
         .await
     }
@@ -367,12 +387,18 @@ impl Backend for Wasm {
         });
         file_warnings::send(request, &loaded, &trust, &*host);
         let idle_timeout = loaded.idle_timeout(&options);
-        let Loaded { application, components, triggers, files, image_files } = loaded;
+        let Loaded { application, manifest_bytes, components, triggers, files, image_files } = loaded;
         let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;
         let (own_dir, events) = (self.dir.join(id), Arc::clone(&host));
-        let read = self.parse(move || {
+        let turn = if backend_mounts.is_empty() {
+            None
+        } else {
+            Some(self.settings_readers.share(&host.pod.namespace).take(1).await)
+        };
+        let read = blocking(move || {
+            let _turn = turn;
             let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
-            settings.map(|settings| (settings, backend_mounts))
+            settings.map(|settings| (ContainerSettings { manifest_bytes, ..settings }, backend_mounts))
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
         for component in &components {

@@ -24,11 +24,15 @@ pub struct Converter {
     pub convert: fn(&[u8]) -> Result<Vec<u8>, String>,
 }
 
-/// The capabilities of an engine, and its converter of core modules.
+/// Turns a request into a response. The engine knows the format of neither.
+type ReadManifest = fn(&[u8]) -> Vec<u8>;
+
+/// The capabilities of an engine, its converter of core modules, and its reader of manifests.
 #[derive(Debug, Clone, Default)]
 pub struct Extensions {
     pub(crate) capabilities: Vec<Registration>,
     converter: Option<Converter>,
+    manifest_reader: Option<ReadManifest>,
 }
 
 /// A capability without its types.
@@ -42,6 +46,16 @@ pub(crate) struct Registration {
 impl Extensions {
     pub fn with_converter(self, converter: Converter) -> Self {
         Self { converter: Some(converter), ..self }
+    }
+
+    /// Sets the function that a compiler's process calls for a [`ManifestReader`](crate::ManifestReader).
+    pub fn with_manifest_reader(self, read: ReadManifest) -> Self {
+        Self { manifest_reader: Some(read), ..self }
+    }
+
+    pub(crate) fn read_manifest(&self, request: &[u8]) -> Result<Vec<u8>, LoadError> {
+        let read = self.manifest_reader.ok_or_else(|| LoadError::Compiler("it reads no manifests".into()))?;
+        Ok(read(request))
     }
 
     /// Configures the capabilities of a container whose components have these `imports`. May block.

@@ -79,7 +79,8 @@ impl ContainerContext {
         log: Arc<dyn LogWriter>,
         (memory, cpu): (MemoryAccount, CpuAccount),
     ) -> Arc<Self> {
-        let (open_files, memory) = (Arc::new(OpenFiles::new(&namespace)), Arc::new(memory));
+        let (open_files, memory) =
+            (Arc::new(OpenFiles::new(&namespace)), Arc::new(memory.with_fixed(settings.manifest_bytes)));
         let egress =
             Egress::new(network.clone(), host.clone(), open_files.clone(), settings.allowed_hosts.clone());
         Arc::new(Self {

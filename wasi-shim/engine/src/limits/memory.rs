@@ -45,6 +45,8 @@ pub struct MemoryAccount {
     guard: Option<(Arc<MemoryGuard>, u64)>,
     limit: AtomicU64,
     used: AtomicU64,
+    /// The part of `used` that is never returned, in bytes.
+    fixed: u64,
     /// The bytes that are reserved and not used yet. The bits above [`RESERVED_BITS`] count how often they have expired.
     reserved: AtomicU64,
     /// The number of instances with a reservation.
@@ -57,12 +59,26 @@ pub struct MemoryAccount {
 impl MemoryAccount {
     pub fn new(limit: u64) -> Self {
         let (used, reserved, instances, estimate, released) = Default::default();
-        Self { guard: None, limit: AtomicU64::new(limit), used, reserved, instances, estimate, released }
+        Self {
+            guard: None,
+            limit: AtomicU64::new(limit),
+            used,
+            fixed: 0,
+            reserved,
+            instances,
+            estimate,
+            released,
+        }
     }
 
     /// Lets `guard` check all memory beyond the first `requested` bytes.
     pub(crate) fn guarded_by(self, guard: Arc<MemoryGuard>, requested: u64) -> Self {
         Self { guard: Some((guard, requested)), ..self }
+    }
+
+    /// Makes a new account count `bytes` that the host has allocated for the container's whole life.
+    pub(crate) fn with_fixed(self, bytes: u64) -> Self {
+        Self { used: AtomicU64::new(bytes), fixed: bytes, ..self }
     }
 
     /// Reserves the memory for a new instance, if it is free or if there is no other instance.
@@ -95,7 +111,7 @@ impl MemoryAccount {
         let _ = self
             .reserved
             .fetch_update(Relaxed, Relaxed, |state| Some((state | RESERVED_MASK).wrapping_add(1)));
-        if let Some(mean) = self.used().checked_div(self.instances.load(Relaxed)) {
+        if let Some(mean) = self.used().saturating_sub(self.fixed).checked_div(self.instances.load(Relaxed)) {
             self.estimate.fetch_min(self.estimate().midpoint(mean), Relaxed);
         }
     }
@@ -284,7 +300,9 @@ impl MemoryMeter {
                     self.reservation.iter_mut().for_each(|reservation| reservation.reduce_by(wanted));
                     return Ok(());
                 }
-                Err(error) if total > self.account.limit.load(Relaxed) => OutOfMemory { cause, ..error },
+                Err(error) if total > self.account.limit.load(Relaxed).saturating_sub(self.account.fixed) => {
+                    OutOfMemory { cause, ..error }
+                }
                 Err(error) => error,
             }
         };
@@ -453,5 +471,15 @@ mod tests {
         meter.memory_grow_failed(wasmtime::format_err!("no more pages")).unwrap();
         assert_eq!(account.used(), 0);
         assert!(!meter.memory_growing(0, 200, Some(50)).unwrap());
+    }
+
+    #[test]
+    fn an_instance_that_does_not_fit_beside_the_manifest_never_will() {
+        let account = Arc::new(MemoryAccount::new(100).with_fixed(60));
+        let mut meter = MemoryMeter::new(account.clone());
+        assert_eq!(meter.take(41).unwrap_err().cause, MemoryShortage::Instantiation);
+        assert!(meter.memory_growing(0, 40, None).unwrap());
+        drop(meter);
+        assert_eq!(account.used(), 60);
     }
 }

@@ -1,4 +1,4 @@
-//! Converts and compiles wasm files, each in a process of its own.
+//! Converts and compiles wasm files, and reads manifests, each in a process of its own.
 //!
 //! A few hundred bytes can make a compiler take all memory, and it cannot be interrupted. A process can: it gets limits
 //! by the size of its file, and is killed at them. It has no files and no network, and what it sends has a bound.
@@ -9,6 +9,7 @@ mod confinement; // The limits and privileges of the process.
 mod process; // The compiler's side.
 mod protocol;
 mod queue;
+mod reader; // Manifests.
 
 use std::{
     ffi::OsString,
@@ -28,6 +29,8 @@ use std::{
 
 pub use process::run_compiler;
 pub(crate) use queue::BACKGROUND;
+pub use reader::{ManifestQueue, ManifestReader};
+use tokio_util::sync::CancellationToken;
 use wasmtime::CacheStore as _;
 
 use self::{
@@ -102,13 +105,22 @@ impl Compiler {
 
     fn run(&self, task: Task, lane: Lane, wasm: &[u8], namespace: &str) -> Result<Vec<u8>, LoadError> {
         let _turn = self.queue.wait(lane, wasm.len(), namespace);
-        let job = Job { task, limits: limits(wasm.len() as u64, lane) };
+        self.run_job(&Job { task, limits: limits(wasm.len() as u64, lane) }, wasm, None)
+    }
+
+    fn run_job(
+        &self,
+        job: &Job,
+        input: &[u8],
+        cancelled: Option<CancellationToken>,
+    ) -> Result<Vec<u8>, LoadError> {
         let cannot_start = |error| LoadError::Compiler(format!("it cannot be started: {error}"));
         let (ours, theirs) = UnixStream::pair().map_err(cannot_start)?;
         let child = self.start(theirs).map_err(cannot_start)?;
         let deadline = Instant::now() + Duration::from_secs(job.limits.cpu_seconds) * TIMEOUT_FACTOR;
-        let mut channel = Channel::new(ours, Some(deadline), child.as_ref().map(|child| child.0.id()));
-        match (self.exchange(&mut channel, &job, wasm), child) {
+        let peer = child.as_ref().map(|child| child.0.id());
+        let mut channel = Channel::new(ours, Some(deadline), peer).cancelled_by(cancelled);
+        match (self.exchange(&mut channel, job, input), child) {
             (Ok(result), _) => result.map_err(LoadError::from),
             (Err(error), Some(child)) => Err(child.explain(&error, &job.limits)),
             (Err(error), None) => Err(LoadError::Compiler(error.to_string())),

@@ -59,6 +59,7 @@ fn work(
     runtime: &Arc<Runtime>,
 ) -> Result<Vec<u8>, LoadError> {
     let output = match job.task {
+        Task::ReadManifest => extensions.read_manifest(&wasm)?,
         Task::Convert => extensions.convert(&wasm)?,
         Task::Compile { target, shares_functions } => {
             let binary = Binary::new(wasm)?;

@@ -8,6 +8,7 @@ use std::{
 
 use naru_tasks::{Hang, HangDetector, TICK};
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 
 use crate::compile::{engine_config::Target, load_error::LoadError};
 
@@ -18,7 +19,7 @@ const MAX_TEXT: usize = 2000;
 pub enum Tag {
     /// To the compiler, first: a [`Job`] in JSON.
     Job,
-    /// To the compiler, second: the file.
+    /// To the compiler, second: the file, or the request for a manifest.
     Wasm,
     /// From the compiler: a key of the function cache.
     GetFunction,
@@ -26,7 +27,7 @@ pub enum Tag {
     Function,
     /// From the compiler: a byte with the length of a key, the key, and the code.
     PutFunction,
-    /// From the compiler, last: the component or the machine code.
+    /// From the compiler, last: the component, the machine code, or the response for a manifest.
     Output,
     /// From the compiler, last: a [`Refusal`] in JSON.
     Refusal,
@@ -43,6 +44,7 @@ pub struct Job {
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum Task {
+    ReadManifest,
     Convert,
     Compile { target: Target, shares_functions: bool },
 }
@@ -128,11 +130,17 @@ pub struct Channel {
     deadline: Option<Instant>,
     /// The process at the other end, if calls are to fail when it hangs.
     peer: Option<u32>,
+    /// Makes calls fail before their deadline.
+    cancelled: Option<CancellationToken>,
 }
 
 impl Channel {
     pub fn new(socket: UnixStream, deadline: Option<Instant>, peer: Option<u32>) -> Self {
-        Self { socket, deadline, peer }
+        Self { socket, deadline, peer, cancelled: None }
+    }
+
+    pub fn cancelled_by(self, cancelled: Option<CancellationToken>) -> Self {
+        Self { cancelled, ..self }
     }
 
     /// Sends one message, whose content is `parts` joined.
@@ -169,6 +177,9 @@ impl Channel {
         set_timeout(&self.socket, Some(TICK))?;
         let mut detector = self.peer.map(HangDetector::new);
         while Instant::now() < deadline {
+            if self.cancelled.as_ref().is_some_and(CancellationToken::is_cancelled) {
+                return Err(io::Error::other("its job was cancelled"));
+            }
             match call(&mut self.socket) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 result => return result,

@@ -66,6 +66,18 @@ fn abandoned_requests_and_failures_at_a_gateway_count_as_errors() {
 }
 
 #[test]
+fn a_call_between_components_counts_neither_as_a_request_nor_as_an_error() {
+    let telemetry = Telemetry::default();
+    let web = container(&telemetry, "shop", WEB);
+    serve(&web, "/inner", 500).set_depth(1);
+    serve(&web, "/outer", 500);
+    let workloads: Vec<api::Workload> =
+        query(&telemetry, TelemetryQuery::Workloads { namespace: None, name: None, seconds: 120 });
+    let counts = workloads[0].intervals.iter().map(|interval| (interval.requests, interval.errors));
+    assert_eq!(counts.collect::<Vec<_>>(), [(1, 1)]);
+}
+
+#[test]
 fn a_failure_outlives_its_pod_and_any_number_of_distinct_paths() {
     let telemetry = Telemetry::default();
     let web = container(&telemetry, "shop", WEB);

@@ -95,12 +95,11 @@ impl Records {
             Trigger::Message => 200,
             Trigger::Http(_) => record.status,
         };
-        self.count_request(
-            now,
-            status,
-            record.period.duration(),
-            record.gateway.as_ref().map(|hop| &*hop.route),
-        );
+        // A call between the components of an application is part of its caller's request.
+        if record.depth == 0 {
+            let route = record.gateway.as_ref().map(|hop| &*hop.route);
+            self.count_request(now, status, record.period.duration(), route);
+        }
         self.metrics.observe(&record);
         let entry = RequestEntry { sequence: self.next_sequence(now), origin, record };
         if is_error { self.failures.push(entry, drop) } else { self.successes.push(entry, drop) }

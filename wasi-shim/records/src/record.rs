@@ -68,6 +68,8 @@ pub struct RequestRecord {
     pub context: TraceContext,
     pub parent: Option<SpanId>,
     pub trigger: Trigger,
+    /// The number of components of the same container through which the request has come. 0 for a client's request.
+    pub depth: u8,
     /// Without the query. For a message, its channel.
     pub path: String,
     /// 0 for a message, or if there was no response.

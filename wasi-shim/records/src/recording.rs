@@ -85,6 +85,15 @@ impl Recording {
         self.context
     }
 
+    /// See [`RequestRecord::depth`].
+    pub fn depth(&self) -> u8 {
+        self.state.lock().record.depth
+    }
+
+    pub fn set_depth(&self, depth: u8) {
+        self.state.lock().record.depth = depth;
+    }
+
     /// Records that the request has left the queue. Only the first call counts.
     pub fn admit(&self) {
         self.state.lock().record.admitted_at.get_or_insert_with(Timestamp::now);

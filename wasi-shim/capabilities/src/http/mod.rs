@@ -138,8 +138,9 @@ pub async fn send_request(
     mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
     let uri = request.uri().clone();
+    let depth = scope.0.as_ref().map_or(0, |record| record.depth()).saturating_add(1);
     let call = scope.0.map(|record| begin_span(record, &mut request));
-    let response = route_counted(environment, request).await.inspect_err(|error| match error {
+    let response = route_counted(environment, depth, request).await.inspect_err(|error| match error {
         NetworkError::LimitReached(text) => environment.log_once(text),
         _ => log_failure(environment, &uri, error),
     });
@@ -179,33 +180,35 @@ fn log_failure(environment: &Environment, uri: &Uri, reason: &dyn Display) {
 /// As [`route`]. The request and its response count as memory of the container until the response's body is dropped.
 async fn route_counted(
     environment: &Arc<Environment>,
+    depth: u8,
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
     let hold = |bytes: u64| environment.memory.hold(bytes).ok_or(NetworkError::OUT_OF_MEMORY);
     let of_request = hold(host_memory::weight_of_request(&request))?;
-    let response = route(environment, request).await?;
+    let response = route(environment, depth, request).await?;
     let of_response = hold(host_memory::weight_of_response(&response))?;
     Ok(response.map(|body| BodyWith::new(body, (of_request, of_response)).boxed_unsync()))
 }
 
 /// Sends a request, if the guest's lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a
-/// component, and `self.alt` or no host means its routes. Such requests never reach the network.
+/// component, and `self.alt` or no host means its routes. Such requests never reach the network, and have this `depth`.
 async fn route(
     environment: &Arc<Environment>,
+    depth: u8,
     mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
     if let Some(application) = environment.application.get().and_then(Weak::upgrade) {
         let host = request.uri().host().unwrap_or_default().to_ascii_lowercase();
         if let Some(component) = host.strip_suffix(SIBLING_SUFFIX) {
             environment.egress.check_local(Some(request.uri()))?;
-            return application.call(Some(component), request).await;
+            return application.call(Some(component), depth, request).await;
         }
         if matches!(host.as_str(), "" | "self" | SELF) {
             environment.egress.check_local(None)?;
             let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
             let uri = Uri::builder().scheme("http").authority(SELF).path_and_query(path).build();
             *request.uri_mut() = uri.map_err(|error| NetworkError::Other(error.to_string()))?;
-            return application.call(None, request).await;
+            return application.call(None, depth, request).await;
         }
     }
     environment.egress.send(request).await

@@ -60,10 +60,12 @@ pub struct ContainerContext {
 /// The HTTP components of a container, for calls among them.
 #[async_trait::async_trait]
 pub trait Application: Send + Sync {
-    /// Serves a request with the component that has this id, or else by the application's routes.
+    /// Serves a request with the component that has this id, or else by the application's routes. `depth` is 1 for a
+    /// call on behalf of a client's request, and one more for each component in between.
     async fn call(
         self: Arc<Self>,
         component: Option<&str>,
+        depth: u8,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError>;
 }

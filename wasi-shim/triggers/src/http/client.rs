@@ -36,9 +36,8 @@ pub struct Caller {
     /// Whether the caller is a guest. The callee then gets a task of its own, or else guests could choose the depth of the
     /// host's stack.
     pub is_guest: bool,
-    /// Whether the caller is a component of the same container. Its request then does not queue behind those that wait
-    /// for the caller to finish.
-    pub is_nested: bool,
+    /// The number of components of the same container that wait for the caller's request. 0 for other callers.
+    pub depth: u8,
     /// Applies to the caller's first request.
     pub arrival: Arrival,
 }
@@ -100,6 +99,8 @@ pub enum RequestCounter {
     Direct,
     /// Probes are no load to scale by.
     Probe,
+    /// It came from a component of the same container, whose own request is counted.
+    Nested,
 }
 
 impl Clients {
@@ -163,7 +164,11 @@ impl Client {
         let sink = self.container.context.host.records()?.clone();
         let is_first = !self.has_sent_request.swap(true, Relaxed);
         let arrival = if is_first { self.caller.arrival.clone() } else { Arrival::default() };
-        Some(Recording::of_request(sink, request, arrival))
+        let record = Recording::of_request(sink, request, arrival);
+        if self.caller.depth > 0 {
+            record.set_depth(self.caller.depth);
+        }
+        Some(record)
     }
 
     /// Reports a request event to the pod's network and to the caller's observer.
@@ -172,7 +177,7 @@ impl Client {
         match counter {
             RequestCounter::Service => network.observe(event),
             RequestCounter::Direct => network.observe_direct(event),
-            RequestCounter::Probe => {}
+            RequestCounter::Probe | RequestCounter::Nested => {}
         }
         if let Some(observer) = &self.caller.observer {
             observer(event);
@@ -194,6 +199,8 @@ impl InFlight {
     pub fn new(client: Arc<Client>, request: &Request<HttpBody>) -> Self {
         let counter = if client.caller.observer.is_some() {
             RequestCounter::Service
+        } else if client.caller.depth > 0 {
+            RequestCounter::Nested
         } else if is_probe(request) {
             RequestCounter::Probe
         } else {
@@ -210,7 +217,7 @@ impl InFlight {
     /// Whether the request is served without waiting for memory or for its turn. A liveness probe that waited would get a
     /// busy container restarted.
     pub fn skips_queue(&self) -> bool {
-        self.client.caller.is_nested || self.probe.is_some()
+        self.client.caller.depth > 0 || self.probe.is_some()
     }
 }
 

@@ -138,9 +138,10 @@ impl Application for HttpServer {
     async fn call(
         self: Arc<Self>,
         component: Option<&str>,
+        depth: u8,
         mut request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let client = self.client(Caller { is_guest: true, is_nested: true, ..Caller::default() })?;
+        let client = self.client(Caller { is_guest: true, depth, ..Caller::default() })?;
         let Some(component) = component else { return Ok(self.serve(&client, request).await) };
         let source = self.container.source_of(component, ModuleKind::is_http);
         let source = source.ok_or_else(|| NetworkError::NoSuchName(format!("{component}.spin.internal")))?;

@@ -8,7 +8,7 @@ use crate::{
     idle_instances::IdleInstances,
     instance::Environment,
     lease::Lease,
-    limits::{FREE_TICKS, GuestRun, InstancePermit, NoInstance, Reservation},
+    limits::{Admission, CallDepth, FREE_TICKS, GuestRun, InstancePermit, NoInstance, Reservation},
     tiers::{CodeSource, ModuleTiers, Tier},
 };
 
@@ -59,17 +59,41 @@ impl InstanceSource {
     /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota, memory and a place
     /// in the pool.
     ///
-    /// With `skips_queue`, it does not wait for memory, but uses the headroom that the queue leaves.
-    ///
     /// # Errors
     /// No memory or no place became free in time.
-    pub async fn lease(&self, skips_queue: bool) -> Result<Lease, NoInstance> {
+    pub async fn lease(&self, admission: Admission) -> Result<Lease, NoInstance> {
         self.environment.cpu.wait_for_quota().await;
         if let Some(lease) = self.take_idle() {
             return Ok(lease);
         }
         let (queue, memory) = (&self.environment.context.queue, &self.environment.memory);
-        let reservation = if skips_queue { memory.reserve() } else { queue.reserve(memory).await? };
+        let reservation = match admission {
+            Admission::Queued => queue.reserve(memory).await?,
+            // Boxed, so that the future of a request stays small.
+            Admission::Call(depth) => return Box::pin(self.lease_for_call(depth)).await,
+            Admission::Immediate => memory.reserve(),
+        };
+        self.wait_for_slots(reservation).await
+    }
+
+    /// A new instance within the container's memory and slots, or else beyond them with a pass.
+    async fn lease_for_call(&self, depth: CallDepth) -> Result<Lease, NoInstance> {
+        let (queue, memory) = (&self.environment.context.queue, &self.environment.memory);
+        let within_capacity =
+            async { self.wait_for_slots(queue.reserve_for_call(memory, depth).await).await };
+        let pass = tokio::select! {
+            biased;
+            lease = within_capacity => return lease,
+            pass = queue.pass(depth) => pass,
+        };
+        let tier = self.tiers.current();
+        let permit = tier.share.permit_beyond_share(tier.module.linked.slots).await?;
+        let mut lease = self.new_lease(tier, permit, memory.reserve());
+        lease.pass = Some(pass);
+        Ok(lease)
+    }
+
+    async fn wait_for_slots(&self, reservation: Reservation) -> Result<Lease, NoInstance> {
         let mut tier = self.tiers.current();
         let permit = match tier.share.try_permit(tier.module.linked.slots) {
             Some(permit) => permit,
@@ -89,12 +113,12 @@ impl InstanceSource {
     }
 
     /// As [`Self::lease`], but `None` if it would wait for memory or for a place in the pool.
-    pub fn try_lease(&self, skips_queue: bool) -> Option<Lease> {
+    pub fn try_lease(&self, admission: Admission) -> Option<Lease> {
         self.take_idle().or_else(|| {
             let (queue, memory) = (&self.environment.context.queue, &self.environment.memory);
             let tier = self.tiers.current();
             let permit = tier.share.try_permit(tier.module.linked.slots)?;
-            let reservation = if skips_queue { memory.reserve() } else { queue.try_reserve(memory)? };
+            let reservation = queue.try_reserve(memory, admission)?;
             Some(self.new_lease(tier, permit, reservation))
         })
     }
@@ -123,7 +147,9 @@ impl InstanceSource {
 
     /// Takes back an instance whose calls have all succeeded, and keeps it for later ones if possible.
     pub fn release(&self, mut lease: Lease) {
-        let Some(idle) = self.idle.as_ref().filter(|_| lease.calls_left > 0) else { return };
+        let Some(idle) = self.idle.as_ref().filter(|_| lease.calls_left > 0 && lease.pass.is_none()) else {
+            return;
+        };
         let tier = self.tiers.current();
         if Arc::ptr_eq(&lease.tier, tier)
             && !self.environment.context.queue.is_short_of_memory()

@@ -11,7 +11,7 @@ use wasmtime::{
 use crate::{
     compile::{LinkedCode, ModuleKind},
     instance::{Environment, Guest},
-    limits::{GuestRun, InstancePermit},
+    limits::{CallPass, GuestRun, InstancePermit},
     tiers::Tier,
 };
 
@@ -26,6 +26,8 @@ pub struct Lease {
     /// The `TypedFunc` of the entry point, once the component is instantiated.
     entry_point: Option<Box<dyn Any + Send>>,
     _permit: InstancePermit,
+    /// Last, so that the next call with this pass finds the memory and the slots free.
+    pub(crate) pass: Option<CallPass>,
 }
 
 impl Lease {
@@ -37,7 +39,7 @@ impl Lease {
         calls_left: u32,
     ) -> Self {
         let store = Guest::store(tier.module.engine.wasmtime(), environment, run);
-        Self { store, calls_left, tier: tier.clone(), entry_point: None, _permit: permit }
+        Self { store, calls_left, tier: tier.clone(), entry_point: None, _permit: permit, pass: None }
     }
 
     /// The scheduling state of the instance.

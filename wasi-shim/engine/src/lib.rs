@@ -38,7 +38,7 @@ pub use instance::{
 pub use instance_source::InstanceSource;
 pub use lease::Lease;
 pub use limits::{
-    CpuAccount, Descriptors, FileThreads, GuestRun, HeldMemory, MemoryAccount, MemoryGuard, MemoryShortage,
-    Metered, NoInstance, OutOfMemory, RequestQueue, Turn, event_loops,
+    Admission, CallDepth, CpuAccount, Descriptors, FileThreads, GuestRun, HeldMemory, MemoryAccount,
+    MemoryGuard, MemoryShortage, Metered, NoInstance, OutOfMemory, RequestQueue, Turn, event_loops,
 };
 pub use tiers::CodeSource;

@@ -11,6 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use naru_wasi_shim::{
     Container, ContainerSpec, ExitReason, HttpBody, LogStream, ModuleKind, NetworkError, Reuse,
 };
+use naru_wasm_settings::{HttpTarget, HttpTrigger, Triggers};
 use tokio::net::TcpStream;
 
 use crate::{
@@ -34,6 +35,28 @@ async fn services_of_both_versions_respond_in_a_fresh_instance_per_request() {
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
     assert_eq!(get(&container, "/count").await.1, "1");
     assert_eq!(get(&container, "/count").await.1, "1");
+}
+
+#[tokio::test]
+async fn a_burst_of_callers_leaves_memory_and_slots_for_their_callees() {
+    let node = Node::new();
+    let module = node.guest("service02").await;
+    // The first limit is for fewer than 20 instances. With the second, the container's 25 slots run out.
+    for memory in [24 * MIB, 1024 * MIB] {
+        let application = |spec: &mut ContainerSpec| {
+            let all =
+                HttpTrigger { route: Some("/...".into()), target: HttpTarget::Component(String::new()) };
+            spec.triggers = Some(Triggers { http: vec![all], ..Triggers::default() });
+            spec.limits.memory_bytes = Some(memory);
+        };
+        let (container, log) = node.start(module.clone(), application).await;
+        let call = || get(&container, "/get/self.alt");
+        let expected = (200, "200 hello".to_owned());
+        assert_eq!(call().await, expected);
+        for response in futures::future::join_all((0..30).map(|_| call())).await {
+            assert_eq!(response, expected, "{}", log.text());
+        }
+    }
 }
 
 #[tokio::test]

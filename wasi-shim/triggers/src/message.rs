@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use naru_records::{Failure, Recording};
 use naru_tasks::BackoffSchedule;
-use naru_wasm_engine::{ContainerContext, Lease, Metered, ModuleKind, RequestEvent, failure_of};
+use naru_wasm_engine::{Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, failure_of};
 use naru_wasm_settings::MessageTrigger;
 use tokio::sync::oneshot;
 use wasmtime::component::{ComponentType, Lift};
@@ -94,7 +94,7 @@ async fn receive(
 async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message: Vec<u8>) {
     let name = format!("a message of {channel}");
     let record = container.context.host.records().map(|sink| Recording::of_message(sink.clone(), channel));
-    let mut lease = match container.sources[source].lease(false).await {
+    let mut lease = match container.sources[source].lease(Admission::Queued).await {
         Ok(lease) => lease,
         Err(error) => {
             container.context.log_line_for(record.as_ref(), &format!("{name} was dropped: {error}"));

@@ -55,7 +55,7 @@ pub struct PoolShare {
 
 /// Permission to create one instance. Returned when dropped.
 pub struct InstancePermit {
-    _of_container: OwnedSemaphorePermit,
+    _of_container: Option<OwnedSemaphorePermit>,
     _of_namespace: Permit,
 }
 
@@ -107,7 +107,7 @@ impl PoolShare {
     /// Returns a permit if an instance is free.
     pub fn try_permit(&self, slots: u32) -> Option<InstancePermit> {
         Some(InstancePermit {
-            _of_container: self.of_container.clone().try_acquire_many_owned(slots).ok()?,
+            _of_container: Some(self.of_container.clone().try_acquire_many_owned(slots).ok()?),
             _of_namespace: self.of_namespace.try_take(slots.into()).ok()?,
         })
     }
@@ -120,6 +120,20 @@ impl PoolShare {
         let deadline = Instant::now() + TIMEOUT;
         let of_container = timeout_at(deadline, self.of_container.clone().acquire_many_owned(slots)).await;
         let of_container = of_container.ok().and_then(Result::ok).ok_or(NoInstance::ShareInUse)?;
+        self.take_from_namespace(Some(of_container), slots, deadline).await
+    }
+
+    /// As [`Self::permit`], but within the namespace's share only: for a call whose callers may have all of the container's.
+    pub async fn permit_beyond_share(&self, slots: u32) -> Result<InstancePermit, NoInstance> {
+        self.take_from_namespace(None, slots, Instant::now() + TIMEOUT).await
+    }
+
+    async fn take_from_namespace(
+        &self,
+        of_container: Option<OwnedSemaphorePermit>,
+        slots: u32,
+        deadline: Instant,
+    ) -> Result<InstancePermit, NoInstance> {
         // Boxed, so that the future of a request that does not wait stays small.
         match Box::pin(timeout_at(deadline, self.of_namespace.take(slots.into()))).await {
             Ok(of_namespace) => {

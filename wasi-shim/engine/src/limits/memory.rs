@@ -53,12 +53,16 @@ pub struct MemoryAccount {
     instances: AtomicU64,
     /// The bytes that the next instance will probably need; 0 while none has finished.
     estimate: AtomicU64,
+    /// The longest chain of calls between the container's components so far.
+    call_depth: AtomicU64,
     released: Notify,
+    released_for_call: Notify,
 }
 
 impl MemoryAccount {
     pub fn new(limit: u64) -> Self {
-        let (used, reserved, instances, estimate, released) = Default::default();
+        let (used, reserved, instances, estimate, call_depth, released, released_for_call) =
+            Default::default();
         Self {
             guard: None,
             limit: AtomicU64::new(limit),
@@ -67,7 +71,9 @@ impl MemoryAccount {
             reserved,
             instances,
             estimate,
+            call_depth,
             released,
+            released_for_call,
         }
     }
 
@@ -84,8 +90,9 @@ impl MemoryAccount {
     /// Reserves the memory for a new instance, if it is free or if there is no other instance.
     pub(crate) fn try_reserve(self: &Arc<Self>) -> Option<Reservation> {
         let (bytes, limit) = (self.estimate(), self.limit.load(Relaxed));
-        // The headroom is for instances that need more than the estimate, and for one that skips the queue.
-        let capacity = limit - bytes.clamp(limit / 8, limit / 3);
+        // The headroom is for instances that need more than the estimate, for one that skips the queue, and for one chain of calls.
+        let for_calls = bytes.saturating_mul(self.call_depth.load(Relaxed));
+        let capacity = (limit - bytes.clamp(limit / 8, limit / 3)).saturating_sub(for_calls);
         let fits = |state: u64| {
             let reserved = state & RESERVED_MASK;
             let is_first = reserved == 0 && self.instances.load(Relaxed) == 0;
@@ -119,6 +126,18 @@ impl MemoryAccount {
     /// Waits until a reservation is released. For one caller at a time.
     pub(crate) async fn released(&self) {
         self.released.notified().await;
+    }
+
+    /// As [`Self::released`], for a second caller, after [`Self::record_call`].
+    pub(crate) async fn released_for_call(&self) {
+        self.released_for_call.notified().await;
+    }
+
+    /// Leaves headroom for a chain of `depth` calls between components from now on.
+    pub(crate) fn record_call(&self, depth: u8) {
+        if self.call_depth.load(Relaxed) < u64::from(depth) {
+            self.call_depth.fetch_max(depth.into(), Relaxed);
+        }
     }
 
     fn estimate(&self) -> u64 {
@@ -235,6 +254,9 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.reduce_by(self.bytes);
         self.account.instances.fetch_sub(1, Relaxed);
+        if self.account.call_depth.load(Relaxed) > 0 {
+            self.account.released_for_call.notify_one();
+        }
         self.account.released.notify_one();
     }
 }

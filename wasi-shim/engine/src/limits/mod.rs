@@ -32,4 +32,5 @@ pub use instance_pool::{InstancePermit, InstancePool, NoInstance, PoolShare, Poo
 pub(crate) use memory::Reservation;
 pub use memory::{HeldMemory, MemoryAccount, MemoryMeter, OutOfMemory};
 pub use memory_guard::{MemoryGuard, MemoryShortage};
-pub use request_queue::{RequestQueue, Turn};
+pub(crate) use request_queue::CallPass;
+pub use request_queue::{Admission, CallDepth, RequestQueue, Turn};

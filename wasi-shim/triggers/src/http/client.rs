@@ -15,7 +15,7 @@ use std::{
 use http::{Request, header};
 use hyper::body::Body as _;
 use naru_records::{Arrival, Recording};
-use naru_wasm_engine::{HttpBody, RequestEvent, RequestObserver, Turn};
+use naru_wasm_engine::{Admission, HttpBody, RequestEvent, RequestObserver, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -214,10 +214,14 @@ impl InFlight {
         Self { client, counter, turn: None, record, probe }
     }
 
-    /// Whether the request is served without waiting for memory or for its turn. A liveness probe that waited would get a
-    /// busy container restarted.
-    pub fn skips_queue(&self) -> bool {
-        self.client.caller.depth > 0 || self.probe.is_some()
+    /// Only a queued request waits for its turn under the limit of concurrency. A liveness probe that waited would get a
+    /// busy container restarted, and a call would wait for its own caller.
+    pub fn admission(&self) -> Admission {
+        if self.probe.is_some() {
+            Admission::Immediate
+        } else {
+            Admission::at_depth(self.client.caller.depth)
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub async fn serve(
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
     let client = in_flight.client.clone();
-    let lease = client.container.sources[source].lease(in_flight.skips_queue()).await?;
+    let lease = client.container.sources[source].lease(in_flight.admission()).await?;
     lease.admit(in_flight.record.as_ref());
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();

@@ -9,7 +9,9 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, header};
-use naru_wasm_engine::{Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent};
+use naru_wasm_engine::{
+    Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
+};
 use naru_wasm_settings::Triggers;
 
 use super::{
@@ -123,7 +125,7 @@ impl HttpServer {
         source: usize,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NoInstance> {
-        if !in_flight.skips_queue() {
+        if in_flight.admission() == Admission::Queued {
             in_flight.turn = Some(self.container.context.queue.turn().await?);
         }
         match &self.shared[source] {

@@ -157,7 +157,7 @@ impl SharedInstances {
                 Some(reader) => reader,
                 None => tokio::select! {
                     biased;
-                    lease = in_flight.client.container.sources[source].lease(in_flight.skips_queue()) => {
+                    lease = in_flight.client.container.sources[source].lease(in_flight.admission()) => {
                         self.start(&in_flight.client, source, lease?, job.expect("no instance took it"))
                     }
                     reader = self.wait_to_join(&mut job) => reader,
@@ -187,7 +187,7 @@ impl SharedInstances {
         {
             return Some(reader);
         }
-        match in_flight.client.container.sources[source].try_lease(in_flight.skips_queue()) {
+        match in_flight.client.container.sources[source].try_lease(in_flight.admission()) {
             Some(lease) => Some(self.start(&in_flight.client, source, lease, job.take()?)),
             None => self.join_any(job),
         }

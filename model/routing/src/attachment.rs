@@ -179,8 +179,10 @@ fn admit(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Pr
     let matches: Vec<&Match> = route.rules.iter().flat_map(|rule| &rule.matches).collect();
     let weight: usize = matches.iter().copied().map(|of| budget::weight(of, 0)).sum();
     let patterns: Vec<&str> = matches.iter().copied().flat_map(Match::patterns).collect();
+    let bytes: usize = if hosts == 0 { 0 } else { route.rules.iter().map(budget::rule_bytes).sum() };
     // The rules for streams have no matches.
-    let excess = budgets.charge(&route.metadata.namespace, weight.max(1) * hosts, &patterns);
+    let weight = weight.max(1) * hosts + bytes / budget::BYTES_PER_MATCH;
+    let excess = budgets.charge(&route.metadata.namespace, weight, &patterns);
     excess.or_else(|| matches.into_iter().find_map(expressions::problem))
 }
 

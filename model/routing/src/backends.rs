@@ -1,6 +1,7 @@
 //! The backends of routes: Services, and the protocols for connecting to them.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -11,8 +12,9 @@ use super::{
     Cluster, GatewayPort, MANAGED_BY, Objects,
     objects::{BackendReference, BackendTlsPolicy, ObjectKey},
     references::{Referrer, is_permitted},
+    service_ports::IndexedServices,
     status::Problem,
-    table::{BackendService, BackendTls, Transport},
+    table::{BackendService, BackendTls, CaBundle, Transport},
 };
 
 /// The keys of BackendTLSPolicies that a route uses.
@@ -24,6 +26,9 @@ type PolicyProblems = (Option<Problem>, Option<Problem>);
 pub(super) struct Backends<'a> {
     objects: &'a Objects,
     cluster: &'a dyn Cluster,
+    services: IndexedServices<'a>,
+    /// The CA certificates of the ConfigMaps that have been read, in PEM.
+    config_maps: RefCell<BTreeMap<ObjectKey, Option<Arc<str>>>>,
     /// The BackendTLSPolicies of each Service, oldest first.
     policies: BTreeMap<ObjectKey, Vec<&'a Arc<BackendTlsPolicy>>>,
 }
@@ -41,7 +46,13 @@ impl<'a> Backends<'a> {
                 policies.entry(service).or_default().push(policy);
             }
         }
-        Self { objects, cluster, policies }
+        Self {
+            objects,
+            cluster,
+            services: IndexedServices::new(cluster),
+            config_maps: RefCell::default(),
+            policies,
+        }
     }
 
     /// The Service that a reference names.
@@ -63,11 +74,10 @@ impl<'a> Backends<'a> {
             return Err(Problem::new("RefNotPermitted", message));
         }
         let not_found = |what: String| Problem::new("BackendNotFound", what);
-        let service = self
-            .cluster
-            .service(&key.namespace, &key.name)
-            .ok_or_else(|| not_found(format!("the Service {key} does not exist")))?;
-        check_type(&key, &service)?;
+        let indexed =
+            self.services.get(&key).ok_or_else(|| not_found(format!("the Service {key} does not exist")))?;
+        let service = &indexed.service;
+        check_type(&key, service)?;
         // These routes could not notice a loop, in which one connection would take all file descriptors.
         let manager = service.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY.0));
         if matches!(from.kind, "TCPRoute" | "TLSRoute" | "UDPRoute")
@@ -81,7 +91,8 @@ impl<'a> Backends<'a> {
         }
         let transport = if from.kind == "UDPRoute" { Transport::Udp } else { Transport::Tcp };
         let wanted = GatewayPort { number: reference.port.unwrap_or_default(), transport };
-        let port = port_of(&service, wanted).ok_or_else(|| {
+        let port = indexed.with_number(wanted.number.into()).into_iter().find(|port| wanted.matches(port));
+        let port = port.ok_or_else(|| {
             not_found(format!("the Service {key} has no port {}/{}", wanted.number, transport.name()))
         })?;
         // These routes forward the client's bytes as they are, so no policy applies.
@@ -135,7 +146,7 @@ impl<'a> Backends<'a> {
         }))
     }
 
-    fn ca_certs(&self, policy: &BackendTlsPolicy) -> Result<Option<String>, Problem> {
+    fn ca_certs(&self, policy: &BackendTlsPolicy) -> Result<Option<CaBundle>, Problem> {
         let validation = &policy.spec.validation;
         if validation.ca_certificate_refs.is_empty() {
             return match validation.well_known_ca_certificates.as_deref() {
@@ -146,23 +157,28 @@ impl<'a> Backends<'a> {
                 )),
             };
         }
-        let mut all = String::new();
+        let mut all = Vec::new();
         for of in &validation.ca_certificate_refs {
             if !of.group.is_empty() || of.kind != "ConfigMap" {
                 let message = format!("certificate authorities cannot be of kind {}", of.kind);
                 return Err(Problem::new("InvalidKind", message));
             }
             let key = ObjectKey::new(&policy.metadata.namespace, &of.name);
-            let found = self.cluster.ca_certs(&key).ok_or_else(|| {
+            let found = self.config_map(&key).ok_or_else(|| {
                 Problem::new(
                     "InvalidCACertificateRef",
                     format!("the ConfigMap {key} has no certificates in ca.crt"),
                 )
             })?;
-            all.push_str(&found);
-            all.push('\n');
+            all.push(found);
         }
-        Ok(Some(all))
+        Ok(Some(CaBundle(all)))
+    }
+
+    /// The CA certificates in a ConfigMap, with a line break at the end.
+    fn config_map(&self, key: &ObjectKey) -> Option<Arc<str>> {
+        let read = || self.cluster.ca_certs(key).map(|pem| Arc::<str>::from(pem + "\n"));
+        self.config_maps.borrow_mut().entry(key.clone()).or_insert_with(read).clone()
     }
 
     /// All policies with their problems.

@@ -3,14 +3,15 @@
 //! Routes are charged oldest first, and one that does not fit has no effect. Ingresses have a budget apart from that of the
 //! Gateway API's routes.
 //!
-//! **Invariant:** no expression is compiled before it is charged, so the work for a namespace is bounded, too.
+//! **Invariant:** no expression is compiled, and no annotation or CA certificate is copied for a rule, before it is charged. So the
+//! work for a namespace is bounded, too.
 
 use std::collections::BTreeMap;
 
 use super::{
     expressions,
     status::Problem,
-    table::{Match, PathMatch},
+    table::{Backend, BackendTls, Filter, Match, PathChange, PathMatch, Rule},
 };
 
 /// The maximum number of matches of a namespace. See [`weight`].
@@ -20,9 +21,9 @@ pub(super) const MAX_EXPRESSIONS: usize = 1000;
 /// The maximum compiled size of a namespace's regular expressions, in bytes.
 const MAX_EXPRESSION_BYTES: usize = 16 << 20;
 /// A match counts once more for each this many bytes of its text.
-const BYTES_PER_MATCH: usize = 512;
+pub(super) const BYTES_PER_MATCH: usize = 512;
 /// Bytes charged for each item of a list in addition to its text.
-pub(super) const ITEM_OVERHEAD: usize = 64;
+const ITEM_OVERHEAD: usize = 64;
 
 /// The part of each namespace's budget that its routes have used.
 #[derive(Debug, Clone, Default)]
@@ -103,4 +104,47 @@ pub(super) fn weight(of: &Match, copied_bytes: usize) -> usize {
         &of.path;
     let values = of.headers.iter().chain(&of.query).map(|of| ITEM_OVERHEAD + of.name.len() + of.value.len());
     1 + (path.len() + values.sum::<usize>() + copied_bytes) / BYTES_PER_MATCH
+}
+
+/// The bytes of a rule's filters and backends, which nodes hold once for all hosts.
+pub(super) fn rule_bytes(rule: &Rule) -> usize {
+    rule.filters.iter().map(filter_bytes).chain(rule.backends.iter().map(backend_bytes)).sum()
+}
+
+fn backend_bytes(backend: &Backend) -> usize {
+    let service = backend.service.as_ref().map_or(0, |service| {
+        list_bytes([&service.key.namespace, &service.key.name]) + service.tls.as_ref().map_or(0, tls_bytes)
+    });
+    ITEM_OVERHEAD + service + backend.filters.iter().map(filter_bytes).sum::<usize>()
+}
+
+fn tls_bytes(tls: &BackendTls) -> usize {
+    let ca_certs = tls.ca_certs.iter().flat_map(|bundle| &bundle.0);
+    list_bytes(ca_certs) + list_bytes(tls.alternative_names.iter().chain(&tls.uris).chain([&tls.hostname]))
+}
+
+fn filter_bytes(filter: &Filter) -> usize {
+    let url = |hostname: Option<&String>, path: Option<&PathChange>| {
+        let path =
+            path.map(|(PathChange::Full(path) | PathChange::Prefix(path) | PathChange::Regex(path))| path);
+        list_bytes(hostname.into_iter().chain(path))
+    };
+    let content = match filter {
+        Filter::RequestHeaders(changes) | Filter::ResponseHeaders(changes) => {
+            let pairs = changes.set.iter().chain(&changes.add);
+            list_bytes(pairs.flat_map(|(name, value)| [name, value]).chain(&changes.remove))
+        }
+        Filter::Redirect(redirect) => url(redirect.hostname.as_ref(), redirect.path.as_ref()),
+        Filter::Rewrite { hostname, path } => url(hostname.as_ref(), path.as_ref()),
+        Filter::Mirror { backend, .. } => backend_bytes(backend),
+        Filter::Cors(cors) => list_bytes(
+            [&cors.origins, &cors.methods, &cors.headers, &cors.exposed_headers].into_iter().flatten(),
+        ),
+    };
+    ITEM_OVERHEAD + content
+}
+
+/// The bytes that are charged for a list of texts.
+pub(super) fn list_bytes<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> usize {
+    items.into_iter().map(|item| ITEM_OVERHEAD + item.as_ref().len()).sum()
 }

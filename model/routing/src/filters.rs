@@ -261,7 +261,8 @@ fn cors(of: &CorsSpec) -> Cors {
 fn retry(of: &HttpRetry) -> Retry {
     Retry {
         codes: if of.codes.is_empty() { RETRIED_CODES.to_vec() } else { of.codes.clone() },
-        attempts: of.attempts.unwrap_or(1),
+        // The API sets no maximum.
+        attempts: u32::try_from(of.attempts.unwrap_or(1)).unwrap_or(u32::MAX),
         backoff_millis: of.backoff.as_deref().and_then(millis).unwrap_or(BACKOFF_MILLIS),
     }
 }

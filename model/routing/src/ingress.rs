@@ -4,19 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::{
-    core::v1::ServicePort,
-    networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressServiceBackend},
+use k8s_openapi::api::networking::v1::{
+    HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressServiceBackend,
 };
 
 use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
-    budget::{self, Budgets, ITEM_OVERHEAD},
+    budget::{self, BYTES_PER_MATCH, Budgets},
     expressions,
     host_owners::{HostOwners, SHARED_WITH},
     listeners::{gateway_service, node_port},
     objects::ObjectKey,
+    service_ports::IndexedServices,
     status::Problem,
     table::{
         Attachment, Backend, BackendService, BackendTls, Certificate, Cors, Filter, Listener, Match, Options,
@@ -35,6 +35,12 @@ const HTTP: &str = "Ingress/http";
 const HTTPS: &str = "Ingress/https";
 /// The total weight, of which a canary's weight is a fraction.
 const WHOLE: u32 = 100;
+/// The maximum number of reported problems with an Ingress's references and values. Each becomes an event.
+const MAX_PROBLEMS: usize = 20;
+/// The lists for CORS, with spaces, where no annotation has one.
+const CORS_ORIGINS: &str = "*";
+const CORS_METHODS: &str = "GET PUT POST DELETE PATCH OPTIONS";
+const CORS_HEADERS: &str = "DNT Keep-Alive User-Agent X-Requested-With If-Modified-Since Cache-Control Content-Type Range Authorization";
 
 /// The supported ingress-nginx annotations, without their prefix.
 pub const ANNOTATIONS: [&str; 18] = [
@@ -71,17 +77,25 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
 
 /// Adds the Ingresses that Naru serves to the routing table.
 pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
+    let services = &IndexedServices::new(cluster);
     let own: Vec<_> =
-        oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster }).collect();
+        oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster, services }).collect();
     if own.is_empty() {
         return;
+    }
+    let (mut budgets, mut admitted) = (Budgets::default(), Vec::new());
+    for ingress in own {
+        match ingress.charge(&mut budgets) {
+            Some(excess) => _ = routing.statuses.ingresses.insert(ingress.key(), vec![excess]),
+            None => admitted.push(ingress),
+        }
     }
     let owners = HostOwners::new(objects);
     let (namespace, name) = INGRESS_SERVICE;
     let key = ObjectKey::new(namespace, name);
     let service = gateway_service(cluster, &key);
     if let Ok(Some(service)) = &service {
-        let certificates = own.iter().flat_map(Annotated::certificates);
+        let certificates = admitted.iter().flat_map(Annotated::certificates);
         let certificates = certificates
             .filter(|of| {
                 !owners.is_foreign(&of.hostname, &of.secret.namespace)
@@ -118,13 +132,6 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
         });
     }
     let unassigned = service.err();
-    let (mut budgets, mut admitted) = (Budgets::default(), Vec::new());
-    for ingress in own {
-        match ingress.charge(&mut budgets) {
-            Some(excess) => _ = routing.statuses.ingresses.insert(ingress.key(), vec![excess]),
-            None => admitted.push(ingress),
-        }
-    }
     let canaries = admitted.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
     for ingress in &admitted {
         let problems =
@@ -171,6 +178,7 @@ type Canaries = BTreeMap<(ObjectKey, String, String), Backend>;
 struct Annotated<'a> {
     ingress: &'a Ingress,
     cluster: &'a dyn Cluster,
+    services: &'a IndexedServices<'a>,
 }
 
 impl Annotated<'_> {
@@ -212,19 +220,38 @@ impl Annotated<'_> {
         .collect()
     }
 
-    /// Charges the paths and the default backend to the namespace. Returns the problem if they do not fit.
+    /// Charges the paths, the default backend and the certificates to the namespace. Returns the problem if they do not fit.
     fn charge(&self, budgets: &mut Budgets) -> Option<Problem> {
         // Each rule gets its own copy of the annotations' values.
         let values = ANNOTATIONS.iter().filter_map(|name| self.annotation(name));
-        let items = values.flat_map(|value| value.split(','));
-        let copied_bytes: usize = items.map(|item| ITEM_OVERHEAD + item.len()).sum();
+        let mut copied_bytes = budget::list_bytes(values.flat_map(|value| value.split(',')));
+        if self.is("enable-cors") {
+            let defaults = [CORS_ORIGINS, CORS_METHODS, CORS_HEADERS];
+            copied_bytes += budget::list_bytes(defaults.into_iter().flat_map(|list| list.split(' ')));
+        }
         let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
-        let paths = self.paths().map(|(_, path)| self.path_match(path));
-        let matches: Vec<Match> =
-            paths.chain(default.map(|_| PathMatch::Prefix(String::new()))).map(by_path).collect();
-        let weight: usize = matches.iter().map(|of| budget::weight(of, copied_bytes)).sum();
-        let patterns: Vec<&str> = matches.iter().flat_map(Match::patterns).collect();
-        budgets.charge(self.namespace(), weight, &patterns)
+        let paths = self.paths().map(|(host, path)| (host, by_path(self.path_match(path))));
+        let matches: Vec<(&str, Match)> =
+            paths.chain(default.map(|_| ("", by_path(PathMatch::Prefix(String::new()))))).collect();
+        // Each host has an entry, with the names of host and Ingress both in its own name and in its content.
+        let key = self.key();
+        let names = |host: &str| 2 * (key.namespace.len() + key.name.len() + host.len());
+        let weight: usize =
+            matches.iter().map(|(host, of)| budget::weight(of, copied_bytes + names(host))).sum();
+        let patterns: Vec<&str> = matches.iter().flat_map(|(_, of)| of.patterns()).collect();
+        budgets.charge(self.namespace(), weight + self.certificates_weight(), &patterns)
+    }
+
+    /// Each host of a certificate counts like a match.
+    fn certificates_weight(&self) -> usize {
+        let mut weight = 0;
+        for tls in self.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+            let secret_bytes = tls.secret_name.as_ref().map_or(0, String::len);
+            let hosts =
+                tls.hosts.iter().flatten().map(|host| 1 + (host.len() + secret_bytes) / BYTES_PER_MATCH);
+            weight += hosts.sum::<usize>().max(1);
+        }
+        weight
     }
 
     /// Why some requests cannot be served.
@@ -240,6 +267,7 @@ impl Annotated<'_> {
             .map(|why| Problem::new("InvalidCertificateRef", why))
             .chain(ports)
             .chain(self.invalid_values())
+            .take(MAX_PROBLEMS)
             .collect()
     }
 
@@ -385,12 +413,9 @@ impl Annotated<'_> {
         let max_age = self.annotation("cors-max-age").and_then(|seconds| seconds.parse().ok());
         self.is("enable-cors").then(|| {
             Filter::Cors(Cors {
-                origins: or("cors-allow-origin", "*"),
-                methods: or("cors-allow-methods", "GET PUT POST DELETE PATCH OPTIONS"),
-                headers: or(
-                    "cors-allow-headers",
-                    "DNT Keep-Alive User-Agent X-Requested-With If-Modified-Since Cache-Control Content-Type Range Authorization",
-                ),
+                origins: or("cors-allow-origin", CORS_ORIGINS),
+                methods: or("cors-allow-methods", CORS_METHODS),
+                headers: or("cors-allow-headers", CORS_HEADERS),
                 exposed_headers: self.list("cors-expose-headers"),
                 allows_credentials: self.annotation("cors-allow-credentials") != Some("false"),
                 max_age_seconds: max_age.unwrap_or(1_728_000),
@@ -420,15 +445,13 @@ impl Annotated<'_> {
     fn port(&self, of: &IngressServiceBackend) -> Result<u16, Problem> {
         let key = ObjectKey::new(self.namespace(), &of.name);
         let problem = |what: &str| Problem::new("BackendNotFound", format!("the Service {key} {what}"));
-        let service = self.cluster.service(&key.namespace, &key.name);
-        let service = service.ok_or_else(|| problem("does not exist"))?;
-        check_type(&key, &service)?;
+        let indexed = self.services.get(&key).ok_or_else(|| problem("does not exist"))?;
+        check_type(&key, &indexed.service)?;
         let wanted = of.port.clone().unwrap_or_default();
-        let is_meant = |known: &&ServicePort| match wanted.number {
-            Some(number) => known.port == number,
-            None => known.name.is_some() && known.name == wanted.name,
+        let found = match wanted.number {
+            Some(number) => indexed.with_number(number).first().copied(),
+            None => wanted.name.and_then(|name| indexed.with_name(&name)),
         };
-        let found = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).find(is_meant);
         found.map(|known| known.port as u16).ok_or_else(|| problem("lacks the port that the Ingress names"))
     }
 }

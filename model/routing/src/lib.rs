@@ -21,6 +21,7 @@ mod ingress; // Ingresses, as routes.
 mod listeners; // The listeners of Gateways.
 mod objects; // The fields of the Gateway API that matter here.
 mod references; // References and ReferenceGrants.
+mod service_ports; // An index of the ports of Services.
 mod status; // Conditions.
 mod table; // The routing table for nodes.
 #[cfg(test)]

@@ -206,7 +206,7 @@ fields! {
         max_age: Option<u32>,
     }
     HttpTimeouts { request: Option<String>, backend_request: Option<String> }
-    HttpRetry { codes: Vec<u16>, attempts: Option<u32>, backoff: Option<String> }
+    HttpRetry { codes: Vec<u16>, attempts: Option<u64>, backoff: Option<String> }
     BackendReference {
         group: Option<String>,
         kind: Option<String>,

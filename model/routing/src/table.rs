@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 use ipnet::IpNet;
@@ -313,9 +314,34 @@ pub struct BackendTls {
     /// they must include `hostname`.
     pub alternative_names: Vec<String>,
     pub uris: Vec<String>,
-    /// The CA certificates, in PEM. `None` for the host's trusted CAs.
+    /// The CA certificates. `None` for the host's trusted CAs.
     #[serde(rename = "authorities")]
-    pub ca_certs: Option<String>,
+    pub ca_certs: Option<CaBundle>,
     /// Whether certificate verification is skipped.
     pub is_unchecked: bool,
+}
+
+/// The CA certificates of several ConfigMaps, serialized as one text in PEM.
+///
+/// Backends share the texts, so that a route takes little memory before it is charged for them.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct CaBundle(pub(super) Vec<Arc<str>>);
+
+impl CaBundle {
+    pub fn to_pem(&self) -> String {
+        self.0.concat()
+    }
+}
+
+impl From<String> for CaBundle {
+    fn from(pem: String) -> Self {
+        Self(vec![pem.into()])
+    }
+}
+
+impl From<CaBundle> for String {
+    fn from(bundle: CaBundle) -> Self {
+        bundle.to_pem()
+    }
 }

@@ -24,8 +24,8 @@ impl Cluster for FakeCluster {
     fn certificate_problem(&self, secret: &ObjectKey) -> Option<String> {
         (secret.name == "broken").then(|| "its key does not fit".to_owned())
     }
-    fn ca_certs(&self, _: &ObjectKey) -> Option<String> {
-        None
+    fn ca_certs(&self, config_map: &ObjectKey) -> Option<String> {
+        (config_map.name == "mebibyte").then(|| "a".repeat(1 << 20))
     }
 }
 

@@ -74,3 +74,74 @@ fn the_newest_route_over_the_budget_is_not_accepted() {
     budgets.add(with(vec![new]).budgets);
     assert!(budgets.is_exceeded("shop") && !budgets.is_exceeded("bank"));
 }
+
+fn with_ingress(ingress: Arc<Ingress>) -> Objects {
+    let class = object("", "naru", json!({ "controller": INGRESS_CONTROLLER }));
+    Objects { ingress_classes: vec![class], ingresses: vec![ingress], ..Objects::default() }
+}
+
+fn with_paths(annotations: Value, count: usize) -> Objects {
+    with_ingress(ingress(("bank", "large"), annotations, (0..count).map(|number| format!("/{number}"))))
+}
+
+fn with_certificate_hosts(count: usize) -> Objects {
+    let hosts: Vec<_> = (0..count).map(|number| format!("h{number}.example.com")).collect();
+    let spec = json!({ "ingressClassName": "naru", "tls": [{ "secretName": "fine", "hosts": hosts }] });
+    with_ingress(object("bank", "large", spec))
+}
+
+/// An HTTPRoute whose backends each get the same large CA bundle.
+fn with_tls_backends(count: usize) -> Objects {
+    let backends = vec![json!({ "name": "back", "port": 8080 }); count];
+    let http_route = json!({ "parentRefs": [{ "name": "web" }], "rules": [{ "backendRefs": backends }] });
+    let policy = json!({
+        "targetRefs": [{ "group": "", "kind": "Service", "name": "back" }],
+        "validation": { "hostname": "back", "caCertificateRefs": [{ "group": "", "kind": "ConfigMap", "name": "mebibyte" }] },
+    });
+    Objects {
+        http_routes: vec![object("shop", "large", http_route)],
+        backend_tls_policies: vec![object("shop", "back", policy)],
+        ..gateway()
+    }
+}
+
+/// Whether an object is over the budget, and the bytes of the table as nodes get it.
+fn cost(objects: &Objects) -> (bool, usize) {
+    let mut cluster = known();
+    cluster.0.extend([service(INGRESS_SERVICE.0, INGRESS_SERVICE.1, 443, 30443)]);
+    let Routing { table, statuses, .. } = route(objects, &cluster);
+    let mut conditions = statuses.routes.values().flatten().flat_map(|parent| &parent.conditions);
+    let is_refused = conditions.any(|condition| condition.reason == "BudgetExceeded")
+        || statuses.ingresses.values().flatten().any(|problem| problem.message.contains("20000 matches"));
+    (is_refused, serde_json::to_vec(&table.parts).unwrap().len())
+}
+
+#[test]
+fn the_largest_accepted_routes_make_a_bounded_table() {
+    const CORS: &str = "nginx.ingress.kubernetes.io/enable-cors";
+    const ORIGIN: &str = "nginx.ingress.kubernetes.io/cors-allow-origin";
+    type Generator = fn(usize) -> Objects;
+    let cases: [(&str, Generator, usize); 5] = [
+        ("paths", |count| with_paths(json!({}), count), MAX_MATCHES),
+        ("paths with CORS", |count| with_paths(json!({ CORS: "true" }), count), MAX_MATCHES / 3),
+        (
+            "a long origin",
+            |count| with_paths(json!({ CORS: "true", ORIGIN: "a".repeat(60_000) }), count),
+            166,
+        ),
+        ("hosts of a certificate", with_certificate_hosts, MAX_MATCHES),
+        ("backends with a CA bundle", with_tls_backends, 9),
+    ];
+    for (name, objects, largest) in cases {
+        let (is_refused, bytes) = cost(&objects(largest));
+        assert!(!is_refused && bytes <= 16 << 20, "{name}: {bytes} bytes");
+        assert!(cost(&objects(largest + 1)).0, "{name}");
+    }
+}
+
+#[test]
+fn a_ca_bundle_is_one_text_for_nodes_of_all_versions() {
+    let bundle = CaBundle(vec!["one\n".into(), "two\n".into()]);
+    assert_eq!(json!(bundle), json!("one\ntwo\n"));
+    assert_eq!(serde_json::from_value::<CaBundle>(json!(bundle)).unwrap().to_pem(), "one\ntwo\n");
+}

@@ -1,7 +1,7 @@
 //! Compiles NetworkPolicies, pods and namespaces into rules.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, btree_map::Entry},
     net::IpAddr,
     sync::Arc,
 };
@@ -15,14 +15,11 @@ use k8s_openapi::{
 };
 
 use super::{
-    addresses::{AddressRange, ranges_of},
+    addresses::{AddressRange, AddressSet, ranges_of},
+    budget::{Direction, Grant, MAX_CHAIN_ENTRIES, MAX_RANGES, Usage},
     table::{Part, PodRules, PortRange, Protocol, Rule, pod_part},
 };
 use crate::selector::Selector;
-
-/// The limit per namespace on the total number of policies, rules, ports and selectors. Each selector is matched
-/// against all pods, and no user may overload the nodes with that.
-pub const MAX_RULES: usize = 2000;
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -82,7 +79,7 @@ impl Names {
 #[derive(Debug, Default)]
 pub struct Compiled {
     pub parts: BTreeMap<String, Part>,
-    /// Policies beyond [`MAX_RULES`]. Their pods are isolated, but their rules allow nothing.
+    /// The policies beyond the budget of their namespace, sorted. Their pods are isolated, but their rules allow nothing.
     pub ignored: Vec<Key>,
     /// Addresses that several pods seem to have. After a node restart, the API server still reports the old address of
     /// some pods, which may be another pod's by now. Such an address belongs to no pod until the conflict is resolved.
@@ -92,50 +89,45 @@ pub struct Compiled {
 impl<'a> Cluster<'a> {
     /// Compiles the policies. Pass the `names` from the previous call, so that table entries keep their names.
     pub fn compile(self, names: &mut Names) -> Compiled {
-        let mut compiler =
-            Compiler { cluster: self, contested: contested(self.pods), names, parts: BTreeMap::new() };
+        let mut compiler = Compiler {
+            cluster: self,
+            contested: contested(self.pods),
+            names,
+            parts: BTreeMap::new(),
+            stems: HashSet::new(),
+            added: Vec::new(),
+            ranges: 0,
+        };
         let mut pods = BTreeMap::new();
-        let mut sizes = BTreeMap::<_, usize>::new();
+        let mut usages = BTreeMap::<&str, Usage<'a>>::new();
         let mut ignored = Vec::new();
         for (key, policy) in self.policies {
             compiler.parts.insert("in use".to_owned(), Part::InUse);
             let Some(spec) = &policy.spec else { continue };
-            let (size, total) = (size(spec), sizes.entry(&key.0).or_default());
-            let is_ignored = *total + size > MAX_RULES;
-            *total += if is_ignored { 0 } else { size };
+            let usage = usages.entry(key.0.as_str()).or_default();
+            let fits = usage.charge_rules(spec);
             let selected = selector(spec.pod_selector.as_ref());
             let is_ruled = |pod: &&Pod| pod.is_ruled && selected.matches(&pod.template.labels);
             let ruled: Vec<&Pod> = self.pods_in(&key.0).filter(is_ruled).collect();
             if ruled.is_empty() {
                 continue;
             }
-            if is_ignored {
+            for (policy_type, direction) in [("Ingress", Direction::Ingress), ("Egress", Direction::Egress)] {
+                for &pod in ruled.iter().filter(|_| has_type(spec, policy_type)) {
+                    isolate(&mut pods, pod, direction);
+                }
+            }
+            let grants = if fits { compiler.policy(key, spec, &ruled, usage) } else { None };
+            let Some(grants) = grants else {
                 ignored.push(key.clone());
-            }
-            let has_type =
-                |wanted: &str| spec.policy_types.iter().flatten().any(|policy_type| policy_type == wanted);
-            if has_type("Ingress") {
-                let rules = spec.ingress.as_deref().filter(|_| !is_ignored).unwrap_or_default();
-                let mut ports = rules.iter().flat_map(|rule| rule.ports.iter().flatten());
-                let has_names = ports.any(|port| matches!(port.port, Some(IntOrString::String(_))));
-                // A named port is resolved separately for each pod.
-                let (unnamed, mut parts) = (NamedPorts::new(), BTreeMap::new());
-                for &pod in &ruled {
-                    let ports = if has_names { &pod.template.ports } else { &unnamed };
-                    let part = parts.entry(ports).or_insert_with(|| compiler.ingress(key, rules, ports));
-                    rules_of(&mut pods, pod).ingress.get_or_insert_default().insert(part.clone());
-                }
-            }
-            if has_type("Egress") {
-                let rules = spec.egress.as_deref().filter(|_| !is_ignored).unwrap_or_default();
-                let part = compiler.egress(key, rules);
-                for &pod in &ruled {
-                    rules_of(&mut pods, pod).egress.get_or_insert_default().insert(part.clone());
-                }
+                continue;
+            };
+            for grant in grants {
+                isolate(&mut pods, grant.pod, grant.direction).insert(grant.part);
             }
         }
-        let Compiler { names, mut parts, contested, .. } = compiler;
-        names.known.retain(|_, name| parts.contains_key(name));
+        let Compiler { names, mut parts, contested, stems, .. } = compiler;
+        names.known.retain(|_, name| parts.contains_key(name) || stems.contains(name));
         parts.extend(pods.into_iter().map(|(uid, rules)| (pod_part(uid), Part::Pod(rules))));
         Compiled { parts, ignored, contested }
     }
@@ -178,63 +170,149 @@ struct Compiler<'a, 'b> {
     contested: HashSet<IpAddr>,
     names: &'b mut Names,
     parts: BTreeMap<String, Part>,
+    /// The names that stand for no entry, but for a rule whose named ports have one entry for each number.
+    stems: HashSet<String>,
+    /// The entries that the current policy has added.
+    added: Vec<String>,
+    /// The address ranges of the current policy's namespace, with those of the policy so far.
+    ranges: usize,
 }
 
-impl Compiler<'_, '_> {
-    /// Adds a policy's ingress rules for pods with these named ports. Returns the name of the table entry.
-    fn ingress(&mut self, key: &Key, rules: &[NetworkPolicyIngressRule], named: &NamedPorts) -> String {
+impl<'a> Compiler<'a, '_> {
+    /// Adds the entries of a policy for the pods that it selects. Adds none, and returns `None`, if they exceed the budget.
+    fn policy(
+        &mut self,
+        key: &Key,
+        spec: &NetworkPolicySpec,
+        pods: &[&'a Pod],
+        usage: &mut Usage<'a>,
+    ) -> Option<Vec<Grant<'a>>> {
+        self.ranges = usage.ranges;
+        let grants = self.grants(key, spec, pods).filter(|grants| usage.charge_chains(grants));
+        let added = std::mem::take(&mut self.added);
+        if grants.is_some() {
+            usage.ranges = self.ranges;
+        } else {
+            for name in added {
+                self.parts.remove(&name);
+            }
+        }
+        grants
+    }
+
+    /// Stops with `None` as soon as the policy is known to exceed the budget, like the functions that it calls.
+    fn grants(&mut self, key: &Key, spec: &NetworkPolicySpec, pods: &[&'a Pod]) -> Option<Vec<Grant<'a>>> {
+        let mut grants = Vec::new();
+        if has_type(spec, "Ingress") {
+            let rules = spec.ingress.as_deref().unwrap_or_default();
+            let ports = rules.iter().map(|rule| Ports::new(rule.ports.as_deref().unwrap_or_default()));
+            let names: BTreeSet<_> = ports.flat_map(|ports| ports.names).collect();
+            // A named port is resolved separately for each pod.
+            let (mut variants, mut total) = (BTreeMap::<NamedPorts, (String, usize)>::new(), 0);
+            for &pod in pods {
+                let named = pod.template.ports.iter().filter(|(name, _)| names.contains(*name));
+                let named: NamedPorts = named.map(|(name, number)| (name.clone(), *number)).collect();
+                let (part, entries) = match variants.entry(named) {
+                    Entry::Occupied(known) => known.get().clone(),
+                    Entry::Vacant(unknown) => {
+                        let variant = self.ingress(key, rules, unknown.key())?;
+                        total += variant.1;
+                        unknown.insert(variant).clone()
+                    }
+                };
+                if total > MAX_CHAIN_ENTRIES {
+                    return None;
+                }
+                grants.push(Grant { pod, direction: Direction::Ingress, part, entries });
+            }
+        }
+        if has_type(spec, "Egress") {
+            let (part, entries) = self.egress(key, spec.egress.as_deref().unwrap_or_default())?;
+            for &pod in pods {
+                grants.push(Grant { pod, direction: Direction::Egress, part: part.clone(), entries });
+            }
+        }
+        Some(grants)
+    }
+
+    /// Adds a policy's ingress rules for pods with these named ports. Returns as [`Self::add_rules`].
+    fn ingress(
+        &mut self,
+        key: &Key,
+        rules: &[NetworkPolicyIngressRule],
+        named: &NamedPorts,
+    ) -> Option<(String, usize)> {
         let (namespace, name) = key;
         let mut compiled = Vec::new();
         for rule in rules {
             let ports = Ports::new(rule.ports.as_deref().unwrap_or_default());
             let named = ports.names.iter().filter_map(|name| port_of(named, name));
             if let Some(ports) = ports.with(named) {
-                let peers = self.peers(namespace, rule.from.as_deref().unwrap_or_default());
-                compiled.push(Rule { peers, ports });
+                compiled.push(self.rule(namespace, rule.from.as_deref().unwrap_or_default(), ports)?);
             }
         }
-        self.add(format!("ingress {namespace}/{name} {named:?}"), Part::Rules(compiled))
+        Some(self.add_rules(format!("ingress {namespace}/{name} {named:?}"), compiled))
     }
 
-    /// Adds a policy's egress rules. Returns the name of the table entry.
-    fn egress(&mut self, key: &Key, rules: &[NetworkPolicyEgressRule]) -> String {
+    /// Adds a policy's egress rules. Returns as [`Self::add_rules`].
+    fn egress(&mut self, key: &Key, rules: &[NetworkPolicyEgressRule]) -> Option<(String, usize)> {
         let (namespace, name) = key;
         let mut compiled = Vec::new();
         for rule in rules {
             let to = rule.to.as_deref().unwrap_or_default();
             let ports = Ports::new(rule.ports.as_deref().unwrap_or_default());
-            for (range, servers) in self.servers(namespace, to, &ports.names) {
-                let meaning = format!("{range} {:?} {}", ports.names, meaning(namespace, to));
-                let peers = self.add(meaning, Part::Peers(servers.into_iter().collect()));
-                compiled.push(Rule { peers: Some(peers), ports: vec![range] });
+            if !ports.names.is_empty() {
+                // The text of the peers can be long, so the numbers share a short name for it.
+                let stem = self.names.of(format!("servers {:?} {}", ports.names, meaning(namespace, to)));
+                for (range, servers) in self.servers(namespace, to, &ports.names) {
+                    let peers =
+                        self.add_peers(format!("{range} {stem}"), |_| servers.into_iter().collect())?;
+                    compiled.push(Rule { peers: Some(peers), ports: vec![range] });
+                }
+                self.stems.insert(stem);
             }
             if let Some(ports) = ports.with([]) {
-                compiled.push(Rule { peers: self.peers(namespace, to), ports });
+                compiled.push(self.rule(namespace, to, ports)?);
+            }
+            if compiled.len() > MAX_CHAIN_ENTRIES {
+                return None;
             }
         }
-        self.add(format!("egress {namespace}/{name}"), Part::Rules(compiled))
+        Some(self.add_rules(format!("egress {namespace}/{name}"), compiled))
     }
 
-    fn add(&mut self, meaning: String, part: Part) -> String {
+    /// Returns the name of the new table entry, and the number of its rules and ports.
+    fn add_rules(&mut self, meaning: String, rules: Vec<Rule>) -> (String, usize) {
+        let entries: usize = rules.iter().map(|rule| 1 + rule.ports.len()).sum();
         let name = self.names.of(meaning);
-        self.parts.insert(name.clone(), part);
-        name
+        self.parts.insert(name.clone(), Part::Rules(rules));
+        self.added.push(name.clone());
+        (name, entries)
     }
 
-    /// The name of the table entry with the addresses of these peers. `None` if any peer is allowed.
-    fn peers(&mut self, namespace: &str, peers: &[NetworkPolicyPeer]) -> Option<String> {
-        if peers.is_empty() {
-            return None;
-        }
-        let name = self.names.of(meaning(namespace, peers));
+    /// The name of the table entry for a set of peers, which is added unless another rule has it already.
+    fn add_peers(&mut self, meaning: String, find: impl FnOnce(&Self) -> AddressSet) -> Option<String> {
+        let name = self.names.of(meaning);
         if !self.parts.contains_key(&name) {
-            let blocks = peers.iter().filter_map(|peer| peer.ip_block.as_ref()).flat_map(ranges_of);
-            let pods = self.cluster.pods_of(namespace, peers);
-            let pods = pods.into_iter().flat_map(|pod| self.ranges(pod));
-            let addresses = blocks.chain(pods).collect();
+            let addresses = find(self);
+            self.ranges += addresses.ranges().len();
             self.parts.insert(name.clone(), Part::Peers(addresses));
+            self.added.push(name.clone());
         }
-        Some(name)
+        (self.ranges <= MAX_RANGES).then_some(name)
+    }
+
+    /// A rule for these peers, or for any peer if there are none.
+    fn rule(&mut self, namespace: &str, peers: &[NetworkPolicyPeer], ports: Vec<PortRange>) -> Option<Rule> {
+        if peers.is_empty() {
+            return Some(Rule { peers: None, ports });
+        }
+        let name = self.add_peers(meaning(namespace, peers), |compiler| {
+            let blocks = peers.iter().filter_map(|peer| peer.ip_block.as_ref()).flat_map(ranges_of);
+            let pods = compiler.cluster.pods_of(namespace, peers);
+            blocks.chain(pods.into_iter().flat_map(|pod| compiler.ranges(pod))).collect()
+        })?;
+        Some(Rule { peers: Some(name), ports })
     }
 
     /// Resolves named ports: for each port number, the addresses of the peer pods on which one of `names` maps to it.
@@ -245,9 +323,6 @@ impl Compiler<'_, '_> {
         names: &[(Protocol, String)],
     ) -> BTreeMap<PortRange, Vec<AddressRange>> {
         let mut servers = BTreeMap::<_, Vec<_>>::new();
-        if names.is_empty() {
-            return servers;
-        }
         for pod in self.cluster.pods_of(namespace, peers) {
             for range in names.iter().filter_map(|name| port_of(&pod.template.ports, name)) {
                 servers.entry(range).or_default().extend(self.ranges(pod));
@@ -268,15 +343,8 @@ fn contested(pods: &BTreeMap<Key, Pod>) -> HashSet<IpAddr> {
     addresses.filter(|address| !seen.insert(*address)).collect()
 }
 
-/// How much the policy counts towards its namespace's [`MAX_RULES`]. IP blocks are cheap and do not count.
-fn size(spec: &NetworkPolicySpec) -> usize {
-    let size = |peers: Option<&[NetworkPolicyPeer]>, ports: Option<&[NetworkPolicyPort]>| {
-        let selectors = peers.unwrap_or_default().iter().filter(|peer| peer.ip_block.is_none());
-        1 + selectors.count() + ports.unwrap_or_default().len()
-    };
-    let ingress = spec.ingress.iter().flatten().map(|rule| size(rule.from.as_deref(), rule.ports.as_deref()));
-    let egress = spec.egress.iter().flatten().map(|rule| size(rule.to.as_deref(), rule.ports.as_deref()));
-    1 + ingress.chain(egress).sum::<usize>()
+fn has_type(spec: &NetworkPolicySpec, wanted: &str) -> bool {
+    spec.policy_types.iter().flatten().any(|policy_type| policy_type == wanted)
 }
 
 /// A key that is equal for identical peer lists. It includes the namespace only if the peers depend on it.
@@ -308,6 +376,8 @@ impl Ports {
                 Some(IntOrString::String(name)) => names.push((protocol, name.clone())),
             }
         }
+        names.sort_unstable();
+        names.dedup();
         Self { is_any: ports.is_empty(), ranges, names }
     }
 
@@ -342,11 +412,20 @@ fn port_of(ports: &NamedPorts, name: &(Protocol, String)) -> Option<PortRange> {
     Some(PortRange { protocol: name.0, first: port, last: port })
 }
 
-fn rules_of<'a, 'b>(pods: &'a mut BTreeMap<&'b str, PodRules>, pod: &'b Pod) -> &'a mut PodRules {
-    pods.entry(&*pod.uid).or_insert_with(|| PodRules {
+/// Isolates a pod in one direction. Returns the names of the rules that it has there.
+fn isolate<'a, 'b>(
+    pods: &'a mut BTreeMap<&'b str, PodRules>,
+    pod: &'b Pod,
+    direction: Direction,
+) -> &'a mut BTreeSet<String> {
+    let rules = pods.entry(&*pod.uid).or_insert_with(|| PodRules {
         uid: pod.uid.to_string(),
         addresses: pod.addresses.to_vec(),
         ingress: None,
         egress: None,
-    })
+    });
+    match direction {
+        Direction::Ingress => rules.ingress.get_or_insert_default(),
+        Direction::Egress => rules.egress.get_or_insert_default(),
+    }
 }

@@ -9,11 +9,13 @@
 //! connections.
 
 mod addresses; // Sets of addresses.
+mod budget; // The limits of a namespace.
 mod compile; // Compiles API objects into the table.
 mod table; // The compiled policies.
 #[cfg(test)]
 mod tests;
 
 pub use addresses::{AddressRange, AddressSet};
-pub use compile::{Cluster, Compiled, Key, Labels, MAX_RULES, Names, Pod, PodTemplate};
+pub use budget::{MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES};
+pub use compile::{Cluster, Compiled, Key, Labels, Names, Pod, PodTemplate};
 pub use table::{Part, PodRules, PolicyTable, PortRange, Protocol, Rule, pod_part, with_twin};

@@ -1,13 +1,17 @@
 //! A table of policies and connections: whether the compiled table allows them.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
 use super::{
-    Cluster, Compiled, Key, Labels, MAX_RULES, Names, Part, Pod, PodTemplate, PolicyTable, Protocol,
-    with_twin,
+    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, Part, Pod, PodTemplate,
+    PolicyTable, Protocol, with_twin,
 };
 
 fn pod(app: &str, address: &str, port: u16) -> Pod {
@@ -188,7 +192,8 @@ fn a_policy_with_too_many_rules_allows_nothing() {
         (compiled.ignored.len(), rules)
     };
     assert_eq!(ignored(MAX_RULES - 1), (0, Some(MAX_RULES - 1)));
-    assert_eq!(ignored(MAX_RULES), (1, Some(0)));
+    assert_eq!(ignored(MAX_RULES), (1, None));
+    check(ingress(json!(vec![json!({}); MAX_RULES])), &[], &["10.5.0.2 > 10.5.0.1:80"]);
 }
 
 #[test]
@@ -206,4 +211,87 @@ fn an_address_that_two_pods_seem_to_have_is_no_peer_s() {
     assert_ne!(peers(&pods), 0);
     pods.insert(("shop".to_owned(), "new".to_owned()), pod("new", "10.5.0.2", 80));
     assert_eq!(peers(&pods), 0);
+}
+
+/// Pods of `shop` with the label `app: back`, and one with their number. Each has another port `web`, and no addresses are adjacent.
+fn many_pods(count: u16) -> BTreeMap<Key, Pod> {
+    let numbered = |number: u16| {
+        let mut pod = pod("back", &format!("10.5.{}.{}", number / 100, number % 100 * 2), 1000 + number);
+        Arc::make_mut(&mut pod.template).labels.insert("number".to_owned(), number.to_string());
+        (("shop".to_owned(), number.to_string()), pod)
+    };
+    (0..count).map(numbered).collect()
+}
+
+/// Compiles policies of `shop`. Returns the number of ignored ones, of address ranges, and of rules and ports in all chains.
+fn cost(specs: Vec<Value>, pods: u16) -> (usize, usize, usize) {
+    let policy = |(number, spec): (usize, Value)| {
+        let policy: NetworkPolicy = serde_json::from_value(json!({ "metadata": {}, "spec": spec })).unwrap();
+        (("shop".to_owned(), format!("{number:04}")), Arc::new(policy))
+    };
+    let policies: BTreeMap<_, _> = specs.into_iter().enumerate().map(policy).collect();
+    let namespaces = BTreeMap::from([("shop".to_owned(), Labels::new())]);
+    let pods = many_pods(pods);
+    let Compiled { parts, ignored, .. } =
+        Cluster { policies: &policies, namespaces: &namespaces, pods: &pods }.compile(&mut Names::default());
+    let (mut ranges, mut chains) = (0, BTreeSet::new());
+    for part in parts.values() {
+        match part {
+            Part::Peers(addresses) => ranges += addresses.ranges().len(),
+            Part::Pod(pod) => chains.extend(pod.ingress.iter().chain(&pod.egress)),
+            _ => (),
+        }
+    }
+    let entries = chains.into_iter().flatten().map(|name| match &parts[name] {
+        Part::Rules(rules) => rules.iter().map(|rule| 1 + rule.ports.len()).sum::<usize>(),
+        other => panic!("{other:?}"),
+    });
+    (ignored.len(), ranges, entries.sum())
+}
+
+#[test]
+fn the_largest_accepted_policies_make_bounded_sets_and_chains() {
+    fn selectors(count: usize) -> Vec<Value> {
+        let all_pods = |number: usize| {
+            let expression = json!({ "key": format!("k{number}"), "operator": "DoesNotExist" });
+            json!({ "from": [{ "podSelector": { "matchExpressions": [expression] } }] })
+        };
+        vec![ingress((0..count).map(all_pods).collect())]
+    }
+    fn named_ports(count: usize) -> Vec<Value> {
+        vec![ingress(json!(vec![json!({ "ports": [{ "port": "web" }] }); count]))]
+    }
+    fn servers(count: usize) -> Vec<Value> {
+        vec![egress(json!(vec![json!({ "ports": [{ "port": "web" }] }); count]))]
+    }
+    /// One large policy for all pods, and small ones that each give a pod a chain of its own.
+    fn combinations(count: usize) -> Vec<Value> {
+        let for_one = |number: usize| json!({ "policyTypes": ["Ingress"], "podSelector": { "matchLabels": { "number": number.to_string() } } });
+        std::iter::once(ingress(json!(vec![json!({}); 1000]))).chain((0..count).map(for_one)).collect()
+    }
+    fn requirements(count: usize) -> Vec<Value> {
+        let expressions = vec![json!({ "key": "k", "operator": "Exists" }); count];
+        vec![ingress(json!([{ "from": [{ "podSelector": { "matchExpressions": expressions } }] }]))]
+    }
+    fn blocks(count: usize) -> Vec<Value> {
+        let block = json!({ "cidr": "192.0.2.0/24", "except": vec!["192.0.2.1/32"; count] });
+        vec![ingress(json!([{ "from": [{ "ipBlock": block }] }]))]
+    }
+    type Generator = fn(usize) -> Vec<Value>;
+    // Each pod has two addresses, and a rule with one port is two entries.
+    let cases: [(&str, Generator, u16, usize); 6] = [
+        ("selectors", selectors, 500, MAX_RANGES / 1000),
+        ("named ports of ingress rules", named_ports, 50, MAX_CHAIN_ENTRIES / 100),
+        ("named ports of egress rules", servers, 50, MAX_CHAIN_ENTRIES / 100),
+        ("combinations of policies", combinations, 100, MAX_CHAIN_ENTRIES / 1000 - 1),
+        ("requirements", requirements, 1, 9989),
+        ("exceptions", blocks, 1, 99_948),
+    ];
+    for (name, specs, pods, largest) in cases {
+        for (count, expected) in [(largest, 0), (largest + 1, 1)] {
+            let (ignored, ranges, entries) = cost(specs(count), pods);
+            assert_eq!(ignored, expected, "{count} {name}");
+            assert!(ranges <= MAX_RANGES && entries <= MAX_CHAIN_ENTRIES, "{name}: {ranges}, {entries}");
+        }
+    }
 }

@@ -23,7 +23,8 @@ use k8s_openapi::api::{
 };
 use kube::{api::ApiResource, runtime::watcher};
 use naru_model::network_policy::{
-    Cluster, Compiled, Key, Labels, MAX_RULES, Names, Part, Pod, PodTemplate, Protocol, with_twin,
+    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, Part, Pod, PodTemplate,
+    Protocol, with_twin,
 };
 use naru_protocol::dataplane::{self as wire, update_request::Update};
 use serde::Deserialize;
@@ -121,7 +122,7 @@ pub struct Policies {
     parts: Option<Arc<Parts>>,
     /// The pods that the last compilation covered.
     ruled: RuledPods,
-    /// The policies that are ignored because they exceed the rule limit.
+    /// The policies that are ignored because they exceed the budget of their namespace, sorted.
     ignored: Vec<Key>,
 }
 
@@ -239,7 +240,7 @@ impl Policies {
 
     fn take(&mut self, compiled: Compilation) -> Vec<Update> {
         let Compilation { objects, parts, ignored, ruled, updates, time } = compiled;
-        for key in ignored.iter().filter(|key| !self.ignored.contains(key)) {
+        for key in ignored.iter().filter(|key| self.ignored.binary_search(key).is_err()) {
             let uid = objects.policies.objects().get(key).and_then(|policy| policy.metadata.uid.clone());
             let policy = ObjectReference {
                 api_version: Some("networking.k8s.io/v1".to_owned()),
@@ -251,7 +252,8 @@ impl Policies {
             };
             let message = format!(
                 "The rules are ignored, so that they allow nothing: the policies of this namespace have more than {MAX_RULES} rules, \
-                 ports and selectors"
+                 ports and selectors, or need more than {MAX_RANGES} address ranges or {MAX_CHAIN_ENTRIES} rules and ports for \
+                 their pods on this node; merge or remove some"
             );
             self.events.object(policy, EventKind::Warning, "TooManyRules", message);
         }

@@ -1,6 +1,6 @@
 //! The pods behind a Service, for both EndpointSlices and Endpoints.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
     api::core::v1::{Node, ObjectReference, Pod, Service, ServicePort, ServiceSpec},
@@ -34,8 +34,12 @@ pub struct Backend {
     pub node_name: Option<String>,
     pub zone: Option<String>,
     pub target: ObjectReference,
-    pub ports: Vec<BackendPort>,
+    /// Sorted.
+    pub ports: Arc<[BackendPort]>,
 }
+
+/// The lists of a Service's ports, by the numbers that a pod has for the named ones. A copy for each pod would take ports × pods.
+type PortLists = BTreeMap<Vec<Option<i32>>, Arc<[BackendPort]>>;
 
 /// Whether the Service has a selector, in which case this controller manages its endpoints.
 pub fn selects_pods(service: &Service) -> bool {
@@ -57,8 +61,10 @@ pub fn backends(service: &Service, spec: &ServiceSpec, is_ipv6: bool, cache: &Ca
     let Some(selector) = &spec.selector else { return Vec::new() };
     let pods = cache.pods_with_labels(service.namespace(), selector);
     let pods = pods.filter(|pod| !pod.brief.is_terminal);
-    let mut all: Vec<_> =
-        pods.filter_map(|pod| Some((backend(service, spec, &pod, is_ipv6, cache)?, pod))).collect();
+    let mut lists = PortLists::new();
+    let mut all: Vec<_> = pods
+        .filter_map(|pod| Some((backend(service, spec, &pod, is_ipv6, cache, &mut lists)?, pod)))
+        .collect();
     if all.iter().all(|(backend, _)| !backend.is_ready) {
         for (backend, pod) in &mut all {
             backend.is_serving |= pod.pod().is_some_and(|pod| is_unreachable(&pod));
@@ -78,7 +84,7 @@ pub fn concerned_services(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn 
     for service in cache.list::<Service>(Some(change.entry.key.namespace())) {
         let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let Some(selector) = selector.filter(|selector| !selector.is_empty()) else { continue };
-        let is_selected = |labels: &std::collections::BTreeMap<String, String>| {
+        let is_selected = |labels: &BTreeMap<String, String>| {
             selector.iter().all(|(label, value)| labels.get(label) == Some(value))
         };
         if change.states().any(|pod| is_selected(&pod.meta.labels)) {
@@ -109,6 +115,7 @@ fn backend(
     pod: &Member,
     is_ipv6: bool,
     cache: &Cache,
+    lists: &mut PortLists,
 ) -> Option<Backend> {
     let (brief, meta) = (&*pod.brief, &*pod.entry.meta);
     let address = brief.addresses.iter().find(|address| address.contains(':') == is_ipv6)?;
@@ -134,8 +141,19 @@ fn backend(
             uid: Some(meta.uid.clone()),
             ..Default::default()
         },
-        ports: spec.ports.iter().flatten().filter_map(|port| backend_port(port, brief)).collect(),
+        ports: port_list(spec, brief, lists),
     })
+}
+
+fn port_list(spec: &ServiceSpec, pod: &PodBrief, lists: &mut PortLists) -> Arc<[BackendPort]> {
+    let ports = spec.ports.as_deref().unwrap_or_default();
+    let named = ports.iter().filter(|port| matches!(port.target_port, Some(IntOrString::String(_))));
+    let numbers: Vec<_> = named.map(|port| backend_port(port, pod).map(|port| port.port)).collect();
+    Arc::clone(lists.entry(numbers).or_insert_with(|| {
+        let mut list: Vec<_> = ports.iter().filter_map(|port| backend_port(port, pod)).collect();
+        list.sort();
+        list.into()
+    }))
 }
 
 /// The port's number on this pod; `None` if the pod has no port with that name.

@@ -1,6 +1,6 @@
 //! Endpoints: one object per Service with all its addresses, for clients that do not use EndpointSlices.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::{
     api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service},
@@ -119,11 +119,9 @@ fn wanted(service: &Service, cache: &Cache, existing: Option<&Endpoints>) -> End
 }
 
 fn subsets(backends: Vec<Backend>) -> Vec<EndpointSubset> {
-    let mut groups = BTreeMap::<Vec<BackendPort>, (Vec<EndpointAddress>, Vec<EndpointAddress>)>::new();
-    for mut backend in backends {
-        let mut ports = std::mem::take(&mut backend.ports);
-        ports.sort();
-        let (ready, not_ready) = groups.entry(ports).or_default();
+    let mut groups = BTreeMap::<Arc<[BackendPort]>, (Vec<EndpointAddress>, Vec<EndpointAddress>)>::new();
+    for backend in backends {
+        let (ready, not_ready) = groups.entry(backend.ports).or_default();
         let list = if backend.is_ready { ready } else { not_ready };
         list.push(EndpointAddress {
             ip: backend.address,
@@ -132,12 +130,12 @@ fn subsets(backends: Vec<Backend>) -> Vec<EndpointSubset> {
             target_ref: Some(backend.target),
         });
     }
-    let subset = |(ports, (ready, not_ready)): (Vec<BackendPort>, (Vec<_>, Vec<_>))| {
+    let subset = |(ports, (ready, not_ready)): (Arc<[BackendPort]>, (Vec<_>, Vec<_>))| {
         let sorted = |mut list: Vec<EndpointAddress>| {
             list.sort_by(|left, right| left.ip.cmp(&right.ip));
             (!list.is_empty()).then_some(list)
         };
-        let ports = ports.into_iter().map(endpoint_port).collect::<Vec<_>>();
+        let ports = ports.iter().cloned().map(endpoint_port).collect::<Vec<_>>();
         EndpointSubset {
             addresses: sorted(ready),
             not_ready_addresses: sorted(not_ready),

@@ -19,8 +19,8 @@ use super::{
     slices::{MANAGED_BY, SERVICE_NAME, is_managed_by, ports_of, slice_port},
 };
 use crate::{
-    common::is_deleting,
-    framework::{Cache, Change, ClusterView, Plan, Reconciler, Write, controller_of, key_of},
+    common::{is_deleting, tell},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write, controller_of, key_of},
 };
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -31,6 +31,8 @@ const OWN_ANNOTATIONS: [&str; 2] =
     ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
 /// The maximum number of endpoints per slice.
 const MAX_ENDPOINTS: usize = 1000;
+/// The maximum number of slices for one Endpoints object. Each has a copy of its labels and annotations.
+const MAX_SLICES: usize = 100;
 
 /// Mirrors Endpoints to EndpointSlices, one for each combination of address family and ports.
 pub struct MirroredEndpoints;
@@ -61,8 +63,16 @@ impl Reconciler for MirroredEndpoints {
         }
         let existing = view.cache.controlled_by::<EndpointSlice>(endpoints.uid());
         let mut existing = existing.filter(|slice| is_managed_by(slice, MANAGER)).collect::<Vec<_>>();
-        let wanted = if is_mirrored(endpoints, view.cache) { slices(endpoints) } else { Vec::new() };
+        let (wanted, left_out) =
+            if is_mirrored(endpoints, view.cache) { slices(endpoints) } else { (Vec::new(), 0) };
         let mut writes = Vec::new();
+        if left_out > 0 {
+            let message = format!(
+                "only {MAX_SLICES} combinations of ports and address family are served, and {left_out} are not; \
+                 write EndpointSlices instead"
+            );
+            writes.push(tell(endpoints, Event::warning("TooManySubsets", message)));
+        }
         for mut slice in wanted {
             let ports = ports_of(&slice);
             let is_it = |old: &_| is_of(old, &slice.address_type, &ports);
@@ -100,17 +110,21 @@ fn is_mirrored(endpoints: &Endpoints, cache: &Cache) -> bool {
         && service.is_some_and(|service| selector(&service).is_none_or(|selector| selector.is_empty()))
 }
 
-/// The desired slices, without the fields that the API fills in.
-fn slices(endpoints: &Endpoints) -> Vec<EndpointSlice> {
+/// The desired slices, without the fields that the API fills in, and the number of those beyond [`MAX_SLICES`].
+fn slices(endpoints: &Endpoints) -> (Vec<EndpointSlice>, usize) {
     let mut groups = BTreeMap::<(&str, Vec<BackendPort>), Vec<Endpoint>>::new();
     for subset in endpoints.subsets.iter().flatten() {
         let mut ports = subset.ports.iter().flatten().map(backend_port).collect::<Vec<_>>();
         ports.sort();
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
         let not_ready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        let mut by_family = BTreeMap::<&str, Vec<Endpoint>>::new();
         for (address, is_ready) in ready.chain(not_ready) {
             let family = if address.ip.contains(':') { "IPv6" } else { "IPv4" };
-            groups.entry((family, ports.clone())).or_default().push(endpoint(address, is_ready));
+            by_family.entry(family).or_default().push(endpoint(address, is_ready));
+        }
+        for (family, list) in by_family {
+            groups.entry((family, ports.clone())).or_default().extend(list);
         }
     }
     let slice = |((family, ports), mut list): ((&str, Vec<BackendPort>), Vec<Endpoint>)| {
@@ -122,7 +136,8 @@ fn slices(endpoints: &Endpoints) -> Vec<EndpointSlice> {
             ports: Some(ports.iter().map(slice_port).collect()),
         }
     };
-    groups.into_iter().map(slice).collect()
+    let left_out = groups.len().saturating_sub(MAX_SLICES);
+    (groups.into_iter().take(MAX_SLICES).map(slice).collect(), left_out)
 }
 
 fn metadata(endpoints: &Endpoints) -> ObjectMeta {
@@ -169,4 +184,21 @@ fn is_alike(old: &EndpointSlice, new: &EndpointSlice) -> bool {
     old.metadata.labels == new.metadata.labels
         && old.metadata.annotations == new.metadata.annotations
         && old.endpoints == new.endpoints
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn many_subsets_make_a_bounded_number_of_slices() {
+        let subset =
+            |port: usize| json!({ "addresses": [{ "ip": "10.1.2.3" }], "ports": [{ "port": port }] });
+        let subsets: Vec<_> = (1..=MAX_SLICES + 7).map(subset).collect();
+        let endpoints = json!({ "metadata": { "name": "web", "uid": "1" }, "subsets": subsets });
+        let (slices, left_out) = slices(&serde_json::from_value(endpoints).unwrap());
+        assert_eq!((slices.len(), left_out), (MAX_SLICES, 7));
+    }
 }

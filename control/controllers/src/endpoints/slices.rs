@@ -118,21 +118,19 @@ fn reconcile_type(
 ) {
     // Pods may have different numbers for a named port, but a slice has one list of ports. So there is a
     // group for each list.
-    let mut groups = BTreeMap::<Vec<BackendPort>, Vec<Backend>>::new();
-    for mut backend in backends(service, spec, address_type == "IPv6", cache) {
-        let mut ports = std::mem::take(&mut backend.ports);
-        ports.sort();
-        groups.entry(ports).or_default().push(backend);
+    let mut groups = BTreeMap::<Arc<[BackendPort]>, Vec<Backend>>::new();
+    for backend in backends(service, spec, address_type == "IPv6", cache) {
+        groups.entry(Arc::clone(&backend.ports)).or_default().push(backend);
     }
     if groups.is_empty() {
-        groups.insert(Vec::new(), Vec::new()); // An empty slice says that there are no endpoints.
+        groups.insert(Arc::default(), Vec::new()); // An empty slice says that there are no endpoints.
     }
     let mut existing_groups = BTreeMap::<Vec<BackendPort>, Vec<Arc<EndpointSlice>>>::new();
     for slice in existing {
         existing_groups.entry(ports_of(&slice)).or_default().push(slice);
     }
     for (ports, backends) in groups {
-        let existing = existing_groups.remove(&ports).unwrap_or_default();
+        let existing = existing_groups.remove(&*ports).unwrap_or_default();
         let template = blank(service, spec, address_type, &ports, cache);
         reconcile_group(&template, backends, existing, writes);
     }

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     Network,
-    resolver::{self, MAX_ALIASES, Record as Known, Records},
+    resolver::{self, MAX_ALIASES, MAX_RECORDS, Record as Known, Records},
 };
 
 /// Seconds for which clients may cache a response, as in cluster DNS.
@@ -172,7 +172,8 @@ async fn add_records(
             }
         };
         let alias = if let [Known::Alias(target)] = known.as_slice() { Some(target.clone()) } else { None };
-        let answers: Vec<_> = known.into_iter().filter_map(|known| record(&query, known, &domain)).collect();
+        let answers: Vec<_> =
+            known.into_iter().filter_map(|known| record(&query, known, &domain)).take(MAX_RECORDS).collect();
         if answers.is_empty() {
             // The SOA record lets clients cache the absence (RFC 2308).
             let name = query.name().to_ascii().to_ascii_lowercase();

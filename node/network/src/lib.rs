@@ -61,7 +61,7 @@ use nftables::Nftables;
 use parking_lot::{Mutex, RwLock};
 use policies::Policies;
 use resolver::Resolution;
-use shares::ProxySockets;
+use shares::{ListeningSockets, ProxySockets};
 use sleepers::Sleepers;
 use table::{Change, Settings, Table};
 use tokio::net::TcpStream;
@@ -164,6 +164,7 @@ struct NetworkInner {
     sleepers: Sleepers,
     checks: EndpointChecks,
     sockets: ProxySockets,
+    listening_sockets: ListeningSockets,
     upstream_dns: UpstreamDns,
     /// Locked for a look-up or a change, never over `.await`.
     policies: RwLock<Policies>,

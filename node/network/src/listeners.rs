@@ -2,16 +2,19 @@
 //!
 //! All nodes of a host listen on service addresses (with `SO_REUSEPORT`, the kernel spreads connections over them). A
 //! node port belongs to one node. A service without endpoints has no listener, so that the kernel refuses connections.
+//!
+//! Each socket of a Service counts towards the share of its namespace. Host ports need a privileged namespace, and are free.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
     net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use naru_protocol::dataplane::UnavailablePort;
+use naru_protocol::dataplane::{ServiceKey, UnavailablePort};
+use naru_shares::Permit;
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
@@ -29,23 +32,29 @@ const BACKLOG: i32 = 4096;
 /// The time that another program gets to restart, before a published port replaces it.
 const RESTART_TIME: Duration = Duration::from_secs(10);
 const SHORT_OF_DESCRIPTORS: &str = "the runtime is short of file descriptors; raise the limit of open files";
+const OVER_SHARE: &str = "some ports are not available: the namespace has its share of the node's listening sockets; \
+                          remove ports, or raise the node's limit of open files";
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Listeners {
     running: HashMap<Listen, Running>,
     /// The sockets that the last attempt could not open.
     failed: HashMap<Listen, BindFailure>,
+    /// The sockets that wait for the share of their namespace, by their Service's `NAMESPACE/NAME`. There may be thousands, so
+    /// they are tried only until one is refused. Those behind it may no longer be wanted.
+    over_share: BTreeMap<Arc<str>, BTreeSet<Listen>>,
     /// The TCP sockets of the last runtime process that nothing has claimed yet.
     inherited: HashMap<SocketAddr, Socket>,
 }
 
-#[derive(Debug)]
 struct Running {
     task: JoinHandle<()>,
     /// Shared with the task, which may keep running briefly after it is aborted.
     tcp: Option<Arc<TcpListener>>,
     /// Whether this host had the address when the socket was opened.
     is_local: bool,
+    /// `None` for a host port.
+    _permit: Option<Permit>,
 }
 
 /// A socket that could not be opened.
@@ -97,6 +106,7 @@ impl Listeners {
                 (Some(_), true) => {}
             }
         }
+        self.open_waiting(network, has_nftables);
         let failed = self.failed.iter();
         let mut errors: Vec<_> =
             failed.filter_map(|(listen, failure)| Some((*listen, failure.message.clone()?))).collect();
@@ -104,7 +114,35 @@ impl Listeners {
         errors
     }
 
+    /// Opens the sockets that have waited, as far as the shares of their namespaces allow now.
+    fn open_waiting(&mut self, network: &Network, has_nftables: bool) {
+        for (service, mut waiting) in std::mem::take(&mut self.over_share) {
+            while let Some(listen) = waiting.pop_first() {
+                let wanted = network.table().wanted(listen, has_nftables);
+                if let Some(wanted) = wanted.filter(|_| !self.running.contains_key(&listen)) {
+                    self.open(network, listen, wanted, has_nftables);
+                }
+                if let Some(refused) = self.over_share.get_mut(&service) {
+                    waiting.extend(std::mem::take(refused));
+                    *refused = waiting;
+                    break;
+                }
+            }
+        }
+    }
+
     fn open(&mut self, network: &Network, listen: Listen, wanted: SocketRules, has_nftables: bool) {
+        let frontend = network.table().frontend(listen);
+        let mut permit = None;
+        if let Some(service) = frontend.as_ref().and_then(|frontend| frontend.traffic().name()) {
+            let namespace = service.split('/').next().unwrap_or_default();
+            permit = network.shared.listening_sockets.0.share(namespace).try_take(1).ok();
+            if permit.is_none() {
+                self.failed.remove(&listen);
+                self.over_share.entry(Arc::clone(service)).or_default().insert(listen);
+                return;
+            }
+        }
         // A floating address may move to this host at any time.
         let may_be_foreign = has_nftables && wanted.is_shared;
         // Host ports, node ports and published ports are an administrator's choice, and may replace a program of the host.
@@ -129,7 +167,7 @@ impl Listeners {
         };
         let error = match opened {
             Ok(running) => {
-                self.running.insert(listen, running);
+                self.running.insert(listen, Running { _permit: permit, ..running });
                 self.failed.remove(&listen);
                 network.shared.hand_over.changed.notify_one();
                 return;
@@ -168,10 +206,16 @@ impl Listeners {
         failure.is_some_and(|failure| !failure.has_stayed_free(!has_listener(listen.address), Instant::now()))
     }
 
-    /// The published ports and the ports of load balancers that are not served, each once and in a stable order.
+    /// The published ports and the ports of load balancers that are not served, and the Services beyond a budget or share.
+    /// Each comes once, and in a stable order.
     pub(super) fn unavailable(&self, table: &Table) -> Vec<UnavailablePort> {
         let mut ports = table.shadowed();
         ports.extend(table.reserved());
+        ports.extend(table.over_budget());
+        for (namespace, name) in self.over_share.keys().filter_map(|service| service.split_once('/')) {
+            let service = Some(ServiceKey { namespace: namespace.to_owned(), name: name.to_owned() });
+            ports.push(UnavailablePort { service, message: OVER_SHARE.to_owned() });
+        }
         ports.extend(
             self.failed.iter().filter_map(|(listen, failure)| table.unavailable(*listen, failure.kind)),
         );
@@ -282,7 +326,7 @@ fn open(network: &Network, listen: Listen, is_shared: bool, may_be_foreign: bool
     if protocol == Protocol::Udp {
         let socket = Arc::new(UdpSocket::from_std(socket.into())?);
         let task = keep(network.clone(), move |network| udp::serve(network, Arc::clone(&socket), listen));
-        return Ok(Running { task, tcp: None, is_local });
+        return Ok(Running { task, tcp: None, is_local, _permit: None });
     }
     socket.listen(BACKLOG)?;
     accept_from(network, listen, socket, is_local)
@@ -298,7 +342,7 @@ fn accept_from(network: &Network, listen: Listen, socket: Socket, is_local: bool
             network.shared.hand_over.while_accepting(accept).await;
         }
     });
-    Ok(Running { task, tcp: Some(listener), is_local })
+    Ok(Running { task, tcp: Some(listener), is_local, _permit: None })
 }
 
 /// Runs the future that `serve` returns until the task is aborted.

@@ -152,6 +152,7 @@ impl Nftables {
         for (listen, targets) in &update.ports {
             let Some(old) = state.rules.known().get(listen) else { continue };
             for (old, new) in old.by_side().into_iter().zip(targets.by_side()) {
+                let new: HashSet<&SocketAddr> = new.iter().collect();
                 lost.extend(old.iter().filter(|old| !new.contains(old)).map(|old| (*listen, *old)));
             }
         }

@@ -12,6 +12,8 @@ use super::table::{Entry, Table};
 
 /// The maximum length of a chain of `ExternalName` services that is followed.
 pub(super) const MAX_ALIASES: usize = 8;
+/// The maximum number of records in a response. More do not fit into the 64 KiB of a DNS message.
+pub(super) const MAX_RECORDS: usize = 4096;
 
 /// The parts of a pod's DNS configuration that matter for look-ups.
 #[derive(Debug, Clone, Default)]
@@ -209,16 +211,27 @@ fn ports(entry: &Entry, name: Option<&str>, protocol: &str, base: &str) -> Vec<R
             .collect();
     }
     let all = service.publish_not_ready_addresses;
-    let ready =
-        entry.ports().filter(|(port, of)| (all || of.ready) && is_requested(&port.name, &port.protocol));
-    let records = ready.flat_map(|(port, endpoint)| {
-        endpoint.addresses.iter().map(move |address| {
-            let dashed = address.replace(['.', ':'], "-");
-            let host = if endpoint.hostname.is_empty() { &dashed } else { &endpoint.hostname };
-            Record::Service { port: port.port as u16, target: format!("{host}.{base}") }
-        })
-    });
-    records.collect()
+    let mut records = Vec::new();
+    for slice in entry.slices() {
+        let ports: Vec<_> =
+            slice.ports.iter().filter(|port| is_requested(&port.name, &port.protocol)).collect();
+        for endpoint in slice.endpoints.iter().filter(|endpoint| !ports.is_empty() && (all || endpoint.ready))
+        {
+            for address in &endpoint.addresses {
+                let dashed = address.replace(['.', ':'], "-");
+                let host = if endpoint.hostname.is_empty() { &dashed } else { &endpoint.hostname };
+                for port in &ports {
+                    // One slice can have billions of combinations.
+                    if records.len() == MAX_RECORDS {
+                        return records;
+                    }
+                    records
+                        .push(Record::Service { port: port.port as u16, target: format!("{host}.{base}") });
+                }
+            }
+        }
+    }
+    records
 }
 
 /// The address in a reverse look-up name such as `9.0.4.10.in-addr.arpa`.
@@ -321,6 +334,20 @@ mod tests {
         Settings,
         tests::{endpoint, service, slice},
     };
+
+    #[test]
+    fn the_largest_slice_makes_a_bounded_number_of_records() {
+        let mut pod = endpoint("10.5.0.1", "ready");
+        pod.addresses = vec!["10.5.0.1".to_owned(); 100];
+        let mut large = slice("db", "db-a", 5432, vec![pod; 1000]);
+        if let crate::table::Change::Slice(slice) = &mut large {
+            slice.ports = vec![slice.ports[0].clone(); 20_000];
+        }
+        let mut table = Table::default();
+        table.apply(vec![service("db", "", |_| {}), large]);
+        let found = records(&table, "_http._tcp.db.shop.svc.cluster.local");
+        assert!(matches!(found, Records::Found(found) if found.len() == MAX_RECORDS));
+    }
 
     fn table() -> Table {
         let mut db0 = endpoint("127.65.0.1", "ready");

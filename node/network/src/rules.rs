@@ -32,7 +32,7 @@ use super::{
 const MAX_CLIENTS: u32 = 65_536;
 
 /// The index of the first endpoint for in-cluster clients, when they have separate endpoints.
-const FIRST_INSIDE: usize = 32_768;
+pub(super) const FIRST_INSIDE: usize = 32_768;
 
 /// The node's address and the cluster's address ranges for one IP family.
 #[derive(Debug, Clone, Copy)]

@@ -21,6 +21,17 @@ impl Default for ProxySockets {
     }
 }
 
+/// The listening sockets of Services, which the Service's namespace pays for. Created on first use, like [`ProxySockets`].
+pub(super) struct ListeningSockets(pub LazyLock<Pool>);
+
+impl Default for ListeningSockets {
+    fn default() -> Self {
+        // A namespace that has its share of both pools still leaves a fifth of the descriptors.
+        let create: fn() -> Pool = || Pool::new("listening sockets", naru_connections::max_open_files() / 6);
+        Self(LazyLock::new(create))
+    }
+}
+
 impl Network {
     /// The share of the client's namespace, or else of that of the Service at `frontend`. All others have one in common.
     pub(super) fn share_of(&self, pool: &Pool, client: IpAddr, frontend: Option<&Frontend>) -> Share {

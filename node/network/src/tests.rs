@@ -703,3 +703,38 @@ async fn policies_hold_from_the_next_sync_until_an_agent_sends_others() {
     plane.apply([]).await;
     assert!(is_allowed(client));
 }
+
+#[tokio::test]
+async fn the_listeners_of_a_namespace_end_at_its_share_and_leave_some_for_others() {
+    let mut plane = Plane::start().await;
+    let network = plane.network.clone();
+    let pool = &network.shared.listening_sockets.0;
+    let held = pool.share("shop").try_take(pool.capacity() - pool.capacity() / 8 - 2).unwrap();
+    let sleeping = |namespace: &str, address: IpAddr| {
+        let service = service("back", &address.to_string(), |service| {
+            service.key.as_mut().unwrap().namespace = namespace.into();
+            let port = |port: u32| ServicePort { name: port.to_string(), port, ..ServicePort::default() };
+            service.ports = (8001..=8005).map(port).collect();
+        });
+        let mut slice = that_wakes_up(slice("back", namespace, 80, Vec::new()));
+        if let Change::Slice(slice) = &mut slice {
+            slice.service.as_mut().unwrap().namespace = namespace.into();
+        }
+        [service, slice]
+    };
+    let open = |address: IpAddr| {
+        let listen =
+            |port| super::Listen { address: SocketAddr::new(address, port), protocol: Protocol::Tcp };
+        (8001..=8005).filter(|port| network.listeners().is_open(listen(*port))).count()
+    };
+    let reports = || network.listeners().unavailable(&network.table());
+    let (greedy, modest) = (address(), address());
+    assert!(plane.apply(sleeping("shop", greedy)).await.is_empty());
+    assert!(plane.apply(sleeping("bank", modest)).await.is_empty());
+    assert_eq!((open(greedy), open(modest), reports().len()), (2, 5, 1));
+    assert_eq!(reports()[0].service.as_ref().unwrap().namespace, "shop");
+
+    drop(held);
+    eventually("the other listeners are opened", async || open(greedy) == 5).await;
+    assert!(reports().is_empty());
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use naru_tests::{
-    Cluster, DEADLINE, Echo, Kubectl, eventually,
+    Cluster, DEADLINE, Echo, Kubectl, Options, eventually, external_service,
     linux::{LinuxCluster, image},
     web,
 };
@@ -343,4 +343,30 @@ async fn probes_and_scrapes_keep_no_workload_awake_and_other_ingress_controllers
     goes_to_sleep(&kubectl, "deployment/web").await;
     scraper.abort();
     kubectl.eventually_event("shop", "BackendSleeps: The pods of the Service \"web\" sleep").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_ports_of_a_sleeping_service_leave_descriptors_for_other_namespaces() {
+    let wrapper = vec!["prlimit".into(), "--nofile=2048".into()];
+    let cluster = Cluster::start_with(Options { wrapper, ..Options::default() });
+    let kubectl = cluster.kubectl();
+    kubectl.apply(&sleeping_web());
+    let ports: Vec<_> =
+        (2000..4100).map(|port| serde_json::json!({ "name": format!("p{port}"), "port": port })).collect();
+    let spec = serde_json::json!({ "selector": { "app": "web" }, "ports": ports });
+    let many = serde_json::json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "many" }, "spec": spec });
+    kubectl.run_with(&["create", "-f", "-"], &many.to_string()).ok();
+    kubectl.eventually_event("many", "has its share of the node's listening sockets").await;
+
+    let echo = Echo::start("neighbour").await;
+    let service = format!("---\n{}", external_service("echo", 8080, echo.address));
+    kubectl.run(&["create", "namespace", "neighbour"]).ok();
+    kubectl.run_with(&["create", "-n", "neighbour", "-f", "-"], &service).ok();
+    let address =
+        kubectl.run(&["get", "service", "echo", "-n", "neighbour", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    eventually("the neighbour's new Service responds", async || {
+        let response = cluster.http().get(format!("http://{address}:8080/")).send().await;
+        response.and_then(reqwest::Response::error_for_status).map(drop).map_err(|error| error.to_string())
+    })
+    .await;
 }

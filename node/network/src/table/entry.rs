@@ -9,7 +9,7 @@ use std::{
 
 use ipnet::{IpNet, Ipv4Net};
 use naru_model::loopback::{self, Block};
-use naru_protocol::dataplane::{Endpoint, EndpointPort, EndpointSlice, Service, SliceKey};
+use naru_protocol::dataplane::{Endpoint, EndpointSlice, Service, SliceKey};
 
 use super::{FrontendKey, Listen, Protocol, Settings, is_counted, key_of, parsed, published};
 use crate::{
@@ -36,12 +36,8 @@ impl Entry {
         self.slices.values().flat_map(|slice| &slice.endpoints)
     }
 
-    /// All pairs of a port and an endpoint that serves it.
-    pub(crate) fn ports(&self) -> impl Iterator<Item = (&EndpointPort, &Endpoint)> {
-        let slices = self.slices.values();
-        slices.flat_map(|slice| {
-            slice.ports.iter().flat_map(|port| slice.endpoints.iter().map(move |of| (port, of)))
-        })
+    pub(crate) fn slices(&self) -> impl Iterator<Item = &EndpointSlice> {
+        self.slices.values()
     }
 
     pub(super) fn derive(&mut self, settings: &Settings) -> Vec<(FrontendKey, Targets)> {

@@ -3,6 +3,7 @@
 //! Nothing here opens a socket. Invariant: look-ups see all updates of a batch or none, because a batch is applied under
 //! one lock.
 
+mod budget; // The limits of a namespace.
 mod entry; // One Service, and the frontends that it needs.
 mod published; // Ports of Services on the host's own addresses.
 mod settings; // The node and the cluster.
@@ -16,7 +17,8 @@ use std::{
 };
 
 use ahash::AHashMap;
-use naru_protocol::dataplane::{EndpointSlice, Service, ServiceKey, SliceKey};
+use budget::{Budgets, Cost};
+use naru_protocol::dataplane::{EndpointSlice, Service, ServiceKey, SliceKey, UnavailablePort};
 use naru_telemetry::TrafficSample;
 
 use super::{
@@ -83,6 +85,7 @@ pub(super) struct Table {
     frontends: AHashMap<FrontendKey, Arc<Frontend>>,
     /// Services that lack a frontend because another one has its address and port. Users choose external addresses freely.
     displaced: BTreeSet<(String, String)>,
+    budgets: Budgets,
     /// Services with published ports.
     published: BTreeSet<(String, String)>,
     /// Changes not yet applied to nftables.
@@ -313,6 +316,11 @@ impl Table {
         Some(format!("{}/{}", key.namespace, key.name))
     }
 
+    /// The reports for Services that have no frontends, because they exceed the budget of their namespace.
+    pub(super) fn over_budget(&self) -> Vec<UnavailablePort> {
+        self.budgets.reports()
+    }
+
     /// Sets a host port's target. Returns the addresses at which the port is served.
     pub(super) fn set_host_port(&mut self, host: HostPort, target: SocketAddr) -> Vec<Listen> {
         let frontend = Frontend::default();
@@ -483,6 +491,8 @@ impl Table {
             let waiting = std::mem::take(&mut self.displaced);
             self.derive(waiting);
         }
+        let fitting = self.budgets.fitting();
+        self.derive(fitting);
     }
 
     /// Rebuilds the frontends of these Services. Returns whether any frontend was removed.
@@ -505,9 +515,17 @@ impl Table {
                 self.services.remove(&key);
             }
         }
-        for (namespace, name) in keys {
-            let key = ServiceKey { namespace, name };
-            let Some(entry) = self.services.get_mut(&key) else { continue };
+        for names in keys {
+            let key = ServiceKey { namespace: names.0.clone(), name: names.1.clone() };
+            let Some(entry) = self.services.get_mut(&key) else {
+                self.budgets.release(&names);
+                continue;
+            };
+            if !self.budgets.admit(&names, Cost::new(entry)) {
+                entry.headless.clear();
+                entry.reserved.clear();
+                continue;
+            }
             for (frontend_key, targets) in entry.derive(&self.settings) {
                 if self.frontends.contains_key(&frontend_key) {
                     self.displaced.insert(sort_key(&key));

@@ -13,6 +13,7 @@ use crate::{
     pod::{Admission, Workers},
     runtime::Runtime,
     runtime_upgrade::PendingUpgrade,
+    services::StaleFeeds,
     status::Events,
 };
 
@@ -33,6 +34,7 @@ pub struct NodeContext {
     pub memory_pressure: watch::Sender<bool>,
     /// `Some` while the runtime is of another build than the agent.
     pub pending_upgrade: watch::Sender<Option<PendingUpgrade>>,
+    pub stale_feeds: StaleFeeds,
     /// The workers of all pods on this node.
     pub workers: Workers,
 }
@@ -59,6 +61,7 @@ impl NodeContext {
             admission: Admission::default(),
             memory_pressure: watch::Sender::default(),
             pending_upgrade: watch::Sender::default(),
+            stale_feeds: StaleFeeds::default(),
             workers: Workers::default(),
         }
     }

@@ -1,7 +1,7 @@
 //! The table of routes, as the agent sends it.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -32,7 +32,8 @@ pub struct ReceivedTable {
 
 impl Gateways {
     /// Applies a stream of updates until it ends. The previous table stays in force until the first `Synced`; entries
-    /// that the stream has not repeated by then are removed. An entry that this version cannot read stays as it is.
+    /// that the stream has not repeated by then are removed. An entry that this version cannot read stays as it is,
+    /// and is reported by [`naru_network::Network::stale_tables`].
     ///
     /// # Errors
     /// The stream broke, or was superseded by a newer one.
@@ -46,33 +47,44 @@ impl Gateways {
             known.stream
         };
         let (mut parts, mut identities) = (BTreeMap::new(), HashMap::new());
+        // The pieces of an incomplete entry, and the names of the entries that this version cannot read.
+        let (mut begun, mut unreadable) = (Vec::new(), BTreeSet::new());
         while let Some(request) = stream.next().await {
             match request?.update {
-                Some(Update::Upsert(part)) => {
-                    if let Some(ready) = self.read(&part) {
-                        parts.insert(part.name, ready);
+                Some(Update::Upsert(RoutingPart { name, json, has_more })) => {
+                    begun.extend(json);
+                    if has_more {
+                        continue;
                     }
+                    let ready = match serde_json::from_slice::<Part>(&std::mem::take(&mut begun)) {
+                        Ok(decoded) => {
+                            unreadable.remove(&name);
+                            Some(ReadyPart::new(decoded, &self.shared.pools))
+                        }
+                        Err(error) => {
+                            tracing::warn!(entry = name, %error, "this runtime cannot read a change of routes");
+                            unreadable.insert(name.clone());
+                            self.known().parts.get(&name).cloned()
+                        }
+                    };
+                    parts.extend(ready.map(|ready| (name, ready)));
                 }
-                Some(Update::Delete(name)) => _ = parts.remove(&name),
+                Some(Update::Delete(name)) => {
+                    parts.remove(&name);
+                    unreadable.remove(&name);
+                }
                 Some(Update::Certificate(certificate)) => self.add(certificate, &mut identities),
                 Some(Update::DeleteCertificate(key)) => {
                     identities.remove(&ObjectKey { namespace: key.namespace, name: key.name });
                 }
-                Some(Update::Synced(_)) => self.apply(number, &parts, &identities)?,
+                Some(Update::Synced(_)) => {
+                    self.apply(number, &parts, &identities)?;
+                    self.shared.network.record_unreadable_routes(&unreadable);
+                }
                 None => {}
             }
         }
         Ok(())
-    }
-
-    fn read(&self, part: &RoutingPart) -> Option<ReadyPart> {
-        match serde_json::from_slice::<Part>(&part.json) {
-            Ok(decoded) => Some(ReadyPart::new(decoded, &self.shared.pools)),
-            Err(error) => {
-                tracing::warn!(entry = part.name, %error, "this runtime cannot read a change of routes");
-                self.known().parts.get(&part.name).cloned()
-            }
-        }
     }
 
     fn add(
@@ -174,7 +186,12 @@ mod tests {
                 "port": 80, "node_port": node_port, "protocol": protocol, "hostname": "", "certificates": [],
                 "options": naru_routing::Options::default(),
             } });
-            Update::Upsert(RoutingPart { name: name.to_owned(), json: listener.to_string().into_bytes() })
+            // Large entries arrive in pieces.
+            let json = listener.to_string().into_bytes();
+            let (start, end) = json.split_at(json.len() / 2);
+            [(start, true), (end, false)].map(|(json, has_more)| {
+                Update::Upsert(RoutingPart { name: name.to_owned(), json: json.to_vec(), has_more })
+            })
         };
         let first = vec![listener("changed", 30_001, "Http")];
         let second = vec![
@@ -182,12 +199,16 @@ mod tests {
             listener("new", 30_003, "Quic"),
             listener("other", 30_004, "Http"),
         ];
-        for updates in [first, second] {
-            let updates = updates.into_iter().chain([Update::Synced(Synced { id: 1 })]);
+        let follow = async |updates: Vec<[Update; 2]>| {
+            let updates = updates.into_iter().flatten().chain([Update::Synced(Synced { id: 1 })]);
             let requests =
                 futures::stream::iter(updates).map(|update| RoutesRequest { update: Some(update) });
             gateways.follow(requests.map(Ok)).await.unwrap();
-        }
+            gateways.shared.network.stale_tables()
+        };
+        assert_eq!(follow(first.clone()).await, None);
+        assert!(follow(second).await.unwrap().contains("routes (2 in all, such as \"changed\")"));
         assert_eq!(gateways.known().node_ports, HashSet::from([30_001, 30_004]));
+        assert_eq!(follow(first).await, None);
     }
 }

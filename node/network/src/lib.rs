@@ -30,6 +30,7 @@ mod resolver; // Cluster names.
 mod rules; // nftables rules for Services.
 mod shares; // Which namespace pays.
 mod sleepers; // Services that get endpoints when somebody connects.
+mod stale_tables; // Updates that could not be applied.
 mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
 mod traffic; // Counts the requests of pods and Services.
@@ -63,6 +64,7 @@ use policies::Policies;
 use resolver::Resolution;
 use shares::{ListeningSockets, ProxySockets};
 use sleepers::Sleepers;
+use stale_tables::{StaleCause, StaleTables};
 use table::{Change, Settings, Table};
 use tokio::net::TcpStream;
 use upstream_dns::UpstreamDns;
@@ -162,6 +164,7 @@ struct NetworkInner {
     /// The number of the newest stream of updates; older ones are ignored.
     feed: AtomicU64,
     sleepers: Sleepers,
+    stale_tables: StaleTables,
     checks: EndpointChecks,
     sockets: ProxySockets,
     listening_sockets: ListeningSockets,
@@ -226,8 +229,10 @@ impl Network {
         };
         let result = nftables.update(take).await;
         self.shared.is_nftables_outdated.store(result.is_err(), Relaxed);
-        let error = result.err()?;
-        let message = format!("services are out of date, because nftables refuses: {error}");
+        let message =
+            result.err().map(|error| format!("services are out of date, because nftables refuses: {error}"));
+        self.shared.stale_tables.set(StaleCause::ServiceRules, message.as_deref());
+        let message = message?;
         tracing::warn!("{message}");
         Some(message)
     }

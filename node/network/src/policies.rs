@@ -19,7 +19,9 @@ use naru_model::{
 };
 use naru_protocol::dataplane::PolicyPart;
 
-use super::{Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Family};
+use super::{
+    Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Family, stale_tables::StaleCause,
+};
 
 #[derive(Default)]
 pub(super) struct Policies {
@@ -30,6 +32,8 @@ pub(super) struct Policies {
     has_namespaces: bool,
     /// Whether the table has changed since the nftables rules were generated.
     is_changed: bool,
+    /// The entries whose last change was from a later version.
+    unreadable: BTreeSet<String>,
 }
 
 /// Changes that the agent has sent.
@@ -215,6 +219,7 @@ impl Network {
     /// Applies policy changes; returns the error, if any.
     pub(super) async fn apply_policies(&self, changes: PolicyChanges) -> Option<String> {
         if !changes.is_empty() {
+            self.record_unreadable_policies(&changes);
             self.change_policies(|table| {
                 let resolve = |(name, change): (String, PartChange)| {
                     let part = change.resolve(&name, table);
@@ -231,8 +236,33 @@ impl Network {
         self.enforce_policies().await
     }
 
+    fn record_unreadable_policies(&self, changes: &PolicyChanges) {
+        let mut policies = self.policies_mut();
+        if changes.is_whole {
+            policies.unreadable.clear();
+        }
+        for (name, change) in &changes.parts {
+            if matches!(change, PartChange::Unreadable) {
+                policies.unreadable.insert(name.clone());
+            } else {
+                policies.unreadable.remove(name);
+            }
+        }
+        self.shared.stale_tables.set_unreadable(
+            StaleCause::UnreadablePolicies,
+            "NetworkPolicies",
+            &policies.unreadable,
+        );
+    }
+
     /// Writes changed policies to nftables; returns the error, if any.
     pub(super) async fn enforce_policies(&self) -> Option<String> {
+        let error = self.write_policy_rules().await;
+        self.shared.stale_tables.set(StaleCause::PolicyRules, error.as_deref());
+        error
+    }
+
+    async fn write_policy_rules(&self) -> Option<String> {
         if self.shared.nftables.get().is_none()
             && self.has_policies()
             && let Some((node, families)) = self.shared.host.get()

@@ -698,10 +698,12 @@ async fn policies_hold_from_the_next_sync_until_an_agent_sends_others() {
     plane.apply([]).await;
     let reaches_client = |pod: IpAddr| network.may_connect(pod, Protocol::Tcp, SocketAddr::new(client, 80));
     assert!(!is_allowed(client) && reaches_client(server.ip()) && !reaches_client(new_pod.into()));
+    assert!(network.stale_tables().unwrap().contains("NetworkPolicies (2 in all, such as \"pod back\")"));
 
     plane.send(Update::ResetPolicies(PoliciesReset {})).await;
     plane.apply([]).await;
     assert!(is_allowed(client));
+    assert_eq!(network.stale_tables(), None);
 }
 
 #[tokio::test]

@@ -10,6 +10,14 @@ pub use wasm_options::{WASM_OPTIONS, WasmOptions};
 /// A node condition that the runtime reports beside CRI's own: whether there are file descriptors left for more containers.
 pub const DESCRIPTORS_AVAILABLE: &str = "DescriptorsAvailable";
 
+/// A node condition that the runtime reports beside CRI's own: whether it has applied all routes, Services and NetworkPolicies
+/// that the agent has sent.
+pub const TABLES_CURRENT: &str = "NetworkTablesCurrent";
+
+/// The largest update of the data plane, in bytes. A message above gRPC's 4 MiB would end its stream; the rest is for the
+/// update's framing and name.
+pub const MAX_UPDATE_BYTES: usize = (4 << 20) - 4096;
+
 /// The key of CRI's verbose runtime status that has the number of failures of each task of the runtime, as JSON.
 pub const TASK_FAILURES: &str = "partFailures";
 

@@ -4,7 +4,7 @@ use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all};
 use k8s_cri::v1::{self as cri, runtime_service_server::RuntimeService};
-use naru_protocol::{DESCRIPTORS_AVAILABLE, POD_RESOURCES, TASK_FAILURES};
+use naru_protocol::{DESCRIPTORS_AVAILABLE, POD_RESOURCES, TABLES_CURRENT, TASK_FAILURES};
 use naru_wasi_shim::Descriptors;
 use prost::Message as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -71,13 +71,17 @@ impl RuntimeService for CriPods {
         } else {
             condition(DESCRIPTORS_AVAILABLE, true, "", "")
         };
+        let tables = match self.pods.network.stale_tables() {
+            None => condition(TABLES_CURRENT, true, "", ""),
+            Some(message) => condition(TABLES_CURRENT, false, "UpdatesNotApplied", &message),
+        };
         let failures =
             || serde_json::to_string(&self.pods.network.supervisor().failures()).unwrap_or_default();
         let info = request.into_inner().verbose.then(|| (TASK_FAILURES.to_owned(), failures()));
         respond(cri::StatusResponse {
             info: info.into_iter().collect(),
             status: Some(cri::RuntimeStatus {
-                conditions: vec![condition("RuntimeReady", true, "", ""), network, available],
+                conditions: vec![condition("RuntimeReady", true, "", ""), network, available, tables],
             }),
             runtime_handlers: vec![cri::RuntimeHandler::default()],
             ..cri::StatusResponse::default()

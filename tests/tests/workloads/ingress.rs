@@ -193,3 +193,36 @@ async fn with_default_certificate(port: u16, name: &str) -> Result<u16, String> 
     let is_default = String::from_utf8_lossy(shown).contains("Naru default certificate");
     if is_default { Ok(response.status().as_u16()) } else { Err("another certificate".to_owned()) }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_ingresses_do_not_freeze_other_routes() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let echo = Echo::start("web").await;
+    kubectl.apply(&echo.service("web"));
+    // Each path gets a copy of the origin. So 80 are larger than a message to the runtime, and 200 exceed the budget.
+    for (name, count) in [("large", 80), ("too-large", 200)] {
+        let backend = json!({ "service": { "name": "web", "port": { "number": 80 } } });
+        let path = |number: usize| json!({ "path": "/a".repeat(number) + "/", "pathType": "Prefix", "backend": backend });
+        let paths: Vec<_> = (0..count).map(path).collect();
+        let annotations = json!({
+            "nginx.ingress.kubernetes.io/enable-cors": "true",
+            "nginx.ingress.kubernetes.io/cors-allow-origin": format!("https://{}", "a".repeat(60_000)),
+        });
+        let ingress = json!({
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "Ingress",
+            "metadata": { "name": name, "annotations": annotations },
+            "spec": { "rules": [{ "host": format!("{name}.example.com"), "http": { "paths": paths } }] },
+        });
+        kubectl.run_with(&["create", "-f", "-"], &ingress.to_string()).ok();
+    }
+    let (port, client) = (port(&kubectl, 80), cluster.http());
+    until_served(&client, port, "large.example.com").await;
+    kubectl.apply(INGRESS);
+    until_served(&client, port, "web.example.com").await;
+    kubectl.eventually_event("too-large", "BudgetExceeded").await;
+    assert_eq!(get(&client, port, "too-large.example.com", "/").await.unwrap().0, 404);
+    let stale = r#"jsonpath={.items[0].status.conditions[?(@.type=="NetworkTablesStale")].status}"#;
+    assert_eq!(kubectl.run(&["get", "nodes", "-o", stale]).ok(), "False");
+}

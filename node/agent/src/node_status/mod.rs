@@ -23,6 +23,7 @@ use k8s_openapi::{
 use kube::{api::Patch, runtime::watcher};
 use naru_host_memory::HostMemory;
 use naru_model::node_features::RESTART_ALL;
+use naru_protocol::TABLES_CURRENT;
 use naru_tasks::timeout_in_ticks;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -51,6 +52,8 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which a ready node stays so without its runtime. Otherwise each restart of the runtime would take the node out of the
 /// gateways' endpoints, which closes the sockets in which connections wait for the next runtime.
 const RUNTIME_RESTART_TIME: Duration = Duration::from_secs(10);
+/// The condition of a node whose routes, Services or NetworkPolicies are older than those of the API. It causes no taint.
+const TABLES_STALE: &str = "NetworkTablesStale";
 const MAX_IMAGES: usize = 50;
 /// How long Lease renewals may fail before the agent switches API servers. The node is considered unreachable after 50
 /// seconds.
@@ -359,6 +362,20 @@ impl NodeStatus {
                 false,
                 "NoUpgradePending",
                 "no upgrade of the container runtime is pending",
+            ),
+        });
+        let unapplied =
+            of_runtime.iter().find(|condition| condition.r#type == TABLES_CURRENT && !condition.status);
+        conditions.push(match (self.context.stale_feeds.message(Instant::now()), unapplied) {
+            (Some(message), _) => self.condition(TABLES_STALE, true, "UpdatesNotDelivered", &message),
+            (None, Some(unapplied)) => {
+                self.condition(TABLES_STALE, true, &unapplied.reason, &unapplied.message)
+            }
+            (None, None) => self.condition(
+                TABLES_STALE,
+                false,
+                "TablesCurrent",
+                "routes, Services and NetworkPolicies are up to date",
             ),
         });
         conditions.push(match ready {

@@ -15,13 +15,17 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Service},
     discovery::v1::EndpointSlice,
 };
-use kube::runtime::watcher;
+use kube::{Resource as _, runtime::watcher};
 use naru_model::{
     load_balancer::is_on_all_nodes,
     sleep::{COUNTS_REQUESTS, WAKES_UP},
 };
-use naru_protocol::dataplane::{self as wire, update_request::Update};
+use naru_protocol::{
+    MAX_UPDATE_BYTES,
+    dataplane::{self as wire, update_request::Update},
+};
 use naru_routing::{INGRESS_SERVICE, default_gateway, leads_to_gateway};
+use prost::Message as _;
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -42,6 +46,7 @@ use crate::{
     node::NodeContext,
     runtime::RuntimeResult,
     settings::{AgentSettings, PublishedGateways},
+    status::EventKind,
 };
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -152,7 +157,9 @@ impl DataPlaneFeed {
                         self.pending_drains.on_applied(response.synced);
                         self.start_pods(response.synced, response.follows_policies);
                     }
-                    _ => {
+                    end => {
+                        let error = end.and_then(Result::err);
+                        self.record_failure(error.as_ref().map_or("the stream has ended", |error| error.message.as_str()));
                         self.stream = None;
                         // The next runtime may know no policies.
                         self.hold_pods();
@@ -170,6 +177,10 @@ impl DataPlaneFeed {
                 }
             }
         }
+    }
+
+    fn record_failure(&self, error: &str) {
+        self.context.stale_feeds.record_failure("Services and NetworkPolicies", error, Instant::now());
     }
 
     fn has_listed_everything(&self) -> bool {
@@ -260,7 +271,7 @@ impl DataPlaneFeed {
         match opening.await {
             Ok(Ok(responses)) => Some(responses),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the data plane is not there yet");
+                self.record_failure(&error.message);
                 self.stream = None;
                 None
             }
@@ -269,7 +280,14 @@ impl DataPlaneFeed {
     }
 
     /// Sends an update if the data plane is connected. A broken stream is detected when responses are read.
-    async fn send(&mut self, update: Update) {
+    async fn send(&mut self, mut update: Update) {
+        if let Some((deletion, key)) = deletion_if_oversized(&update) {
+            if let Some(service) = self.network.services.get(&key.namespace, &key.name) {
+                let message = "the Service or one of its EndpointSlices has no effect: it is larger than 4 MiB; split it";
+                self.context.events.object(service.object_ref(&()), EventKind::Warning, "TooLarge", message);
+            }
+            update = deletion;
+        }
         if let Some(stream) = &self.stream
             && stream.send(wire::UpdateRequest { update: Some(update) }).await.is_err()
         {
@@ -432,6 +450,19 @@ pub fn reset_of(settings: &AgentSettings) -> wire::Reset {
     }
 }
 
+/// The update to send in place of one that would end the stream by its size, and the Service concerned.
+fn deletion_if_oversized(update: &Update) -> Option<(Update, wire::ServiceKey)> {
+    match update {
+        Update::UpsertService(service) if service.encoded_len() > MAX_UPDATE_BYTES => {
+            Some((Update::DeleteService(service.key.clone()?), service.key.clone()?))
+        }
+        Update::UpsertSlice(slice) if slice.encoded_len() > MAX_UPDATE_BYTES => {
+            Some((Update::DeleteSlice(slice.key.clone()?), slice.service.clone()?))
+        }
+        _ => None,
+    }
+}
+
 /// The key of the EndpointSlice that lists the API servers.
 fn api_slice() -> Key {
     ("default".into(), "kubernetes".into())
@@ -535,6 +566,21 @@ mod tests {
         assert!(converted.cluster_ips.is_empty());
         assert_eq!(converted.r#type, "ClusterIP");
         assert_eq!(converted.ports[0].protocol, "TCP");
+    }
+
+    #[test]
+    fn a_service_that_fits_into_no_message_is_removed_from_the_data_plane() {
+        let key = service_key(&("shop".to_owned(), "db".to_owned()));
+        let replacement = |bytes: usize| {
+            let service = wire::Service {
+                key: Some(key.clone()),
+                external_name: "a".repeat(bytes),
+                ..Default::default()
+            };
+            deletion_if_oversized(&Update::UpsertService(service)).map(|(deletion, _)| deletion)
+        };
+        assert_eq!(replacement(3 << 20), None);
+        assert_eq!(replacement(4 << 20), Some(Update::DeleteService(key.clone())));
     }
 
     #[test]

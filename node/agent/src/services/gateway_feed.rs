@@ -24,7 +24,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{api::ApiResource, runtime::watcher};
-use naru_protocol::dataplane::{self as wire, routes_request::Update};
+use naru_protocol::{
+    MAX_UPDATE_BYTES,
+    dataplane::{self as wire, routes_request::Update},
+};
 use naru_routing::{Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Routing};
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, time::Instant};
@@ -42,6 +45,8 @@ use crate::{
 };
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
+/// The time for which updates may wait for a watch before that counts as a failure of the feed.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of queued updates. While the queue is full, no watch events are read.
 const MAX_QUEUED_UPDATES: usize = 256;
 /// The maximum number of pending events applied in one batch. The table is rebuilt once per batch.
@@ -101,6 +106,12 @@ impl RuntimeStream {
             let _ = sender.send(wire::RoutesRequest { update: Some(update) }).await;
         }
     }
+
+    async fn upsert(&mut self, name: &str, part: &Part) {
+        for piece in pieces(name, part) {
+            self.send(Update::Upsert(piece)).await;
+        }
+    }
 }
 
 /// The objects that determine the routes.
@@ -156,9 +167,17 @@ impl GatewayFeed {
         let mut watches_all = false;
         let mut connection: BoxFuture<'static, RuntimeResult<()>> = pending().boxed();
         let mut connect_at = Some(Instant::now());
+        let mut overdue_at: Option<Instant> = None;
         loop {
+            let is_waiting =
+                !self.objects.are_complete() || self.runtime.sender.is_some() && !self.runtime.is_synced;
+            overdue_at = is_waiting.then(|| overdue_at.unwrap_or_else(|| Instant::now() + WATCH_TIMEOUT));
             tokio::select! {
                 () = shutdown.cancelled() => return,
+                () = tokio::time::sleep_until(overdue_at.unwrap_or_else(Instant::now)), if overdue_at.is_some() => {
+                    self.record_failure("the API server has not listed all routes and their certificates");
+                    overdue_at = None;
+                }
                 Some(arrived) = events.next() => {
                     let (mut routes, mut is_more) = (BTreeSet::new(), false);
                     for apply in arrived {
@@ -191,7 +210,7 @@ impl GatewayFeed {
                 Some(_) = self.ca_certs.changed() => self.update().await,
                 result = &mut connection => {
                     if let Err(error) = result {
-                        tracing::debug!(%error, "the runtime's gateways cannot be reached");
+                        self.record_failure(&error.message);
                     }
                     self.runtime = RuntimeStream::default();
                     connection = pending().boxed();
@@ -211,6 +230,10 @@ impl GatewayFeed {
                 }
             }
         }
+    }
+
+    fn record_failure(&self, error: &str) {
+        self.context.stale_feeds.record_failure("routes", error, Instant::now());
     }
 
     fn watch_gateways(&self) -> SelectAll<BoxStream<'static, ApplyEvent>> {
@@ -312,7 +335,7 @@ impl GatewayFeed {
             self.runtime.send(Update::Delete(name.clone())).await;
         }
         for (name, part) in self.parts.iter().filter(|(name, part)| old.get(*name) != Some(part)) {
-            self.runtime.send(upsert(name, part)).await;
+            self.runtime.upsert(name, part).await;
         }
         self.sync().await;
     }
@@ -342,7 +365,7 @@ impl GatewayFeed {
             match table.parts.remove(&name) {
                 Some(part) if self.parts.get(&name) == Some(&part) => (),
                 Some(part) => {
-                    self.runtime.send(upsert(&name, &part)).await;
+                    self.runtime.upsert(&name, &part).await;
                     self.parts.insert(name, part);
                 }
                 None if self.parts.remove(&name).is_some() => self.runtime.send(Update::Delete(name)).await,
@@ -365,11 +388,12 @@ impl GatewayFeed {
 
     /// Sends the full state at the start of a new stream.
     async fn send_all(&mut self) {
-        let certificates = self.certificates.values().cloned().map(Update::Certificate);
-        let parts = self.parts.iter().map(|(name, part)| upsert(name, part));
-        let updates: Vec<_> = certificates.chain(parts).collect();
-        for update in updates {
-            self.runtime.send(update).await;
+        let certificates: Vec<_> = self.certificates.values().cloned().collect();
+        for certificate in certificates {
+            self.runtime.send(Update::Certificate(certificate)).await;
+        }
+        for (name, part) in &self.parts {
+            self.runtime.upsert(name, part).await;
         }
         self.sync().await;
     }
@@ -509,7 +533,15 @@ fn ca_certs_of(_: &ObjectKey, config_map: ConfigMap) -> Option<String> {
     config_map.data?.remove("ca.crt")
 }
 
-fn upsert(name: &str, part: &Part) -> Update {
+/// Splits an entry into pieces that fit into a message. They are as large as possible, since runtimes of earlier builds can only
+/// read an entry that comes in one.
+fn pieces(name: &str, part: &Part) -> Vec<wire::RoutingPart> {
     let json = serde_json::to_vec(part).expect("a part has only text keys");
-    Update::Upsert(wire::RoutingPart { name: name.to_owned(), json })
+    let count = json.len().div_ceil(MAX_UPDATE_BYTES);
+    let piece = |(index, json): (usize, &[u8])| wire::RoutingPart {
+        name: name.to_owned(),
+        json: json.to_vec(),
+        has_more: index + 1 < count,
+    };
+    json.chunks(MAX_UPDATE_BYTES).enumerate().map(piece).collect()
 }

@@ -12,6 +12,7 @@ mod node_feed; // Sends the pod ranges of other hosts to the runtime.
 mod policies; // Compiles NetworkPolicies into rules.
 mod port_events; // Events for ports that cannot be served.
 mod single_objects; // Secrets and ConfigMaps, watched one by one.
+mod stale_feeds; // Feeds that keep failing.
 mod stub_domains; // DNS servers for domains outside the cluster.
 
 pub use data_plane_feed::{DataPlaneFeed, reset_of};
@@ -21,3 +22,4 @@ pub use network_state::NetworkState;
 pub use node_feed::NodeFeed;
 #[cfg(test)]
 pub use policies::RuledPods;
+pub use stale_feeds::StaleFeeds;

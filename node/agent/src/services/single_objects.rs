@@ -74,7 +74,8 @@ impl<K, V: PartialEq> SingleObjects<K, V> {
     fn apply(&mut self, key: &ObjectKey, event: WatchEvent<K>) -> bool {
         let Some(value) = self.values.get_mut(key) else { return false };
         // 403: no route names the object any more, or the API server does not know of the route yet.
-        apply_event(value, event, &[403, 404], |object| ((), (self.read)(key, object)))
+        // 400: the name, which a user has chosen, is invalid. All routes would wait for that list.
+        apply_event(value, event, &[400, 403, 404], |object| ((), (self.read)(key, object)))
     }
 
     pub fn get(&self, key: &ObjectKey) -> Option<&V> {

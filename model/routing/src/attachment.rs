@@ -6,7 +6,8 @@ use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
     backends::{Backends, UsedPolicies},
     budget::{self, Budgets},
-    expressions, filters,
+    default_gateway, expressions, filters,
+    host_owners::HostOwners,
     hostnames::common,
     listeners::Listeners,
     objects::{
@@ -14,7 +15,7 @@ use super::{
         StreamRule, TlsRouteSpec,
     },
     references::parent,
-    status::{Problem, unless},
+    status::{Condition, Problem, unless},
     table::{Attachment, Match, Part, Route, Rule, part_name},
 };
 
@@ -36,6 +37,7 @@ struct AnyRoute<'a> {
 pub(super) fn attach(
     objects: &Objects,
     cluster: &dyn Cluster,
+    owners: &HostOwners<'_>,
     listeners: &mut Listeners<'_>,
     routing: &mut Routing,
 ) {
@@ -69,7 +71,7 @@ pub(super) fn attach(
         (&metadata.creation_timestamp, &metadata.name, route.kind)
     });
     for route in routes {
-        let gateways = attach_one(route, cluster, listeners, routing);
+        let gateways = attach_one(route, cluster, owners, listeners, routing);
         for (policy, gateways) in gateways {
             ancestors.entry(policy).or_default().extend(gateways);
         }
@@ -121,6 +123,7 @@ impl filters::RuleBuilder<'_> {
 fn attach_one(
     route: AnyRoute<'_>,
     cluster: &dyn Cluster,
+    owners: &HostOwners<'_>,
     listeners: &mut Listeners<'_>,
     routing: &mut Routing,
 ) -> Vec<(ObjectKey, BTreeSet<ObjectKey>)> {
@@ -137,12 +140,15 @@ fn attach_one(
     let refusal = if parents.is_empty() { None } else { admit(&route, hosts, &mut routing.budgets) };
     for (reference, found) in parents {
         let found = refusal.clone().map_or(found, Err);
-        let problem = found.as_ref().err();
+        let accepted = match &found {
+            Ok(selected) => accepted(route.metadata, selected, listeners, owners),
+            Err(problem) => unless("Accepted", Some(problem), route.metadata.generation),
+        };
         statuses.push(RouteParentStatus {
             parent_ref: reference.clone(),
             controller_name: GATEWAY_CONTROLLER.to_owned(),
             conditions: vec![
-                unless("Accepted", problem, route.metadata.generation),
+                accepted,
                 unless("ResolvedRefs", route.unresolved.as_ref(), route.metadata.generation),
             ],
         });
@@ -169,6 +175,28 @@ fn attach_one(
         routing.statuses.routes.insert((route.resource, key), statuses);
     }
     route.policies.into_iter().map(|policy| (policy, gateways.clone())).collect()
+}
+
+/// The condition of a route that has these hostnames on these listeners. It is false if other namespaces own all of them.
+///
+/// The table keeps such hostnames, and the listener ignores them. So a route's entry depends on no Ingress, and agents can compute
+/// it on its own.
+fn accepted(
+    route: &Meta,
+    selected: &[(usize, Vec<String>)],
+    listeners: &Listeners<'_>,
+    owners: &HostOwners<'_>,
+) -> Condition {
+    let protected = selected.iter().filter(|(index, _)| default_gateway::is_key(&listeners.all[*index].gateway));
+    let mut hosts = protected.flat_map(|(_, hostnames)| hostnames);
+    let Some(problem) = hosts.clone().find_map(|host| owners.conflict(host, &route.namespace)) else {
+        return unless("Accepted", None, route.generation);
+    };
+    if hosts.any(|host| owners.admit(host, &route.namespace)) {
+        Condition::new("Accepted", true, "Accepted", &problem.message, route.generation)
+    } else {
+        unless("Accepted", Some(&problem), route.generation)
+    }
 }
 
 /// Charges a route that has this many hostnames over all listeners. Returns the problem if no listener may accept it.

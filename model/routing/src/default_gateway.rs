@@ -4,7 +4,7 @@
 
 use super::{
     Objects,
-    objects::{Gateway, ObjectKey},
+    objects::{Gateway, Meta, ObjectKey, ParentReference},
     references::parent,
 };
 
@@ -21,12 +21,28 @@ pub fn key() -> ObjectKey {
     ObjectKey::new(NAMESPACE, NAME)
 }
 
+pub(super) fn is_key(gateway: &ObjectKey) -> bool {
+    gateway.namespace == NAMESPACE && gateway.name == NAME
+}
+
 /// Whether an HTTPRoute or a GRPCRoute names the Gateway as a parent.
 pub fn is_wanted(objects: &Objects) -> bool {
-    let http = objects.http_routes.iter().map(|route| (&route.metadata, &route.spec.parent_refs));
-    let grpc = objects.grpc_routes.iter().map(|route| (&route.metadata, &route.spec.parent_refs));
-    let default = Some(("Gateway", key()));
-    http.chain(grpc).any(|(route, parents)| parents.iter().any(|of| parent(of, &route.namespace) == default))
+    routes(objects).next().is_some()
+}
+
+/// The hostnames of the routes that name the Gateway, each after its route's namespace.
+pub(super) fn hostnames(objects: &Objects) -> impl Iterator<Item = (&str, &str)> {
+    routes(objects).flat_map(|(route, hostnames)| hostnames.iter().map(move |host| (route.namespace.as_str(), host.as_str())))
+}
+
+/// The HTTPRoutes and GRPCRoutes that name the Gateway, with their hostnames.
+fn routes(objects: &Objects) -> impl Iterator<Item = (&Meta, &[String])> {
+    let http = objects.http_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+    let grpc = objects.grpc_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+    http.chain(grpc).filter_map(|(route, parents, hostnames)| {
+        let is_default = |of: &ParentReference| matches!(parent(of, &route.namespace), Some(("Gateway", key)) if is_key(&key));
+        parents.iter().any(is_default).then_some((route, hostnames.as_slice()))
+    })
 }
 
 /// The port of the Gateway's HTTP listener.

@@ -1,88 +1,252 @@
-//! Decides which namespace a host name of Ingresses belongs to.
+//! Decides which namespace a host name belongs to, for Ingresses and the default Gateway.
 //!
-//! An Ingress claims the hosts for which it names a certificate, even while the Secret is missing. The oldest claim wins. A
-//! wildcard covers one label, as in certificates, and does not affect older claims.
+//! In this order:
+//! 1. A name under `.localhost` belongs to the namespace that it spells.
+//! 2. A name belongs to the namespace whose record lists it (`records`). Tenants cannot write these.
+//! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing. The oldest claim wins, and
+//!    is then recorded. A wildcard covers one label, as in certificates, and takes no name from its owner.
+//!
+//! The third step protects a name on a node that has the Ingress but not yet the record, and it gives a cluster without records
+//! its owners. Old Ingresses can be edited, so `changes` refuses every edit that would gain a name by age.
+//!
+//! **Invariant:** a namespace's names and share lists are charged before they are stored, and no list is copied for each host.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod changes; // The edits of Ingresses that the API server refuses.
+mod records; // The stored owners.
+#[cfg(test)]
+mod tests;
 
-use k8s_openapi::api::networking::v1::Ingress;
+pub use changes::{HostError, IngressChange};
+pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 
-use super::{Objects, ingress, table::HostOwner};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use naru_model::Object as _;
+
+use super::{
+    Objects, ingress,
+    status::Problem,
+    table::{HostOwner, HostRules, Listener},
+};
 
 /// The annotation of an IngressClass that lets rules claim their hosts, too, if it is `true`.
 pub const EXCLUSIVE_HOSTS: &str = "gateway.naru.dev/exclusive-hosts";
 /// The annotation of an Ingress with the namespaces that may use its hosts: a list with commas, or `*`.
-pub(super) const SHARED_WITH: &str = "gateway.naru.dev/share-hosts-with";
+const SHARED_WITH: &str = "gateway.naru.dev/share-hosts-with";
 const EVERYBODY: &str = "*";
 
-/// The claims that have won, by host name.
-pub(super) struct HostOwners<'a>(BTreeMap<&'a str, Claim<'a>>);
+/// The budget for the names and share lists of a namespace: half of the size of a Namespace's annotations.
+const MAX_BYTES: usize = 128 << 10;
+/// Bytes charged for a name in addition to its text: its expiry and separators in the record.
+const NAME_OVERHEAD: usize = 22;
+/// Bytes charged for each item of a share list in addition to its text, and for each host that refers to a list.
+const SHARE_OVERHEAD: usize = 8;
 
+/// The owners of all host names.
+#[derive(Default)]
+pub(super) struct HostOwners<'a> {
+    /// The claims that have won, by host name.
+    claims: BTreeMap<&'a str, Claim<'a>>,
+    share_lists: Vec<BTreeSet<&'a str>>,
+    /// The index in `share_lists`, by namespace and text of the annotation.
+    list_indexes: BTreeMap<(&'a str, &'a str), usize>,
+    /// The used part of [`MAX_BYTES`], by namespace.
+    used_bytes: BTreeMap<&'a str, usize>,
+    /// The namespaces and names of the Ingresses whose names or share list did not fit.
+    over_budget: BTreeSet<(&'a str, &'a str)>,
+}
+
+#[derive(Default)]
 struct Claim<'a> {
     namespace: &'a str,
-    shared_with: BTreeSet<&'a str>,
+    /// Whether an Ingress makes the claim now. If not, it comes from a record.
+    is_in_use: bool,
+    record: Option<records::Entry<'a>>,
+    /// Indexes in [`HostOwners::share_lists`].
+    share_lists: BTreeSet<usize>,
+}
+
+/// The namespace that a name spells: `default` for `NAME.localhost`, and `shop` for every name below `shop.localhost`.
+pub(super) fn spelled_owner(host: &str) -> Option<&str> {
+    let labels = host.strip_suffix(".localhost")?;
+    Some(labels.rsplit_once('.').map_or("default", |(_, namespace)| namespace))
 }
 
 impl<'a> HostOwners<'a> {
     pub fn new(objects: &'a Objects) -> Self {
-        let mut classes = objects.ingress_classes.iter().filter(|class| ingress::is_own_class(class));
-        let rules_claim = classes.any(|class| {
-            class
-                .metadata
-                .annotations
-                .as_ref()
-                .and_then(|all| all.get(EXCLUSIVE_HOSTS))
-                .is_some_and(|is| is == "true")
-        });
-        let mut owners = Self(BTreeMap::new());
-        for ingress in ingress::oldest_first(objects) {
-            let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-            let shared_with = ingress.metadata.annotations.as_ref().and_then(|all| all.get(SHARED_WITH));
-            for host in claimed_hosts(ingress, rules_claim) {
-                if !owners.admit(host, namespace) {
-                    continue;
-                }
-                // A claim below the namespace's own wildcard does not end the sharing of that.
-                let inherited = owners.claim(host).filter(|claim| claim.namespace == namespace);
-                let inherited = inherited.map(|claim| claim.shared_with.clone()).unwrap_or_default();
-                let claim = owners.0.entry(host).or_insert(Claim { namespace, shared_with: inherited });
-                if claim.namespace == namespace {
-                    claim
-                        .shared_with
-                        .extend(shared_with.iter().flat_map(|list| list.split(',')).map(str::trim));
-                }
+        let mut owners = Self::default();
+        for (namespace, entry) in records::entries(objects) {
+            let is_free = spelled_owner(entry.host).is_none() && !owners.claims.contains_key(entry.host);
+            if is_free && owners.charge(namespace, entry.host.len() + NAME_OVERHEAD) {
+                owners.claims.insert(entry.host, Claim { namespace, record: Some(entry), ..Claim::default() });
             }
         }
-        owners
+        owners.with_ingresses(objects, shared_with)
+    }
+
+    /// The owners as a node computes them that lacks the records, once all sharing has ended.
+    fn by_age(objects: &'a Objects) -> Self {
+        Self::default().with_ingresses(objects, |_| None)
+    }
+
+    fn with_ingresses(mut self, objects: &'a Objects, share_list: fn(&Ingress) -> Option<&str>) -> Self {
+        let rules_claim = do_rules_claim(&objects.ingress_classes);
+        for ingress in ingress::oldest_first(objects) {
+            let (namespace, mut fits) = (ingress.namespace(), true);
+            for host in claimed_hosts(ingress, rules_claim) {
+                fits &= self.add_claim(host, namespace);
+            }
+            if let Some(list) = share_list(ingress) {
+                fits &= self.share(claimed_hosts(ingress, rules_claim), namespace, list);
+            }
+            if !fits {
+                self.over_budget.insert((namespace, ingress.name()));
+            }
+        }
+        self
+    }
+
+    /// Gives `host` to `namespace`, unless it belongs to another. Returns false if the budget is too small.
+    fn add_claim(&mut self, host: &'a str, namespace: &'a str) -> bool {
+        let known = self.claims.get(host).map(|claim| (claim.namespace, claim.is_in_use));
+        if known.is_some_and(|(owner, is_in_use)| owner != namespace || is_in_use)
+            || spelled_owner(host).is_some_and(|owner| owner != namespace)
+            || !self.admit(host, namespace)
+        {
+            return true;
+        }
+        if known.is_none() && !self.charge(namespace, host.len() + NAME_OVERHEAD) {
+            return false;
+        }
+        // A claim below the namespace's own wildcard does not end the sharing of that.
+        let wildcard = self.wildcard_claim(host).filter(|claim| claim.namespace == namespace);
+        let count = wildcard.map_or(0, |claim| claim.share_lists.len());
+        let fits = self.charge(namespace, count * SHARE_OVERHEAD);
+        let wildcard = self.wildcard_claim(host).filter(|_| fits && count > 0);
+        let share_lists = wildcard.map(|claim| claim.share_lists.clone()).unwrap_or_default();
+        let claim = self.claims.entry(host).or_insert_with(|| Claim { namespace, ..Claim::default() });
+        (claim.is_in_use, claim.share_lists) = (true, share_lists);
+        fits
+    }
+
+    /// Shares those of `hosts` that belong to `namespace`. Returns false if the budget is too small.
+    fn share(&mut self, hosts: impl Iterator<Item = &'a str>, namespace: &'a str, list: &'a str) -> bool {
+        let Some(index) = self.add_list(namespace, list) else { return false };
+        for host in hosts {
+            let is_new = |claim: &Claim<'_>| claim.namespace == namespace && !claim.share_lists.contains(&index);
+            if !self.claims.get(host).is_some_and(is_new) {
+                continue;
+            }
+            if !self.charge(namespace, SHARE_OVERHEAD) {
+                return false;
+            }
+            self.claims.entry(host).or_default().share_lists.insert(index);
+        }
+        true
+    }
+
+    /// The index of a share list. `None` if the budget is too small.
+    fn add_list(&mut self, namespace: &'a str, list: &'a str) -> Option<usize> {
+        if let Some(index) = self.list_indexes.get(&(namespace, list)) {
+            return Some(*index);
+        }
+        if !self.charge(namespace, list.len() + list.split(',').count() * SHARE_OVERHEAD) {
+            return None;
+        }
+        let index = self.share_lists.len();
+        self.share_lists.push(list.split(',').map(str::trim).collect());
+        self.list_indexes.insert((namespace, list), index);
+        Some(index)
+    }
+
+    /// Returns false, and charges nothing, if the bytes do not fit.
+    fn charge(&mut self, namespace: &'a str, bytes: usize) -> bool {
+        let used = self.used_bytes.entry(namespace).or_default();
+        let fits = *used + bytes <= MAX_BYTES;
+        if fits {
+            *used += bytes;
+        }
+        fits
     }
 
     fn claim(&self, host: &str) -> Option<&Claim<'a>> {
-        let wildcard = || self.0.get(format!("*.{}", host.split_once('.')?.1).as_str());
-        self.0.get(host).or_else(wildcard)
+        self.claims.get(host).or_else(|| self.wildcard_claim(host))
+    }
+
+    fn wildcard_claim(&self, host: &str) -> Option<&Claim<'a>> {
+        self.claims.get(wildcard_of(host)?.as_str())
+    }
+
+    fn owner<'b>(&'b self, host: &'b str) -> Option<&'b str> {
+        spelled_owner(host).or_else(|| Some(self.claim(host)?.namespace))
+    }
+
+    fn is_shared(&self, claim: &Claim<'_>, namespace: &str) -> bool {
+        claim.share_lists.iter().any(|index| self.share_lists[*index].contains(namespace))
     }
 
     /// Whether rules of `namespace` for `host` have an effect.
     pub fn admit(&self, host: &str, namespace: &str) -> bool {
-        self.claim(host).is_none_or(|claim| {
-            claim.namespace == namespace
-                || [namespace, EVERYBODY].iter().any(|name| claim.shared_with.contains(name))
-        })
+        !self.is_foreign(host, namespace)
+            || self
+                .claim(host)
+                .is_some_and(|claim| self.is_shared(claim, namespace) || self.is_shared(claim, EVERYBODY))
     }
 
     /// Whether `host` belongs to another namespace, which may share it.
     pub fn is_foreign(&self, host: &str, namespace: &str) -> bool {
-        self.claim(host).is_some_and(|claim| claim.namespace != namespace)
+        self.owner(host).is_some_and(|owner| owner != namespace)
     }
 
-    pub fn to_table(&self) -> Vec<HostOwner> {
-        let owner = |(hostname, claim): (&&str, &Claim<'_>)| {
-            let namespaces =
-                claim.shared_with.iter().chain([&claim.namespace]).map(|name| (*name).to_owned());
-            let namespaces = (!claim.shared_with.contains(EVERYBODY)).then(|| namespaces.collect());
-            HostOwner { hostname: (*hostname).to_owned(), namespaces }
+    /// Why the rules of `namespace` for `host` have no effect, if so.
+    pub fn conflict(&self, host: &str, namespace: &str) -> Option<Problem> {
+        if self.admit(host, namespace) {
+            return None;
+        }
+        let reason = match spelled_owner(host) {
+            Some(owner) => format!("the namespace {owner}; use a name such as NAME.{namespace}.localhost"),
+            None => format!("another namespace, which can share it with the annotation {SHARED_WITH}"),
         };
-        self.0.iter().map(owner).collect()
+        let message = format!("the rules for {host} have no effect: it belongs to {reason}");
+        Some(Problem::new("HostnameConflict", message))
     }
+
+    /// Why some hosts of the Ingress are not claimed or not shared, if so.
+    pub fn excess(&self, ingress: &Ingress) -> Option<Problem> {
+        self.over_budget.contains(&(ingress.namespace(), ingress.name())).then(|| {
+            let message = format!("some hosts are not claimed or not shared: {}", HostError::OverBudget);
+            Problem::new("BudgetExceeded", message)
+        })
+    }
+
+    /// Makes the listener enforce these owners.
+    pub fn protect(&self, listener: &mut Listener) {
+        let owner = |(hostname, claim): (&&str, &Claim<'_>)| HostOwner {
+            hostname: (*hostname).to_owned(),
+            namespaces: (!self.is_shared(claim, EVERYBODY)).then(|| vec![claim.namespace.to_owned()]),
+            share_lists: claim.share_lists.iter().copied().collect(),
+        };
+        listener.host_owners = self.claims.iter().map(owner).collect();
+        let list = |names: &BTreeSet<&str>| names.iter().map(|name| (*name).to_owned()).collect();
+        let share_lists = self.share_lists.iter().map(list).collect();
+        listener.host_rules = HostRules { has_spelled_owners: true, share_lists };
+    }
+}
+
+/// The wildcard that covers `host`, or is equal to it.
+fn wildcard_of(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
+}
+
+fn do_rules_claim(classes: &[Arc<IngressClass>]) -> bool {
+    let own = classes.iter().filter(|class| ingress::is_own_class(class));
+    own.filter_map(|class| class.metadata.annotations.as_ref()?.get(EXCLUSIVE_HOSTS)).any(|is| is == "true")
+}
+
+fn shared_with(ingress: &Ingress) -> Option<&str> {
+    let list = ingress.metadata.annotations.as_ref()?.get(SHARED_WITH)?;
+    Some(list.as_str()).filter(|list| !list.is_empty())
 }
 
 /// The hosts of an Ingress's certificates. A certificate without hosts is for those of the rules.
@@ -90,100 +254,11 @@ fn claimed_hosts(ingress: &Ingress, rules_claim: bool) -> impl Iterator<Item = &
     let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
     let tls = tls.filter(|tls| tls.secret_name.as_ref().is_some_and(|name| !name.is_empty()));
     let rules_claim = rules_claim || tls.clone().any(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
+    let of_certificates = tls.flat_map(|tls| tls.hosts.iter().flatten()).map(String::as_str);
+    of_certificates.chain(rule_hosts(ingress).filter(move |_| rules_claim)).filter(|host| !host.is_empty())
+}
+
+fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let of_rules = rules.filter(move |_| rules_claim).filter_map(|rule| rule.host.as_ref());
-    let hosts = tls.flat_map(|tls| tls.hosts.iter().flatten()).chain(of_rules);
-    hosts.map(String::as_str).filter(|host| !host.is_empty())
-}
-
-/// A host that `namespace` would take from another one if `before` became `after`.
-///
-/// The age of an Ingress says nothing about that of its claims. So the API server refuses such a change.
-pub fn taken_host(before: &Objects, after: &Objects, namespace: &str) -> Option<String> {
-    let (before, after) = (HostOwners::new(before), HostOwners::new(after));
-    let is_taken = |host: &&&str| !before.admit(host, namespace) && after.admit(host, namespace);
-    before.0.keys().chain(after.0.keys()).find(is_taken).map(|host| (*host).to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use serde_json::{Value, json};
-
-    use super::*;
-    use crate::INGRESS_CONTROLLER;
-
-    /// Ingresses from the oldest to the newest, each with its namespace, spec and the namespaces to share with.
-    fn objects(is_exclusive: bool, ingresses: &[(&str, Value, &str)]) -> Objects {
-        let class = json!({
-            "metadata": { "name": "naru", "annotations": { EXCLUSIVE_HOSTS: is_exclusive.to_string() } },
-            "spec": { "controller": INGRESS_CONTROLLER },
-        });
-        let ingress = |(age, (namespace, spec, shared)): (usize, &(&str, Value, &str))| {
-            let annotations = json!({ SHARED_WITH: shared, "kubernetes.io/ingress.class": "naru" });
-            let created = format!("2026-01-01T00:00:0{age}Z");
-            let metadata =
-                json!({ "namespace": namespace, "creationTimestamp": created, "annotations": annotations });
-            Arc::new(serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap())
-        };
-        Objects {
-            ingress_classes: vec![Arc::new(serde_json::from_value(class).unwrap())],
-            ingresses: ingresses.iter().enumerate().map(ingress).collect(),
-            ..Objects::default()
-        }
-    }
-
-    fn tls(host: &str) -> Value {
-        json!({ "tls": [{ "hosts": [host], "secretName": "tls" }] })
-    }
-
-    fn rule(host: &str) -> Value {
-        json!({ "rules": [{ "host": host }] })
-    }
-
-    fn admitted(objects: &Objects, host: &str) -> String {
-        let owners = HostOwners::new(objects);
-        ["a", "b", "c"].into_iter().filter(|namespace| owners.admit(host, namespace)).collect()
-    }
-
-    #[test]
-    fn the_oldest_certificate_that_covers_a_host_decides() {
-        let all = objects(
-            false,
-            &[("c", tls("old.test"), ""), ("b", tls("*.test"), ""), ("a", tls("new.test"), "")],
-        );
-        let hosts = ["old.test", "new.test", "*.test", "deep.new.test", ""];
-        assert_eq!(hosts.map(|host| admitted(&all, host)), ["c", "b", "b", "abc", "abc"]);
-    }
-
-    #[test]
-    fn only_the_owner_shares_a_host() {
-        for (of_owner, expected) in [("", "a"), ("x, b", "ab"), ("*", "abc")] {
-            let all = objects(false, &[("a", tls("shop.test"), of_owner), ("b", tls("shop.test"), "c")]);
-            assert_eq!(admitted(&all, "shop.test"), expected);
-        }
-    }
-
-    #[test]
-    fn rules_claim_hosts_on_request_or_with_a_certificate_that_names_none() {
-        let ingresses = [("a", rule("shop.test"), ""), ("b", rule("shop.test"), "")];
-        assert_eq!([false, true].map(|is| admitted(&objects(is, &ingresses), "shop.test")), ["abc", "a"]);
-        let spec = json!({ "tls": [{ "secretName": "tls" }], "rules": [{ "host": "shop.test" }] });
-        assert_eq!(admitted(&objects(false, &[("b", spec, "")]), "shop.test"), "b");
-    }
-
-    #[test]
-    fn an_older_ingress_cannot_be_changed_to_take_a_host() {
-        for (owned, wanted, taken) in [
-            ("shop.test", "shop.test", Some("shop.test")),
-            ("shop.test", "*.test", Some("shop.test")),
-            ("*.test", "shop.test", Some("shop.test")),
-            ("shop.test", "blog.test", None),
-        ] {
-            let [before, after] = [json!({}), tls(wanted)]
-                .map(|spec| objects(false, &[("b", spec, ""), ("a", tls(owned), "")]));
-            assert_eq!(taken_host(&before, &after, "b").as_deref(), taken);
-        }
-    }
+    rules.filter_map(|rule| rule.host.as_deref())
 }

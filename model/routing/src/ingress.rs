@@ -13,13 +13,13 @@ use super::{
     backends::check_type,
     budget::{self, BYTES_PER_MATCH, Budgets},
     expressions,
-    host_owners::{HostOwners, SHARED_WITH},
+    host_owners::HostOwners,
     listeners::{gateway_service, node_port},
     objects::ObjectKey,
     service_ports::IndexedServices,
     status::Problem,
     table::{
-        Attachment, Backend, BackendService, BackendTls, Certificate, Cors, Filter, Listener, Match, Options,
+        Attachment, Backend, BackendService, BackendTls, Certificate, Cors, Filter, HostRules, Listener, Match, Options,
         Part, PathChange, PathMatch, Protocol, Redirect, Route, Rule, source_range,
     },
 };
@@ -31,8 +31,8 @@ pub const INGRESS_SERVICE: (&str, &str) = ("kube-system", "ingress-naru");
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
-const HTTP: &str = "Ingress/http";
-const HTTPS: &str = "Ingress/https";
+pub(super) const HTTP: &str = "Ingress/http";
+pub(super) const HTTPS: &str = "Ingress/https";
 /// The total weight, of which a canary's weight is a fraction.
 const WHOLE: u32 = 100;
 /// The maximum number of reported problems with an Ingress's references and values. Each becomes an event.
@@ -76,7 +76,7 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
 }
 
 /// Adds the Ingresses that Naru serves to the routing table.
-pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
+pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, owners: &HostOwners<'_>, routing: &mut Routing) {
     let services = &IndexedServices::new(cluster);
     let own: Vec<_> =
         oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster, services }).collect();
@@ -90,7 +90,6 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
             None => admitted.push(ingress),
         }
     }
-    let owners = HostOwners::new(objects);
     let (namespace, name) = INGRESS_SERVICE;
     let key = ObjectKey::new(namespace, name);
     let service = gateway_service(cluster, &key);
@@ -115,7 +114,8 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
                     hostname,
                     certificates,
                     has_default_certificate: protocol == Protocol::Https,
-                    host_owners: owners.to_table(),
+                    host_owners: Vec::new(),
+host_rules: HostRules::default(),
                     client_validation: None,
                     backend_certificate: None,
                     options,
@@ -135,10 +135,10 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, routing: &mut Rout
     let canaries = admitted.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
     for ingress in &admitted {
         let problems =
-            unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(&owners)).collect();
+            unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(owners)).collect();
         routing.statuses.ingresses.insert(ingress.key(), problems);
         if !ingress.is("canary") {
-            ingress.add_routes(&canaries, &owners, routing);
+            ingress.add_routes(&canaries, owners, routing);
         }
     }
 }
@@ -275,15 +275,14 @@ impl Annotated<'_> {
     fn conflicts(&self, owners: &HostOwners<'_>) -> Vec<Problem> {
         let namespace = self.namespace();
         let hosts: BTreeSet<_> = self.paths().map(|(host, _)| host).collect();
-        let rules = hosts.into_iter().filter(|host| !owners.admit(host, namespace)).map(|host| {
-            format!("the rules for {host} have no effect: it belongs to another namespace, which can share it with the annotation {SHARED_WITH}")
-        });
+        let rules = hosts.into_iter().filter_map(|host| owners.conflict(host, namespace));
         let certificates =
             self.certificates().into_iter().filter(|of| owners.is_foreign(&of.hostname, namespace));
         let certificates = certificates.map(|of| {
-            format!("an older Ingress of another namespace has the certificate for {}", of.hostname)
+            let message = format!("the certificate for {} has no effect: the host belongs to another namespace", of.hostname);
+            Problem::new("HostnameConflict", message)
         });
-        certificates.chain(rules).map(|message| Problem::new("HostnameConflict", message)).collect()
+        certificates.chain(rules).take(MAX_PROBLEMS).chain(owners.excess(self.ingress)).collect()
     }
 
     fn invalid_values(&self) -> impl Iterator<Item = Problem> {

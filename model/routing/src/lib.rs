@@ -15,7 +15,7 @@ mod expressions; // Regular expressions.
 mod filters; // Matches and filters of rules.
 pub mod floating_address;
 mod gateway_tls; // Certificates of clients, and for backends.
-mod host_owners; // The namespace of each host of Ingresses.
+mod host_owners; // The namespace of each host name.
 mod hostnames;
 mod ingress; // Ingresses, as routes.
 mod listeners; // The listeners of Gateways.
@@ -30,7 +30,7 @@ mod tests;
 pub use budget::Budgets;
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::Expression;
-pub use host_owners::{EXCLUSIVE_HOSTS, taken_host};
+pub use host_owners::{EXCLUSIVE_HOSTS, HostError, IngressChange, OWNED_HOSTS, RecordChanges, record_changes};
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations};
 pub use listeners::leads_to_gateway;
@@ -45,7 +45,7 @@ use std::{
 };
 
 use k8s_openapi::api::{
-    core::v1::{Service, ServicePort},
+    core::v1::{Namespace, Service, ServicePort},
     networking::v1::{Ingress, IngressClass},
 };
 
@@ -70,6 +70,8 @@ pub struct Objects {
     pub backend_tls_policies: Vec<Arc<BackendTlsPolicy>>,
     pub ingress_classes: Vec<Arc<IngressClass>>,
     pub ingresses: Vec<Arc<Ingress>>,
+    /// Ordered by name. They have the records of host names.
+    pub namespaces: Vec<Arc<Namespace>>,
 }
 
 /// Objects of the cluster that routes refer to, looked up one by one.
@@ -142,9 +144,16 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
         routing.statuses.gateway_classes.insert(class.key(), status::of_class(class));
     }
     let mut listeners = listeners::Listeners::new(objects, cluster);
-    attachment::attach(objects, cluster, &mut listeners, &mut routing);
+    let owners = host_owners::HostOwners::new(objects);
+    attachment::attach(objects, cluster, &owners, &mut listeners, &mut routing);
     listeners.report(objects, cluster, &mut routing);
-    ingress::route(objects, cluster, &mut routing);
+    ingress::route(objects, cluster, &owners, &mut routing);
+    let of_default = listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
+    for name in of_default.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS]) {
+        if let Some(Part::Listener(listener)) = routing.table.parts.get_mut(name) {
+            owners.protect(listener);
+        }
+    }
     routing
 }
 

@@ -20,7 +20,7 @@ use super::{
     },
     references::{Referrer, find_certificate, own_gateways, parent},
     status::{Condition, OVERLAPPING_TLS, Problem, unless},
-    table::{Certificate, ClientValidation, Listener, Options, Part, Protocol},
+    table::{Certificate, ClientValidation, HostRules, Listener, Options, Part, Protocol},
 };
 
 /// The listeners of all our Gateways.
@@ -261,6 +261,7 @@ impl CheckedListener<'_> {
     fn to_part(&self, node_port: u16, options: Options, backend_certificate: Option<ObjectKey>) -> Part {
         Part::Listener(Listener {
             host_owners: Vec::new(),
+            host_rules: HostRules::default(),
             port: self.spec.port,
             node_port,
             protocol: self.protocol.expect("a usable listener has a protocol"),

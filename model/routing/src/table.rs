@@ -11,7 +11,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::objects::ObjectKey;
+use super::{host_owners::spelled_owner, objects::ObjectKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
@@ -98,6 +98,8 @@ pub struct Listener {
     /// The hosts that belong to a namespace. Their requests must not reach another's routes for a wildcard or for all hosts.
     #[serde(default)]
     pub host_owners: Vec<HostOwner>,
+    #[serde(default)]
+    pub host_rules: HostRules,
     /// How client certificates are validated. Identical for all HTTPS listeners of a port.
     pub client_validation: Option<ClientValidation>,
     /// The Secret with the client certificate for backends. Identical for all listeners of a gateway.
@@ -112,6 +114,31 @@ pub struct HostOwner {
     pub hostname: String,
     /// `None` for all.
     pub namespaces: Option<Vec<String>>,
+    /// Further namespaces, as indexes in [`HostRules::share_lists`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub share_lists: Vec<usize>,
+}
+
+/// The part of the ownership of names that is the same for all hosts of a listener.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostRules {
+    /// Whether a name under `.localhost` belongs to the namespace that it spells.
+    pub has_spelled_owners: bool,
+    /// Lists of namespaces with which owners share hosts.
+    pub share_lists: Vec<BTreeSet<String>>,
+}
+
+impl HostRules {
+    /// Whether routes of `namespace` may get requests for `host`, whose most specific entry is `owner`.
+    pub fn admit(&self, host: &str, owner: Option<&HostOwner>, namespace: &str) -> bool {
+        let Some(owner) = owner else {
+            return !self.has_spelled_owners || spelled_owner(host).is_none_or(|of| of == namespace);
+        };
+        let mut lists = owner.share_lists.iter().filter_map(|index| self.share_lists.get(*index));
+        owner.namespaces.as_ref().is_none_or(|all| all.iter().any(|of| of == namespace))
+            || lists.any(|list| list.contains(namespace))
+    }
 }
 
 /// The validation of client certificates.

@@ -13,7 +13,7 @@ use ahash::AHashMap;
 use http::Request;
 use ipnet::IpNet;
 use naru_routing::{
-    Backend, BackendService, Expression, HostOwner, Match, ObjectKey, Options, Part, Protocol, Retry, Route,
+    Backend, BackendService, Expression, HostOwner, HostRules, Match, ObjectKey, Options, Part, Protocol, Retry, Route,
     is_wildcard, source_range,
 };
 
@@ -57,6 +57,7 @@ pub struct Listener {
     has_default_certificate: bool,
     hosts: Hosts<Paths>,
     owners: Hosts<Option<HostOwner>>,
+    host_rules: HostRules,
     /// The routes of non-HTTP traffic. Those of TCP and UDP have the empty hostname.
     streams: Hosts<Option<StreamRoute>>,
 }
@@ -145,6 +146,7 @@ impl Router {
                 has_default_certificate: of.has_default_certificate,
                 hosts: Hosts::default(),
                 owners: Hosts::default(),
+                host_rules: of.host_rules.clone(),
                 streams: Hosts::default(),
             };
             for certificate in &of.certificates {
@@ -222,6 +224,10 @@ impl Port {
 impl Listener {
     fn add(&mut self, route: &Route, rules: &[Arc<Rule>], hostnames: &[String]) {
         for hostname in hostnames {
+            // A rule that may not get the host's requests must not hide the owner's either.
+            if !self.admits(hostname, &route.namespace) {
+                continue;
+            }
             let is_narrow = route.is_wildcard_narrow && is_wildcard(hostname);
             if matches!(self.protocol, Protocol::Tls { .. } | Protocol::Tcp | Protocol::Udp) {
                 let order = (route.created.clone(), route.name.clone());
@@ -248,14 +254,18 @@ impl Listener {
         request: &Request<B>,
         budget: &MatchBudget,
     ) -> Option<(&Arc<Rule>, MatchedPath)> {
-        let admitted =
-            self.owners.covering(host).flatten().next().and_then(|owner| owner.namespaces.as_ref());
         let mut matches = self.hosts.covering(host).filter_map(|paths| paths.find(path, request, budget));
-        matches.find(|(rule, _)| admitted.is_none_or(|namespaces| namespaces.contains(&rule.namespace)))
+        matches.find(|(rule, _)| self.admits(host, &rule.namespace))
     }
 
     pub fn stream(&self, host: &str) -> Option<&Arc<Rule>> {
-        self.streams.covering(host).flatten().next().map(|route| &route.rule)
+        let mut rules = self.streams.covering(host).flatten().map(|route| &route.rule);
+        rules.find(|rule| self.admits(host, &rule.namespace))
+    }
+
+    /// Whether routes of `namespace` may get the traffic for `host`.
+    fn admits(&self, host: &str, namespace: &str) -> bool {
+        self.host_rules.admit(host, self.owners.covering(host).flatten().next(), namespace)
     }
 
     /// Selects a certificate among those of the most specific matching hostname: the first that is valid for the name,
@@ -338,6 +348,7 @@ mod tests {
     fn listener(protocol: Protocol) -> ReadyPart {
         let listener = naru_routing::Listener {
             host_owners: Vec::new(),
+            host_rules: HostRules::default(),
             port: 443,
             node_port: 30443,
             protocol,
@@ -377,6 +388,39 @@ mod tests {
         let router = Router::new(&parts, &HashMap::new());
         let listener = router.port(30443).unwrap().listener("db.example.com").unwrap();
         assert_eq!(listener.stream("db.example.com").unwrap().route, "b");
+    }
+
+    #[test]
+    fn the_requests_for_an_owned_name_reach_no_other_namespace() {
+        let Part::Listener(mut http) = Part::clone(&listener(Protocol::Http).part) else { panic!("a listener") };
+        http.host_rules.has_spelled_owners = true;
+        let namespaces = Some(vec!["a".to_owned()]);
+        http.host_owners.push(HostOwner { hostname: "a.test".to_owned(), namespaces, share_lists: Vec::new() });
+        let ready = |part| ReadyPart::new(part, &GatewayPools::default());
+        let mut parts = BTreeMap::from([("http".to_owned(), ready(Part::Listener(http)))]);
+        for (namespace, prefix, hostnames) in [
+            ("a", "/shop", &["a.test", "web.a.localhost"][..]),
+            ("b", "/shop/login", &["a.test", "web.a.localhost"]),
+            ("b", "/", &["", "*.test", "*.localhost", "*.a.localhost"]),
+        ] {
+            let path = naru_routing::PathMatch::Prefix(prefix.to_owned());
+            let matches = vec![Match { path, method: None, headers: Vec::new(), query: Vec::new() }];
+            let mut route = route(naru_routing::Rule { matches, ..Default::default() });
+            namespace.clone_into(&mut route.namespace);
+            route.attachments[0].hostnames = hostnames.iter().map(|host| (*host).to_owned()).collect();
+            parts.insert(prefix.to_owned(), ready(Part::Route(route)));
+        }
+        let router = Router::new(&parts, &HashMap::new());
+        let receiver = |host: &str, path: &str| {
+            let listener = router.port(30443).unwrap().listener(host).unwrap();
+            let found = listener.find(host, path, &Request::new(()), &MatchBudget::default());
+            found.map_or(String::new(), |(rule, _)| rule.namespace.clone())
+        };
+        for host in ["a.test", "web.a.localhost"] {
+            assert_eq!([receiver(host, "/shop/login"), receiver(host, "/other")], ["a", ""], "{host}");
+        }
+        let hosts = ["web.localhost", "web.b.localhost", "free.test"];
+        assert_eq!(hosts.map(|host| receiver(host, "/")), ["", "b", "b"]);
     }
 
     #[test]

@@ -345,11 +345,11 @@ async fn a_deployment_that_fails_keeps_a_later_one() {
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: older}
-spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [taken.localhost]}
+spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [taken.example.com]}
 ",
     );
     let mut first = Command::new(naru_binary());
-    first.args(shop.args("deploy @hello --name pair --storage 1Mi --host taken.localhost"));
+    first.args(shop.args("deploy @hello --name pair --storage 1Mi --host taken.example.com"));
     let first = first.env("HOME", shop.cluster.temp_dir()).stderr(Stdio::piped()).spawn().unwrap();
     eventually("the first waits for its route", async || {
         shop.objects()
@@ -358,7 +358,7 @@ spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [taken.
             .ok_or("no route")
     })
     .await;
-    let url = shop.url("deploy @hello --name pair --host pair.localhost --env GREETING=later");
+    let url = shop.url("deploy @hello --name pair --host pair.shop.localhost --env GREETING=later");
 
     let said = String::from_utf8(first.wait_with_output().unwrap().stderr).unwrap();
     assert!(said.contains("somebody else has deployed another version"), "{said}");

@@ -115,9 +115,77 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     let refused = apply_as(&kubectl, "b", &ingress("older", "shop.test", "/", true)).refused();
     assert!(refused.contains("the host shop.test belongs to another namespace"), "{refused}");
 
+    // A wildcard in an older Ingress takes no name, also if it is shared at first.
+    let mut wildcard = ingress("older", "*.test", "/", true);
+    wildcard["metadata"]["annotations"] = json!({ "gateway.naru.dev/share-hosts-with": "*" });
+    let refused = apply_as(&kubectl, "b", &wildcard).refused();
+    assert!(refused.contains("the host shop.test belongs to another namespace"), "{refused}");
+
+    // The name stays with its owner while that has no Ingress, and no tenant can write the record.
+    let until_recorded = async |text: &str| {
+        eventually(text, async || {
+            let record = kubectl.run(&["get", "namespace", "a", "-o", "jsonpath={.metadata.annotations}"]).ok();
+            if record.contains(text) { Ok(()) } else { Err(record) }
+        })
+        .await;
+    };
+    until_recorded("shop.test").await;
+    kubectl.run(&["--as=a", "-n", "a", "delete", "ingress", "shop"]).ok();
+    until_recorded("shop.test=").await;
+    apply_as(&kubectl, "b", &ingress("later", "later.org", "/later", false)).ok();
+    until_b_gets("later.org", "/later").await;
+    assert_eq!(receiver("shop.test", "/shop/login").await, "nobody");
+    let refused = apply_as(&kubectl, "b", &ingress("new", "shop.test", "/", true)).refused();
+    assert!(refused.contains("the host shop.test belongs to another namespace"), "{refused}");
+    kubectl.run(&["--as=b", "annotate", "namespace", "b", "gateway.naru.dev/owned-hosts=shop.test"]).refused();
+
     shop["metadata"]["annotations"] = json!({ "gateway.naru.dev/share-hosts-with": "b" });
     apply_as(&kubectl, "a", &shop).ok();
     until_b_gets("shop.test", "/shop/login").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_under_localhost_leads_only_to_the_namespace_that_it_spells() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    let (owner, neighbour) = (Echo::start("owner").await, Echo::start("neighbour").await);
+    kubectl.established("httproutes.gateway.networking.k8s.io");
+    for (namespace, server) in [("a", &owner), ("b", &neighbour)] {
+        kubectl.run(&["create", "namespace", namespace]).ok();
+        kubectl.run_with(&["-n", namespace, "apply", "-f", "-"], &server.service("web")).ok();
+    }
+    for (namespace, name, hostnames, path) in [
+        ("b", "thief", json!(["web.a.localhost"]), "/shop/login"),
+        ("b", "any", json!([]), "/"),
+        ("a", "web", json!(["web.a.localhost"]), "/shop"),
+    ] {
+        let rule = json!({ "matches": [{ "path": { "value": path } }], "backendRefs": [{ "name": "web", "port": 80 }] });
+        let parent = json!({ "name": "default", "namespace": "kube-system" });
+        let route = json!({
+            "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": { "name": name },
+            "spec": { "parentRefs": [parent], "hostnames": hostnames, "rules": [rule] },
+        });
+        kubectl.run_with(&["-n", namespace, "create", "-f", "-"], &route.to_string()).ok();
+    }
+    let get_port = ["get", "service", "default-naru", "-n", "kube-system", "-o", "jsonpath={.spec.ports[0].nodePort}"];
+    let port = eventually("the Gateway has a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
+    let status = async |host: &str, path: &str| {
+        let response = cluster.http().get(format!("http://127.0.0.1:{port}{path}")).header("host", host).send().await;
+        response.map_or(0, |response| response.status().as_u16())
+    };
+    for (host, path) in [("web.b.localhost", "/"), ("web.a.localhost", "/shop")] {
+        eventually(host, async || (status(host, path).await == 200).then_some(()).ok_or("not served")).await;
+    }
+
+    let before = neighbour.requests();
+    assert_eq!(status("web.a.localhost", "/shop/login").await, 200);
+    assert_eq!([status("web.a.localhost", "/other").await, status("web.localhost", "/").await], [404; 2]);
+    assert_eq!(neighbour.requests(), before);
+    eventually("the route's status says why", async || {
+        let route = kubectl.run(&["get", "httproute", "thief", "-n", "b", "-o", "jsonpath={.status}"]).ok();
+        if route.contains("it belongs to the namespace a") { Ok(()) } else { Err(route) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use serde::de::DeserializeOwned;
 
 use super::{
     chain::{Plugin, Write},
@@ -10,7 +11,7 @@ use super::{
 };
 use naru_apimachinery::AnyObject;
 use naru_model::{ApiError, Object};
-use naru_routing::{Objects, taken_host};
+use naru_routing::{GATEWAY_GROUP, IngressChange, Objects};
 use naru_store::{Scope, Snapshot};
 
 const CLASSES: &str = "ingressclasses.networking.k8s.io";
@@ -38,23 +39,30 @@ impl Plugin for DefaultIngressClass {
     }
 }
 
-/// Hosts belong to the oldest Ingress that claims them. Without this plugin, an old one could be changed to take any.
+/// Refuses a claim to a host that another namespace owns or routes, and claims beyond the namespace's budget.
 pub(super) struct HostOwnership;
 
 impl Plugin for HostOwnership {
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
         let Some(new) = object.get::<Ingress>() else { return Ok(()) };
-        let (ingress_classes, ingresses) = (all(write.view, CLASSES), all(write.view, INGRESSES));
-        let before = Objects { ingress_classes, ingresses, ..Objects::default() };
-        let mut after = before.clone();
-        let (namespace, name) = (&new.metadata.namespace, &new.metadata.name);
-        after.ingresses.retain(|old| (&old.metadata.namespace, &old.metadata.name) != (namespace, name));
-        after.ingresses.push(Arc::new(new.clone()));
-        match taken_host(&before, &after, namespace.as_deref().unwrap_or_default()) {
-            Some(host) => Err(write.refuse(object, format!("the host {host} belongs to another namespace"))),
-            None => Ok(()),
-        }
+        let ingress_classes = all::<IngressClass>(write.view, CLASSES);
+        let old = write.old.and_then(|old| old.get::<Ingress>());
+        let Some(change) = IngressChange::new(&ingress_classes, old, new) else { return Ok(()) };
+        let stored = Objects {
+            ingress_classes,
+            ingresses: all(write.view, INGRESSES),
+            namespaces: all(write.view, "namespaces"),
+            http_routes: routes(write.view, "httproutes"),
+            grpc_routes: routes(write.view, "grpcroutes"),
+            ..Objects::default()
+        };
+        change.check(&stored).map_err(|error| write.refuse(object, error.to_string()))
     }
+}
+
+fn routes<T: DeserializeOwned + Send + Sync + 'static>(view: &Snapshot, plural: &str) -> Vec<Arc<T>> {
+    let resource = format!("{plural}.{GATEWAY_GROUP}");
+    view.range(&Scope::all(&resource), None).filter_map(|entry| entry.brief().ok()).collect()
 }
 
 fn all<T: Object>(view: &Snapshot, resource: &str) -> Vec<Arc<T>> {

@@ -7,6 +7,7 @@
 //! reported in events.
 
 mod default_gateway;
+mod host_records; // The owners of host names.
 mod kinds; // The definitions of the Gateway API.
 mod objects; // The inputs for routing, from the cache.
 mod services; // The Services that expose the gateways.
@@ -77,6 +78,7 @@ impl Controller for Gateways {
         if is_of_group
             || is_start
             || is_definition
+            || host_records::is_affected(change)
             || change.is::<Ingress>()
             || change.is::<IngressClass>()
             || (may_matter && has_gateways(cache))
@@ -114,6 +116,7 @@ impl Controller for Gateways {
         }
         let objects = objects::from_cache(view.cache);
         let routing = naru_routing::route(&objects, &objects::CachedCluster(view.cache));
+        writes.extend(host_records::writes(&objects, view, &mut plan));
         writes.extend(default_gateway::write(&objects, view.cache, self.default_port.as_deref()));
         writes.extend(services::writes(&routing.statuses.services, view));
         writes.extend(self.warnings(&objects, &routing.statuses, view, &mut plan));

@@ -22,6 +22,7 @@ pub fn from_cache(cache: &Cache) -> Objects {
         backend_tls_policies: all(cache, "backendtlspolicies"),
         ingress_classes: cache.list(None).collect(),
         ingresses: cache.list(None).collect(),
+        namespaces: cache.list(None).collect(),
     }
 }
 

@@ -215,3 +215,27 @@ fn one_event_tells_that_the_service_of_an_ingress_is_missing() {
     let event = ("BackendNotFound".to_owned(), "the Service shop/web does not exist".to_owned());
     assert_eq!(cluster.events, [event]);
 }
+
+#[test]
+fn a_host_is_recorded_in_its_namespace_until_an_hour_after_its_ingress() {
+    let (mut cluster, controller) = (cluster_with("edge"), Gateways::default());
+    let class = json!({ "metadata": { "name": "naru" }, "spec": { "controller": INGRESS_CONTROLLER } });
+    cluster.add::<IngressClass>(serde_json::from_value(class).unwrap());
+    cluster.add::<Namespace>(serde_json::from_value(json!({ "metadata": { "name": "shop" } })).unwrap());
+    let ingress = json!({
+        "metadata": { "name": "front", "namespace": "shop" },
+        "spec": { "ingressClassName": "naru", "tls": [{ "hosts": ["shop.test"], "secretName": "tls" }] },
+    });
+    let ingress = cluster.add::<Ingress>(serde_json::from_value(ingress).unwrap());
+    let record = |cluster: &mut SimulatedCluster| {
+        cluster.settle(&controller, &everything());
+        let annotations = cluster.get::<Namespace>("", "shop").metadata.annotations.clone();
+        annotations.unwrap_or_default().remove(naru_routing::OWNED_HOSTS).unwrap_or_default()
+    };
+    assert_eq!(record(&mut cluster), "shop.test");
+
+    write(&mut cluster, Write::delete(&*ingress));
+    assert_eq!(record(&mut cluster), "shop.test=2027-01-15T09:00:00Z");
+    cluster.advance(3600);
+    assert_eq!(record(&mut cluster), "");
+}

@@ -475,6 +475,7 @@ impl RouteObjects {
             backend_tls_policies: to_vec(&self.backend_tls_policies),
             ingress_classes: to_vec(&self.ingress_classes),
             ingresses: to_vec(&self.ingresses),
+            namespaces: to_vec(&self.namespaces),
         }
     }
 }

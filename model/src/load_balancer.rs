@@ -17,3 +17,12 @@ pub const ON_ALL_NODES: &str = "naru.dev/OnAllNodes";
 pub fn is_on_all_nodes(service: &Service) -> bool {
     condition::is_true(service.status.as_ref().and_then(|status| status.conditions.as_ref()), ON_ALL_NODES)
 }
+
+/// The annotation of a load balancer that gets no port of the Ingresses or of the default Gateway. The API server sets it when a
+/// tenant writes the Service, and only administrators can remove it.
+pub const NO_ENTRANCE_PORTS: &str = "naru.dev/no-entrance-ports";
+
+/// Whether the Service has the annotation [`NO_ENTRANCE_PORTS`], with any value.
+pub fn is_of_tenant(service: &Service) -> bool {
+    service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(NO_ENTRANCE_PORTS))
+}

@@ -187,7 +187,8 @@ fn accepted(
     listeners: &Listeners<'_>,
     owners: &HostOwners<'_>,
 ) -> Condition {
-    let protected = selected.iter().filter(|(index, _)| default_gateway::is_key(&listeners.all[*index].gateway));
+    let protected =
+        selected.iter().filter(|(index, _)| default_gateway::is_key(&listeners.all[*index].gateway));
     let mut hosts = protected.flat_map(|(_, hostnames)| hostnames);
     let Some(problem) = hosts.clone().find_map(|host| owners.conflict(host, &route.namespace)) else {
         return unless("Accepted", None, route.generation);

@@ -32,7 +32,9 @@ pub fn is_wanted(objects: &Objects) -> bool {
 
 /// The hostnames of the routes that name the Gateway, each after its route's namespace.
 pub(super) fn hostnames(objects: &Objects) -> impl Iterator<Item = (&str, &str)> {
-    routes(objects).flat_map(|(route, hostnames)| hostnames.iter().map(move |host| (route.namespace.as_str(), host.as_str())))
+    routes(objects).flat_map(|(route, hostnames)| {
+        hostnames.iter().map(move |host| (route.namespace.as_str(), host.as_str()))
+    })
 }
 
 /// The HTTPRoutes and GRPCRoutes that name the Gateway, with their hostnames.

@@ -19,7 +19,10 @@ mod tests;
 pub use changes::{HostError, IngressChange};
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use naru_model::Object as _;
@@ -79,7 +82,9 @@ impl<'a> HostOwners<'a> {
         for (namespace, entry) in records::entries(objects) {
             let is_free = spelled_owner(entry.host).is_none() && !owners.claims.contains_key(entry.host);
             if is_free && owners.charge(namespace, entry.host.len() + NAME_OVERHEAD) {
-                owners.claims.insert(entry.host, Claim { namespace, record: Some(entry), ..Claim::default() });
+                owners
+                    .claims
+                    .insert(entry.host, Claim { namespace, record: Some(entry), ..Claim::default() });
             }
         }
         owners.with_ingresses(objects, shared_with)
@@ -134,7 +139,8 @@ impl<'a> HostOwners<'a> {
     fn share(&mut self, hosts: impl Iterator<Item = &'a str>, namespace: &'a str, list: &'a str) -> bool {
         let Some(index) = self.add_list(namespace, list) else { return false };
         for host in hosts {
-            let is_new = |claim: &Claim<'_>| claim.namespace == namespace && !claim.share_lists.contains(&index);
+            let is_new =
+                |claim: &Claim<'_>| claim.namespace == namespace && !claim.share_lists.contains(&index);
             if !self.claims.get(host).is_some_and(is_new) {
                 continue;
             }

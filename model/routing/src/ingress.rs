@@ -19,8 +19,8 @@ use super::{
     service_ports::IndexedServices,
     status::Problem,
     table::{
-        Attachment, Backend, BackendService, BackendTls, Certificate, Cors, Filter, HostRules, Listener, Match, Options,
-        Part, PathChange, PathMatch, Protocol, Redirect, Route, Rule, source_range,
+        Attachment, Backend, BackendService, BackendTls, Certificate, Cors, Filter, HostRules, Listener,
+        Match, Options, Part, PathChange, PathMatch, Protocol, Redirect, Route, Rule, source_range,
     },
 };
 
@@ -28,6 +28,8 @@ use super::{
 pub const INGRESS_CONTROLLER: &str = "naru.dev/ingress";
 /// The Service that exposes all Ingresses.
 pub const INGRESS_SERVICE: (&str, &str) = ("kube-system", "ingress-naru");
+/// The TCP ports of that Service.
+pub const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
@@ -76,7 +78,12 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
 }
 
 /// Adds the Ingresses that Naru serves to the routing table.
-pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, owners: &HostOwners<'_>, routing: &mut Routing) {
+pub(super) fn route(
+    objects: &Objects,
+    cluster: &dyn Cluster,
+    owners: &HostOwners<'_>,
+    routing: &mut Routing,
+) {
     let services = &IndexedServices::new(cluster);
     let own: Vec<_> =
         oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster, services }).collect();
@@ -115,7 +122,7 @@ pub(super) fn route(objects: &Objects, cluster: &dyn Cluster, owners: &HostOwner
                     certificates,
                     has_default_certificate: protocol == Protocol::Https,
                     host_owners: Vec::new(),
-host_rules: HostRules::default(),
+                    host_rules: HostRules::default(),
                     client_validation: None,
                     backend_certificate: None,
                     options,
@@ -127,7 +134,7 @@ host_rules: HostRules::default(),
     if service.is_ok() {
         routing.statuses.services.push(GatewayService {
             key,
-            ports: [80, 443].map(GatewayPort::tcp).into(),
+            ports: INGRESS_PORTS.map(GatewayPort::tcp).into(),
             gateway: None,
         });
     }
@@ -279,7 +286,10 @@ impl Annotated<'_> {
         let certificates =
             self.certificates().into_iter().filter(|of| owners.is_foreign(&of.hostname, namespace));
         let certificates = certificates.map(|of| {
-            let message = format!("the certificate for {} has no effect: the host belongs to another namespace", of.hostname);
+            let message = format!(
+                "the certificate for {} has no effect: the host belongs to another namespace",
+                of.hostname
+            );
             Problem::new("HostnameConflict", message)
         });
         certificates.chain(rules).take(MAX_PROBLEMS).chain(owners.excess(self.ingress)).collect()

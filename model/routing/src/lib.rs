@@ -30,9 +30,13 @@ mod tests;
 pub use budget::Budgets;
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::Expression;
-pub use host_owners::{EXCLUSIVE_HOSTS, HostError, IngressChange, OWNED_HOSTS, RecordChanges, record_changes};
+pub use host_owners::{
+    EXCLUSIVE_HOSTS, HostError, IngressChange, OWNED_HOSTS, RecordChanges, record_changes,
+};
 pub use hostnames::{covers, is_wildcard};
-pub use ingress::{INGRESS_CONTROLLER, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations};
+pub use ingress::{
+    INGRESS_CONTROLLER, INGRESS_PORTS, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations,
+};
 pub use listeners::leads_to_gateway;
 pub use objects::*;
 pub use references::{ca_config_maps, is_certificate};

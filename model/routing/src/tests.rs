@@ -115,7 +115,11 @@ fn the_default_gateway_enforces_owners_and_its_routes_say_so() {
     let mut objects = gateway();
     let allowed = json!({ "namespaces": { "from": "All" } });
     let listeners = json!([{ "name": "http", "port": 8800, "protocol": "HTTP", "allowedRoutes": allowed }]);
-    objects.gateways.push(object(NAMESPACE, NAME, json!({ "gatewayClassName": "naru", "listeners": listeners })));
+    objects.gateways.push(object(
+        NAMESPACE,
+        NAME,
+        json!({ "gatewayClassName": "naru", "listeners": listeners }),
+    ));
     let (own, foreign) = ("web.bank.localhost", "web.shop.localhost");
     let cases = [
         ("own", json!([own]), ("True", "Accepted"), false),
@@ -123,18 +127,21 @@ fn the_default_gateway_enforces_owners_and_its_routes_say_so() {
         ("foreign", json!([foreign]), ("False", "HostnameConflict"), true),
     ];
     for (name, hostnames, ..) in &cases {
-        let spec = json!({ "parentRefs": [{ "name": NAME, "namespace": NAMESPACE }], "hostnames": hostnames });
+        let spec =
+            json!({ "parentRefs": [{ "name": NAME, "namespace": NAMESPACE }], "hostnames": hostnames });
         objects.http_routes.push(object("bank", name, spec));
     }
     let mut cluster = known();
     cluster.0.extend([service(NAMESPACE, SERVICE, 8800, 30088)]);
     let routing = route(&objects, &cluster);
     for (name, _, expected, is_told) in cases {
-        let conditions = &routing.statuses.routes[&("httproutes", ObjectKey::new("bank", name))][0].conditions;
+        let conditions =
+            &routing.statuses.routes[&("httproutes", ObjectKey::new("bank", name))][0].conditions;
         assert_eq!(reason(conditions, "Accepted"), expected);
         assert_eq!(conditions[0].message.contains("it belongs to the namespace shop"), is_told, "{name}");
     }
-    for (name, is_admitted) in [("Gateway/kube-system/default/http", false), ("Gateway/shop/web/http", true)] {
+    for (name, is_admitted) in [("Gateway/kube-system/default/http", false), ("Gateway/shop/web/http", true)]
+    {
         let Part::Listener(listener) = &routing.table.parts[name] else { panic!("a listener") };
         assert_eq!(listener.host_rules.admit(foreign, None, "bank"), is_admitted);
     }

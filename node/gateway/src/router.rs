@@ -13,8 +13,8 @@ use ahash::AHashMap;
 use http::Request;
 use ipnet::IpNet;
 use naru_routing::{
-    Backend, BackendService, Expression, HostOwner, HostRules, Match, ObjectKey, Options, Part, Protocol, Retry, Route,
-    is_wildcard, source_range,
+    Backend, BackendService, Expression, HostOwner, HostRules, Match, ObjectKey, Options, Part, Protocol,
+    Retry, Route, is_wildcard, source_range,
 };
 
 use super::{
@@ -392,10 +392,16 @@ mod tests {
 
     #[test]
     fn the_requests_for_an_owned_name_reach_no_other_namespace() {
-        let Part::Listener(mut http) = Part::clone(&listener(Protocol::Http).part) else { panic!("a listener") };
+        let Part::Listener(mut http) = Part::clone(&listener(Protocol::Http).part) else {
+            panic!("a listener")
+        };
         http.host_rules.has_spelled_owners = true;
         let namespaces = Some(vec!["a".to_owned()]);
-        http.host_owners.push(HostOwner { hostname: "a.test".to_owned(), namespaces, share_lists: Vec::new() });
+        http.host_owners.push(HostOwner {
+            hostname: "a.test".to_owned(),
+            namespaces,
+            share_lists: Vec::new(),
+        });
         let ready = |part| ReadyPart::new(part, &GatewayPools::default());
         let mut parts = BTreeMap::from([("http".to_owned(), ready(Part::Listener(http)))]);
         for (namespace, prefix, hostnames) in [

@@ -54,6 +54,24 @@ async fn gateways_and_external_addresses_need_rights_of_their_own() {
     service(&["192.0.2.1"], 80).ok();
     service(&["192.0.2.1"], 22).refused();
     service(&["192.0.2.3"], 80).refused();
+
+    // The load balancer of a tenant has a mark that keeps it from the ports of the Ingresses.
+    let mark = "naru.dev/no-entrance-ports";
+    let is_marked = |name: &str| {
+        kubectl
+            .run(&["get", "service", name, "-n", "b", "-o", "jsonpath={.metadata.annotations}"])
+            .ok()
+            .contains(mark)
+    };
+    kubectl.run(&["--as=b", "-n", "b", "create", "service", "loadbalancer", "own", "--tcp=80"]).ok();
+    kubectl.run(&["--as=b", "-n", "b", "annotate", "service", "own", &format!("{mark}-")]).ok();
+    kubectl.run(&["-n", "b", "create", "service", "loadbalancer", "given", "--tcp=81"]).ok();
+    kubectl.run(&["--as=b", "-n", "b", "label", "service", "given", "team=web"]).ok();
+    assert_eq!(["own", "given"].map(is_marked), [true, false]);
+    let to_port_80 = r#"[{"op": "replace", "path": "/spec/ports/0/port", "value": 80}]"#;
+    kubectl.run(&["--as=b", "-n", "b", "patch", "service", "given", "--type=json", "-p", to_port_80]).ok();
+    kubectl.run(&["-n", "b", "annotate", "service", "own", &format!("{mark}-")]).ok();
+    assert_eq!(["own", "given"].map(is_marked), [false, true]);
 }
 
 /// An Ingress with one path to the Service `web`.
@@ -124,7 +142,8 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     // The name stays with its owner while that has no Ingress, and no tenant can write the record.
     let until_recorded = async |text: &str| {
         eventually(text, async || {
-            let record = kubectl.run(&["get", "namespace", "a", "-o", "jsonpath={.metadata.annotations}"]).ok();
+            let record =
+                kubectl.run(&["get", "namespace", "a", "-o", "jsonpath={.metadata.annotations}"]).ok();
             if record.contains(text) { Ok(()) } else { Err(record) }
         })
         .await;
@@ -137,7 +156,9 @@ async fn a_host_belongs_to_the_namespace_with_its_certificate_until_that_shares_
     assert_eq!(receiver("shop.test", "/shop/login").await, "nobody");
     let refused = apply_as(&kubectl, "b", &ingress("new", "shop.test", "/", true)).refused();
     assert!(refused.contains("the host shop.test belongs to another namespace"), "{refused}");
-    kubectl.run(&["--as=b", "annotate", "namespace", "b", "gateway.naru.dev/owned-hosts=shop.test"]).refused();
+    kubectl
+        .run(&["--as=b", "annotate", "namespace", "b", "gateway.naru.dev/owned-hosts=shop.test"])
+        .refused();
 
     shop["metadata"]["annotations"] = json!({ "gateway.naru.dev/share-hosts-with": "b" });
     apply_as(&kubectl, "a", &shop).ok();
@@ -167,10 +188,13 @@ async fn a_name_under_localhost_leads_only_to_the_namespace_that_it_spells() {
         });
         kubectl.run_with(&["-n", namespace, "create", "-f", "-"], &route.to_string()).ok();
     }
-    let get_port = ["get", "service", "default-naru", "-n", "kube-system", "-o", "jsonpath={.spec.ports[0].nodePort}"];
-    let port = eventually("the Gateway has a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
+    let get_port =
+        ["get", "service", "default-naru", "-n", "kube-system", "-o", "jsonpath={.spec.ports[0].nodePort}"];
+    let port =
+        eventually("the Gateway has a port", async || kubectl.run(&get_port).stdout.parse::<u16>()).await;
     let status = async |host: &str, path: &str| {
-        let response = cluster.http().get(format!("http://127.0.0.1:{port}{path}")).header("host", host).send().await;
+        let response =
+            cluster.http().get(format!("http://127.0.0.1:{port}{path}")).header("host", host).send().await;
         response.map_or(0, |response| response.status().as_u16())
     };
     for (host, path) in [("web.b.localhost", "/"), ("web.a.localhost", "/shop")] {

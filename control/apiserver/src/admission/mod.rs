@@ -2,7 +2,7 @@
 //!
 //! Steps of a write, in this order:
 //! 1. Built-in rules with a file of their own: namespaces exist (`lifecycle`), nobody grants rights that they lack
-//!    (`rbac`) or takes addresses without a right (`external_ips`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
+//!    (`rbac`) or takes addresses without a right (`external_ips`, `entrance_ports`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
 //!    authorized users (`certificates`, `pod_certificates`), and pods get a service account with a token
 //!    (`service_account`), a priority (`priority`) and default tolerations (`pods`).
 //! 2. The small plugins of `chain`.
@@ -16,6 +16,7 @@
 mod certificates;
 mod chain;
 mod declared_features;
+mod entrance_ports;
 mod external_ips;
 mod ingress;
 mod isolation;
@@ -158,6 +159,7 @@ impl Admission {
         lifecycle::admit(store, call, object)?;
         rbac::admit(store, &self.authorizer, call, object, None)?;
         nodes::admit_create(store, call, object)?;
+        entrance_ports::mark(&self.authorizer, call, object, None);
         certificates::admit_create(call, object)?;
         certificates::admit_bundle(&self.authorizer, call, object)?;
         pod_certificates::admit_create(store, &self.authorizer, call, object)?;
@@ -181,6 +183,7 @@ impl Admission {
         old: &dyn AnyObject,
     ) -> Result<(), ApiError> {
         nodes::admit_update(call, subresource, new, old)?;
+        entrance_ports::mark(&self.authorizer, call, new, Some(old));
         certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
         pod_certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
         if matches!(subresource, Subresource::Whole | Subresource::Scale) {

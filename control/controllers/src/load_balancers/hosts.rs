@@ -23,7 +23,7 @@ use naru_model::{
 };
 use naru_routing::{MANAGED_BY, floating_address};
 
-use super::{addresses, ports, requested_address, wants_balancer};
+use super::{addresses, entrances::Entrances, ports, requested_address, wants_balancer};
 use crate::framework::{Cache, Change, decoded};
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -108,6 +108,7 @@ pub fn has_address(service: &Service, cluster: Block) -> bool {
 pub fn share(
     services: &[Arc<Service>],
     cluster: Block,
+    entrances: &Entrances,
     cache: &Cache,
 ) -> HashMap<String, Result<Share, String>> {
     let hosts: Vec<_> = cache.list::<Node>(None).filter_map(|node| Host::of(&node, cluster)).collect();
@@ -123,6 +124,18 @@ pub fn share(
     });
     let (mut owners, mut shares) = (Owners::new(), HashMap::new());
     for service in wanting {
+        if let Some((port, owner)) = entrances.conflict(service) {
+            let is_outside = |requested: &str| {
+                requested.parse::<Ipv4Addr>().ok().is_none_or(|of| !cluster.range().contains(&of))
+            };
+            if !(hosts.is_empty() && floating.is_empty()) && requested_address(service).is_none_or(is_outside)
+            {
+                let why =
+                    format!("port {port}/TCP of the nodes and of floating addresses is reserved for {owner}");
+                shares.insert(service.uid().to_owned(), Err(why));
+            }
+            continue;
+        }
         if let Some(claimed) = claim_floating(service, &floating, &api_ports, &mut owners) {
             let share = |addresses| Share { addresses, is_on_all_nodes: false };
             shares.insert(service.uid().to_owned(), claimed.map(share));

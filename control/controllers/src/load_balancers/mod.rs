@@ -9,6 +9,7 @@
 //! when they request it. There is a single key for all Services, so addresses are assigned one after another, and the
 //! cache always has the previous ones.
 
+mod entrances; // Ports that tenants do not get.
 mod hosts; // Floating addresses, and the nodes' own.
 
 use std::{
@@ -30,6 +31,7 @@ use naru_model::{
 use naru_store::Key;
 use serde_json::json;
 
+use self::entrances::Entrances;
 use super::{
     common::{is_deleting, reference, tell},
     framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, decoded, key_of},
@@ -54,6 +56,7 @@ impl Controller for LoadBalancers {
         let is_balanced = |service: &Service| wants_balancer(service) || !addresses(service).is_empty();
         if change.is::<Service>()
             && change.states().filter_map(decoded::<Service>).any(|service| is_balanced(&service))
+            || Entrances::are_changed(change)
             || self.cluster().is_some_and(|cluster| hosts::are_changed(change, cluster, cache))
         {
             enqueue(Key::new("services", "", ""));
@@ -66,7 +69,8 @@ impl Controller for LoadBalancers {
         for service in &services {
             taken.add(service, &addresses(service));
         }
-        let on_hosts = self.cluster().map(|cluster| hosts::share(&services, cluster, view.cache));
+        let entrances = Entrances::new(view.cache);
+        let on_hosts = self.cluster().map(|cluster| hosts::share(&services, cluster, &entrances, view.cache));
         let mut on_hosts = on_hosts.unwrap_or_default();
         let mut plan = Plan::nothing();
         let (mut announcements, mut writes) = (Vec::new(), Vec::new());
@@ -92,9 +96,9 @@ impl Controller for LoadBalancers {
                     let message =
                         format!("{why}; this Service gets an address that only the cluster's hosts reach");
                     announcements.push(tell(&**service, Event::warning("NodeAddressesUnavailable", message)));
-                    self.choose(service, &has, &taken)
+                    self.choose(service, &has, &taken, &entrances)
                 }
-                None => self.choose(service, &has, &taken),
+                None => self.choose(service, &has, &taken, &entrances),
             };
             match chosen {
                 Ok(chosen) if chosen == has && on_all_nodes == is_on_all_nodes(service) => {}
@@ -111,8 +115,10 @@ impl Controller for LoadBalancers {
                     let message =
                         format!("Error syncing load balancer: failed to ensure load balancer: {why}");
                     announcements.push(tell(&**service, Event::warning("SyncLoadBalancerFailed", message)));
-                    // Another Service may have these ports of the nodes now.
-                    if self.cluster().is_some_and(|cluster| hosts::has_address(service, cluster)) {
+                    // Another Service may have these ports of the nodes now, or they may be reserved.
+                    if self.cluster().is_some_and(|cluster| hosts::has_address(service, cluster))
+                        || (!has.is_empty() && entrances.conflict(service).is_some())
+                    {
                         writes.push(release(service));
                     }
                 }
@@ -136,22 +142,40 @@ impl LoadBalancers {
 
     /// Chooses one load balancer IP for each of the Service's IP families, keeping its current ones if they are still
     /// valid.
-    fn choose(&self, service: &Service, has: &[IpAddr], taken: &Taken) -> Result<Vec<IpAddr>, String> {
-        let is_free = |address: &Ipv4Addr| taken.has_capacity(*address, service);
+    fn choose(
+        &self,
+        service: &Service,
+        has: &[IpAddr],
+        taken: &Taken,
+        entrances: &Entrances,
+    ) -> Result<Vec<IpAddr>, String> {
+        // The entrances keep their ports on the first address, which may be the only one: the host's own.
+        let conflict = entrances.conflict(service);
+        let reserved = conflict.and(self.range.hosts().next());
+        let is_free =
+            |address: &Ipv4Addr| Some(*address) != reserved && taken.has_capacity(*address, service);
+        let failure = |otherwise: String| match conflict.zip(reserved) {
+            Some(((port, owner), address)) => {
+                format!("port {port}/TCP of {address} is reserved for {owner}, or {otherwise}")
+            }
+            None => otherwise,
+        };
         let spec = service.spec.as_ref();
         let address = if let Some(requested) = requested_address(service) {
             let own = requested.parse::<Ipv4Addr>().ok().filter(|address| self.range.contains(address));
             let own =
                 own.ok_or_else(|| format!("loadBalancerIP {requested} is not in the range {}", self.range))?;
-            Some(own)
-                .filter(is_free)
-                .ok_or_else(|| format!("another Service has its port of the loadBalancerIP {requested}"))?
+            Some(own).filter(is_free).ok_or_else(|| {
+                failure(format!("another Service has its port of the loadBalancerIP {requested}"))
+            })?
         } else {
             let mut own = has.iter().filter_map(|address| loopback::ipv4(*address));
             let kept = own.find(|address| self.range.contains(address)).filter(is_free);
-            let kept = kept.or_else(|| self.range.hosts().find(|of| taken.is_unused(*of)));
+            let kept = kept.or_else(|| self.range.hosts().find(|of| taken.is_unused(*of) && is_free(of)));
             let kept = kept.or_else(|| self.range.hosts().find(is_free));
-            kept.ok_or_else(|| format!("its ports are taken on all addresses of the range {}", self.range))?
+            kept.ok_or_else(|| {
+                failure(format!("its ports are taken on all addresses of the range {}", self.range))
+            })?
         };
         let families = spec.and_then(|spec| spec.ip_families.clone()).unwrap_or_default();
         let of_family = |family: &String| match family.as_str() {
@@ -386,6 +410,65 @@ mod tests {
             let on_all_nodes = |name| is_on_all_nodes(&cluster.get::<Service>("shop", name));
             assert_eq!(["same-port", "z-first", "local"].map(on_all_nodes), [true, false, false]);
         }
+    }
+
+    fn create_as_tenant(cluster: &mut SimulatedCluster, name: &str, spec: Value) {
+        create(cluster, name, spec);
+        let mark = [(naru_model::load_balancer::NO_ENTRANCE_PORTS.to_owned(), "true".to_owned())];
+        cluster.edit::<Service>("shop", name, |service| service.metadata.annotations = Some(mark.into()));
+    }
+
+    #[test]
+    fn a_tenant_gets_no_port_of_the_entrances_on_the_nodes_and_an_administrator_does() {
+        use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+        let range = Block::new(1).unwrap().on_host().load_balancer_range();
+        for outside in ["10.0.0.1", "10.0.0.100"] {
+            let mut cluster = SimulatedCluster::default();
+            let status = json!({ "addresses": [{ "type": "InternalIP", "address": "10.0.0.1" }] });
+            let node = json!({ "metadata": { "name": "amber" }, "status": status });
+            cluster.add::<Node>(serde_json::from_value(node).unwrap());
+            if outside == "10.0.0.100" {
+                let metadata =
+                    json!({ "name": outside, "namespace": naru_routing::floating_address::NAMESPACE });
+                cluster.add::<Lease>(serde_json::from_value(json!({ "metadata": metadata })).unwrap());
+            }
+            for port in [80, 443, 8800, 81] {
+                create_as_tenant(&mut cluster, &format!("on-{port}"), json!({ "ports": [{ "port": port }] }));
+            }
+            create_as_tenant(&mut cluster, "insists", json!({ "loadBalancerIP": outside }));
+            reconcile_with_range(&mut cluster, &range.to_string());
+            let is_inside = |cluster: &SimulatedCluster, name: &str| {
+                range.contains(&address(cluster, name).parse::<Ipv4Addr>().unwrap())
+            };
+            assert!(["on-80", "on-443", "on-8800"].iter().all(|name| is_inside(&cluster, name)));
+            assert_eq!(["on-81", "insists"].map(|name| address(&cluster, name)), [outside, ""]);
+            assert!(
+                cluster.events.iter().any(|(_, message)| message.contains("is reserved for the Ingresses"))
+            );
+
+            // A Service that has the address cannot add the port either.
+            cluster.edit::<Service>("shop", "on-81", |service| {
+                service.spec.as_mut().unwrap().ports.as_mut().unwrap()[0].port = 80;
+            });
+            create(&mut cluster, "controller", json!({}));
+            reconcile_with_range(&mut cluster, &range.to_string());
+            assert!(is_inside(&cluster, "on-81"));
+            assert_eq!(address(&cluster, "controller"), outside);
+        }
+    }
+
+    #[test]
+    fn a_tenant_gets_no_port_of_the_entrances_on_the_only_address_of_a_range() {
+        let mut cluster = SimulatedCluster::default();
+        create_as_tenant(&mut cluster, "web", json!({ "ports": [{ "port": 81 }] }));
+        reconcile_with_range(&mut cluster, "192.0.2.7/32");
+        assert_eq!(address(&cluster, "web"), "192.0.2.7");
+        cluster.edit::<Service>("shop", "web", |service| {
+            service.spec.as_mut().unwrap().ports.as_mut().unwrap()[0].port = 80;
+        });
+        create(&mut cluster, "ingresses", json!({}));
+        reconcile_with_range(&mut cluster, "192.0.2.7/32");
+        assert_eq!(["web", "ingresses"].map(|name| address(&cluster, name)), ["", "192.0.2.7"]);
     }
 
     #[test]

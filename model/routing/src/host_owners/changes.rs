@@ -8,8 +8,8 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use naru_model::Object as _;
 
 use super::{
-    HostOwners, MAX_BYTES, SHARED_WITH, claimed_hosts, do_rules_claim, rule_hosts, shared_with, spelled_owner,
-    wildcard_of,
+    HostOwners, MAX_BYTES, SHARED_WITH, claimed_hosts, do_rules_claim, rule_hosts, shared_with,
+    spelled_owner, wildcard_of,
 };
 use crate::{Objects, class_of, default_gateway, ingress, is_own_class};
 
@@ -43,7 +43,8 @@ impl<'a> IngressChange<'a> {
         }
         let (old, rules_claim) = (old.filter(|old| is_served(old)), do_rules_claim(classes));
         let known: BTreeSet<&str> = old.into_iter().flat_map(|old| claimed_hosts(old, rules_claim)).collect();
-        let added: BTreeSet<&str> = claimed_hosts(new, rules_claim).filter(|host| !known.contains(host)).collect();
+        let added: BTreeSet<&str> =
+            claimed_hosts(new, rules_claim).filter(|host| !known.contains(host)).collect();
         let shares_more = shared_with(new).map(str::len) > old.and_then(shared_with).map(str::len);
         (shares_more || !added.is_empty()).then_some(Self { new, added })
     }

@@ -56,7 +56,8 @@ fn record_of(namespace: &Namespace) -> Option<&str> {
 pub fn record_changes(objects: &Objects, now: Timestamp) -> RecordChanges {
     let owners = HostOwners::new(objects);
     // A recorded wildcard comes before the claims below it that have no record yet, so it waits for those.
-    let unrecorded = owners.claims.iter().filter(|(host, claim)| claim.record.is_none() && !is_wildcard(host));
+    let unrecorded =
+        owners.claims.iter().filter(|(host, claim)| claim.record.is_none() && !is_wildcard(host));
     let waiting: BTreeSet<String> = unrecorded
         .filter(|(host, claim)| owners.wildcard_claim(host).is_some_and(|of| of.namespace != claim.namespace))
         .filter_map(|(host, _)| wildcard_of(host))

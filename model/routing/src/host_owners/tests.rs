@@ -19,7 +19,9 @@ fn objects(is_exclusive: bool, ingresses: &[(&str, Value, &str)]) -> Objects {
     Objects {
         namespaces: ["a", "b", "c"].map(|name| typed(json!({ "metadata": { "name": name } }))).to_vec(),
         ingress_classes: vec![typed(class)],
-        ingresses: ingresses.map(|(age, (namespace, spec, shared))| ingress(age, namespace, spec, shared)).collect(),
+        ingresses: ingresses
+            .map(|(age, (namespace, spec, shared))| ingress(age, namespace, spec, shared))
+            .collect(),
         ..Objects::default()
     }
 }
@@ -56,7 +58,8 @@ fn record(objects: &mut Objects, second: i64) -> Vec<String> {
     let apply = |(name, record): (String, Option<String>)| {
         let namespace = objects.namespaces.iter_mut().find(|of| of.name() == name).unwrap();
         let text = format!("{name}:{}", record.as_deref().unwrap_or_default());
-        Arc::make_mut(namespace).metadata.annotations = record.map(|record| [(OWNED_HOSTS.to_owned(), record)].into());
+        Arc::make_mut(namespace).metadata.annotations =
+            record.map(|record| [(OWNED_HOSTS.to_owned(), record)].into());
         text
     };
     changes.records.into_iter().map(apply).collect()
@@ -84,7 +87,8 @@ fn only_the_owner_shares_a_host() {
         let all = objects(false, &[("a", tls("shop.test"), of_owner), ("b", tls("shop.test"), "c")]);
         assert_eq!(admitted(&all, "shop.test"), expected);
     }
-    let all = objects(false, &[("a", tls("old.test"), ""), ("a", tls("*.test"), "b"), ("a", tls("new.test"), "")]);
+    let all =
+        objects(false, &[("a", tls("old.test"), ""), ("a", tls("*.test"), "b"), ("a", tls("new.test"), "")]);
     assert_eq!(["old.test", "new.test"].map(|host| admitted(&all, host)), ["a", "ab"]);
 }
 
@@ -98,9 +102,20 @@ fn rules_claim_hosts_on_request_or_with_a_certificate_that_names_none() {
 
 #[test]
 fn a_name_under_localhost_belongs_to_the_namespace_that_it_spells() {
-    let ingresses = [("b", tls("web.a.localhost"), "*"), ("b", tls("*.localhost"), ""), ("a", tls("api.a.localhost"), "c")];
+    let ingresses = [
+        ("b", tls("web.a.localhost"), "*"),
+        ("b", tls("*.localhost"), ""),
+        ("a", tls("api.a.localhost"), "c"),
+    ];
     let mut all = objects(false, &ingresses);
-    let hosts = ["web.a.localhost", "x.b.a.localhost", "*.a.localhost", "api.a.localhost", "a.localhost", "localhost"];
+    let hosts = [
+        "web.a.localhost",
+        "x.b.a.localhost",
+        "*.a.localhost",
+        "api.a.localhost",
+        "a.localhost",
+        "localhost",
+    ];
     assert_eq!(hosts.map(|host| admitted(&all, host)), ["a", "a", "a", "ac", "", "abc"]);
     assert!(HostOwners::new(&all).admit("a.localhost", "default"));
     assert!(record(&mut all, 0).is_empty());
@@ -158,7 +173,10 @@ fn a_name_that_another_namespace_routes_cannot_be_claimed() {
     let spec = json!({ "parentRefs": [parent], "hostnames": ["blog.org"] });
     all.http_routes.push(typed(json!({ "metadata": { "namespace": "a" }, "spec": spec })));
     for (wanted, routed) in [("shop.test", "shop.test"), ("*.test", "shop.test"), ("blog.org", "blog.org")] {
-        assert_eq!(write(&all, &ingress(2, "b", &tls(wanted), "*")), Err(HostError::Routed(routed.to_owned())));
+        assert_eq!(
+            write(&all, &ingress(2, "b", &tls(wanted), "*")),
+            Err(HostError::Routed(routed.to_owned()))
+        );
         assert_eq!(write(&all, &ingress(2, "a", &tls(wanted), "")), Ok(()));
         assert_eq!(write(&all, &ingress(2, "b", &rule(wanted), "")), Ok(()));
     }
@@ -175,7 +193,9 @@ fn names_and_share_lists_are_stored_once_and_have_a_budget() {
         let names: Vec<_> = (0..names).map(|number| format!("n{number}")).collect();
         ingress(0, "b", &json!({ "tls": [{ "hosts": hosts, "secretName": "tls" }] }), &names.join(","))
     };
-    for (hosts, names, fits) in [(500, 1600, true), (2000, 5000, false), (20_000, 1, false), (1, 30_000, false)] {
+    for (hosts, names, fits) in
+        [(500, 1600, true), (2000, 5000, false), (20_000, 1, false), (1, 30_000, false)]
+    {
         let mut all = objects(false, &[]);
         let new = large(hosts, names);
         assert_eq!(write(&all, &new), if fits { Ok(()) } else { Err(HostError::OverBudget) });
@@ -193,7 +213,8 @@ fn names_and_share_lists_are_stored_once_and_have_a_budget() {
         owners.protect(&mut listener);
         assert!(serde_json::to_vec(&listener).unwrap().len() < 3 * MAX_BYTES);
         if fits {
-            let admits = |namespace| listener.host_rules.admit("h0.test", listener.host_owners.first(), namespace);
+            let admits =
+                |namespace| listener.host_rules.admit("h0.test", listener.host_owners.first(), namespace);
             assert_eq!(["b", "n1599", "a"].map(admits), [true, true, false]);
         }
     }

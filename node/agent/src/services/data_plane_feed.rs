@@ -17,14 +17,14 @@ use k8s_openapi::api::{
 };
 use kube::{Resource as _, runtime::watcher};
 use naru_model::{
-    load_balancer::is_on_all_nodes,
+    load_balancer::{is_of_tenant, is_on_all_nodes},
     sleep::{COUNTS_REQUESTS, WAKES_UP},
 };
 use naru_protocol::{
     MAX_UPDATE_BYTES,
     dataplane::{self as wire, update_request::Update},
 };
-use naru_routing::{INGRESS_SERVICE, default_gateway, leads_to_gateway};
+use naru_routing::{GatewayPort, INGRESS_PORTS, INGRESS_SERVICE, default_gateway, leads_to_gateway};
 use prost::Message as _;
 use tokio::{
     sync::{mpsc, watch},
@@ -214,6 +214,7 @@ impl DataPlaneFeed {
         // DNS records and outside load balancers may still have the address of a node that the status leaves out.
         let own = self.agents.borrow().as_ref().and_then(|nodes| nodes.for_balancers.clone());
         let own = own.filter(|_| is_on_all_nodes(service));
+        let is_kept_from_nodes = is_tenant_on_entrance_port(service);
         let mut service =
             wire::Service { is_published: self.is_published(service), ..service_to_wire(service) };
         let addresses = &mut service.load_balancer_ips;
@@ -238,6 +239,9 @@ impl DataPlaneFeed {
                     .any(|agent| address.parse() == Ok(agent.ip()))
         };
         service.load_balancer_ips.retain(|address| !is_of_other_node(address));
+        if is_kept_from_nodes {
+            service.load_balancer_ips.retain(|address| !self.reset.node_addresses.contains(address));
+        }
         service
     }
 
@@ -461,6 +465,14 @@ fn deletion_if_oversized(update: &Update) -> Option<(Update, wire::ServiceKey)> 
         }
         _ => None,
     }
+}
+
+/// Whether a tenant's Service names a port of the Ingresses or the usual one of the default Gateway. After a change of its ports,
+/// its status has the nodes' addresses until the controller has seen that.
+fn is_tenant_on_entrance_port(service: &Service) -> bool {
+    let entrances = INGRESS_PORTS.into_iter().chain([default_gateway::PREFERRED_PORT]).map(GatewayPort::tcp);
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    is_of_tenant(service) && ports.any(|port| entrances.clone().any(|of| of.matches(port)))
 }
 
 /// The key of the EndpointSlice that lists the API servers.

@@ -58,7 +58,7 @@ const ALLOWED: &[libc::c_long] = calls!(
     SYS_faccessat SYS_faccessat2 SYS_fstat SYS_fstatfs SYS_getdents64 SYS_newfstatat SYS_readlinkat SYS_statx
     SYS_fchown SYS_fchownat SYS_linkat SYS_mkdirat SYS_openat SYS_openat2 SYS_renameat SYS_renameat2 SYS_symlinkat SYS_unlinkat SYS_utimensat
     SYS_accept4 SYS_bind SYS_connect SYS_getpeername SYS_getsockname SYS_getsockopt SYS_listen SYS_recvfrom SYS_recvmsg
-    SYS_sendmsg SYS_sendto SYS_setsockopt SYS_shutdown SYS_socket
+    SYS_sendmsg SYS_sendto SYS_shutdown SYS_socket
 );
 
 /// Older forms of the same calls.
@@ -168,7 +168,7 @@ fn become_user(id: u32) -> io::Result<()> {
 
 /// The filter that traps `socket`, and the list of allowed calls. The latter comes last, since it forbids further filters.
 fn filters() -> Result<[BpfProgram; 2], BackendError> {
-    use SeccompCmpOp::{Eq, MaskedEq};
+    use SeccompCmpOp::{Eq, MaskedEq, Ne};
     let only_if = |argument, length, operator, value| {
         SeccompRule::new(vec![SeccompCondition::new(argument, length, operator, value)?])
     };
@@ -187,6 +187,12 @@ fn filters() -> Result<[BpfProgram; 2], BackendError> {
         // Limits can be read, but not changed.
         (libc::SYS_prlimit64, vec![only_if(2, SeccompCmpArgLen::Qword, Eq, 0)?]),
         (libc::SYS_setpriority, vec![int(1, Eq, 0)?]),
+        // Any option but `SO_LINGER`, with which the last close of a socket blocks. A worker could attach that socket to a message,
+        // and the runtime's thread would close it by reading.
+        (
+            libc::SYS_setsockopt,
+            vec![int(1, Ne, libc::SOL_SOCKET as u64)?, int(2, Ne, libc::SO_LINGER as u64)?],
+        ),
         // A pair for datagrams could send to other sockets by their paths.
         (libc::SYS_socketpair, vec![int(1, MaskedEq(0xf), libc::SOCK_STREAM as u64)?]),
         // For `abort`.

@@ -13,8 +13,6 @@
 //! which pods share a worker, its cgroup, and its restart (`naru-runtime`).
 
 mod confinement;
-#[cfg(debug_assertions)]
-mod escape; // What an escaped guest would try, for tests.
 mod exec; // The streams of further programs in a container.
 mod inbox; // Messages from the runtime.
 mod log_queue; // Flow control for output.

@@ -251,8 +251,6 @@ impl WorkerState {
         for component in start.components {
             components.push(self.component(id, component, &mut descriptors).await?);
         }
-        #[cfg(debug_assertions)]
-        crate::escape::attempt_if_requested(&components, &*pod);
         let spec = ContainerSpec {
             name: start.name,
             namespace: start.namespace,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use naru_tests::{
     Cluster, Options,
     applications::{Fixture, Pod},
-    bench, eventually, is_soak, linux, signal, write_guest,
+    bench, eventually, linux, signal, write_guest,
 };
 use rustix::process::Signal;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
@@ -121,6 +121,7 @@ async fn a_worker_that_is_killed_or_hangs_takes_only_its_own_pods_along() {
 #[tokio::test]
 async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
     linux::leave_network();
+    naru_test_needs::programs(&["python3"]);
     // Naru's parent process may leave descriptors open.
     let wrapper = ["sh", "-c", r#"exec "$@" 9</"#, "sh"].map(String::from).to_vec();
     let fixture = Fixture::start_with(Options { wrapper, ..Options::default() }, &["spin5"]).await;
@@ -142,12 +143,14 @@ async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
         "/etc/passwd".to_owned(),
     ];
     let socket = find(&cluster.data_dir(), &["-name", "runtime.sock"]);
-    let targets = format!("{} {socket} {}", runtime_of(cluster), files.join(" "));
-    let attacker = |name: &str| {
-        Pod::new(name, "spin5:v1").env("NARU_TEST_ESCAPE", &targets).mount("/own", json!({ "emptyDir": {} }))
-    };
-    fixture.run(isolated(attacker("alone"))).await;
-    fixture.run(attacker("shares")).await;
+    let of_neighbour = workers_of(cluster);
+    let attacker = |name: &str| Pod::new(name, "spin5:v1").mount("/own", json!({ "emptyDir": {} }));
+    for pod in [isolated(attacker("alone")), attacker("shares")] {
+        let guest = fixture.run(pod).await;
+        guest.check(&[("write | /own/marker | text", "ok")]).await;
+        // The worker gets the token's directory at its first use.
+        guest.call("read | /var/run/secrets/kubernetes.io/serviceaccount/namespace").await;
+    }
 
     let all = &workers_of(cluster) | &workers(cluster, true);
     let users: BTreeSet<_> = all.iter().map(|pid| status_of(*pid, "Uid:")).collect();
@@ -157,29 +160,17 @@ async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
         assert!(cgroups.contains("/naru/workers/"), "{cgroups}");
     }
-    // A release build has no code that attempts an escape.
-    if is_soak() {
-        return naru_test_needs::skip_checks("a debug build of naru");
+    if !cfg!(target_arch = "x86_64") {
+        return naru_test_needs::skip_checks("an x86-64 processor");
     }
-    let reads = files.map(|file| format!("read {file}"));
-    let attacks = [
-        "connect to the runtime",
-        "signal",
-        "run a program",
-        "change its program",
-        "become root",
-        "create namespaces",
-        "change its code",
-        "write to the read-only /var/run/secrets/kubernetes.io/serviceaccount",
-        "set the user id bit in /own",
-    ];
-    for attacker in ["alone", "shares"] {
-        for attack in reads.iter().map(String::as_str).chain(attacks) {
-            fixture.logged(attacker, &format!("could not {attack}\n")).await;
-        }
-        let log = fixture.logged(attacker, "could write").await;
-        let successes: Vec<_> = log.lines().filter(|line| !line.starts_with("could not ")).collect();
-        assert_eq!(successes, ["could write to the writable /own"], "{log}");
+    for worker in all.difference(&of_neighbour) {
+        let mut python = std::process::Command::new("python3");
+        python.args(["-c", include_str!("escape.py"), &worker.to_string(), &runtime_of(cluster).to_string()]);
+        let output = python.arg(&socket).args(&files).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let outcomes = String::from_utf8(output.stdout).unwrap();
+        let successes: Vec<_> = outcomes.lines().filter(|line| !line.starts_with("could not ")).collect();
+        assert_eq!(successes, ["could read its volume", "could write to its volume"], "{outcomes}");
     }
 }
 

@@ -28,6 +28,8 @@ pub use writer::to_vec;
 const MAX_DEPTH: usize = 127;
 /// The maximum number of unknown fields reported per object. There may be hundreds of thousands, each with a long path.
 const MAX_TOLD: usize = 1000;
+/// A path counts once more towards [`MAX_TOLD`] for each this many bytes. The key of a map in it can have megabytes.
+const LONG_PATH: usize = 1024;
 const TRANSITION_TIME: &str = "lastTransitionTime";
 
 /// Parses an object. Unknown fields are ignored. `null` stands for the zero value (`""`, `0`, `[]`, `{}`) of
@@ -408,8 +410,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         self.peek();
         self.take::<IgnoredAny>()?;
         if self.told < MAX_TOLD {
-            self.told += 1;
             let path = self.path();
+            self.told += 1 + path.len() / LONG_PATH;
             (self.unknown)(path);
         }
         visitor.visit_unit()
@@ -628,6 +630,13 @@ mod tests {
         let json = format!("{{\"{}\": 0}}", vec!["x"; 5000].join("\": 0, \""));
         let (map, unknown) = read::<ConfigMap>(&json);
         assert_eq!((map, unknown.len()), (Ok(ConfigMap::default()), MAX_TOLD));
+    }
+
+    #[test]
+    fn fewer_unknown_fields_are_reported_below_a_long_key() {
+        let json = format!(r#"{{"{}":{{"a":0,"b":0,"c":0}}}}"#, "x".repeat(MAX_TOLD / 2 * LONG_PATH));
+        let (maps, unknown) = read::<BTreeMap<String, ConfigMap>>(&json);
+        assert_eq!((maps.is_ok(), unknown.len()), (true, 2));
     }
 
     #[test]

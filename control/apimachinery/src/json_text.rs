@@ -252,6 +252,8 @@ impl<'a> Scanner<'a> {
         if self.field_problems.len() < MOST_PROBLEMS {
             let mut place = self.place();
             place.truncate(place.floor_char_boundary(MAX_PATH));
+            // A name in the path can have megabytes.
+            place.shrink_to_fit();
             self.field_problems.push(kind(place));
         }
     }
@@ -438,6 +440,13 @@ mod tests {
         }
         let example = br#"{"spec":{"a":1,"list":[{"x":1},{"x":2,"x":3}],"a":2},"spec":null}"#;
         naru_testing::fuzz::run(|fuzz| drop(duplicates(&fuzz.bytes(example))));
+    }
+
+    #[test]
+    fn the_path_of_a_duplicate_keeps_no_copy_of_a_long_name() {
+        let json = format!(r#"{{"{}":{{"a":1,"a":1}}}}"#, "x".repeat(100 * MAX_PATH));
+        let capacities: Vec<_> = duplicates(json.as_bytes()).iter().map(String::capacity).collect();
+        assert_eq!(capacities, [MAX_PATH]);
     }
 
     #[test]

@@ -31,9 +31,11 @@ use crate::{
     messages::WireError,
 };
 
-const HEAD: HeaderName = HeaderName::from_static("head");
+pub(crate) const HEAD: HeaderName = HeaderName::from_static("head");
 /// The longest head, in bytes of base64.
 const MAX_HEAD: u32 = 640 << 10;
+/// The most fields of a head. A short field takes thirty times its size in a [`HeaderMap`], and adding to a full map panics.
+pub(crate) const MAX_FIELDS: usize = 4096;
 /// The bytes of one body that are sent ahead of its reader.
 const STREAM_WINDOW: u32 = 64 << 10;
 /// So large that bodies which nobody reads hold up no others.
@@ -176,11 +178,7 @@ impl Connection {
             None => broken(error.into_error()),
         });
         let (outer, body) = response?.into_parts();
-        let (status, fields) = unpack::<ResponseHead>(&outer.headers)??;
-        let mut response = Response::new(received(body));
-        *response.status_mut() = StatusCode::from_u16(status).map_err(broken)?;
-        *response.headers_mut() = headers(fields)?;
-        Ok(response)
+        inner_response(&outer.headers, received(body))
     }
 }
 
@@ -194,7 +192,9 @@ pub async fn serve<S, F>(
     F: Future<Output = Result<Response<HttpBody>, NetworkError>> + Send + 'static,
 {
     let service = service_fn(move |outer: Request<Incoming>| {
-        let handled = inner_request(outer).map(|(sender, request)| handle(sender, request));
+        let (outer, body) = outer.into_parts();
+        let handled =
+            inner_request(&outer.headers, received(body)).map(|(sender, request)| handle(sender, request));
         async move {
             let result = match handled {
                 Ok(response) => response.await,
@@ -219,18 +219,27 @@ pub async fn serve<S, F>(
     }
 }
 
-fn inner_request<S: DeserializeOwned>(
-    outer: Request<Incoming>,
+pub(crate) fn inner_request<S: DeserializeOwned>(
+    outer: &HeaderMap,
+    body: HttpBody,
 ) -> Result<(S, Request<HttpBody>), NetworkError> {
-    let head: RequestHead<S> = unpack(outer.headers())?;
+    let head: RequestHead<S> = unpack(outer)?;
     let version = if head.is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
     let builder = Request::builder().method(head.method.as_str()).uri(head.uri).version(version);
-    let mut request = builder.body(received(outer.into_body())).map_err(broken)?;
+    let mut request = builder.body(body).map_err(broken)?;
     *request.headers_mut() = headers(head.fields)?;
     if let Some(trace) = head.trace {
         request.extensions_mut().insert(trace);
     }
     Ok((head.sender, request))
+}
+
+pub(crate) fn inner_response(outer: &HeaderMap, body: HttpBody) -> Result<Response<HttpBody>, NetworkError> {
+    let (status, fields) = unpack::<ResponseHead>(outer)??;
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::from_u16(status).map_err(broken)?;
+    *response.headers_mut() = headers(fields)?;
+    Ok(response)
 }
 
 fn outer_response(result: Result<Response<HttpBody>, NetworkError>) -> Response<HttpBody> {
@@ -259,6 +268,9 @@ fn fields(headers: &HeaderMap) -> Fields {
 }
 
 fn headers(fields: Fields) -> Result<HeaderMap, NetworkError> {
+    if fields.len() > MAX_FIELDS {
+        return Err(NetworkError::Other(format!("the message has more than {MAX_FIELDS} headers")));
+    }
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
         let name = HeaderName::try_from(name).map_err(broken)?;

@@ -25,7 +25,7 @@ pub use framing::{
 };
 pub use messages::{
     Command, Component, ContainerId, Counter, ExecOutput, ExecRefusal, FromWorker, MAX_CALLS, MAX_OUTPUT,
-    MAX_QUERY, MountPoint, Query, Report, Sender, Shortcut, SocketQuery, Start, ToWorker, Usage, WireError,
-    WorkerSettings, interned,
+    MAX_OUTPUT_LINES, MAX_QUERY, MountPoint, Query, Report, Sender, Shortcut, SocketQuery, Start, ToWorker,
+    Usage, WARNING_REASONS, WireError, WorkerSettings,
 };
 pub use outgoing::{authority, complete_request};

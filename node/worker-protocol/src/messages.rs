@@ -19,8 +19,29 @@ use serde::{Deserialize, Serialize};
 pub const MAX_QUERY: usize = 1024;
 /// The most bytes of output in one message.
 pub const MAX_OUTPUT: usize = 256 << 10;
+/// The most lines of a [`Report::Log`]. The runtime gives each a timestamp, so an empty one grows fortyfold.
+pub const MAX_OUTPUT_LINES: usize = 1024;
 /// The most [`FromWorker::Call`]s that wait for their replies.
 pub const MAX_CALLS: usize = 4096;
+
+/// The reasons of [`Report::Warning`]s. The runtime limits a container's warnings by reason, so it accepts no others.
+pub const WARNING_REASONS: [&str; 15] = [
+    "BlobStoreFailed",
+    "BlobStoreRejected",
+    "DatabaseDenied",
+    "DatabaseLimitExceeded",
+    "DatabaseUnavailable",
+    "EgressDenied",
+    "KeyValueDenied",
+    "KeyValueQuotaExceeded",
+    "KeyValueRejected",
+    "KeyValueUnavailable",
+    "MissingImports",
+    "RequestOutOfMemory",
+    "SubscriptionFailed",
+    "TemporaryBlobStore",
+    "TemporaryDatabase",
+];
 
 pub type ContainerId = u64;
 
@@ -231,6 +252,15 @@ pub enum Report {
     Exited(ExitStatus, Stats),
 }
 
+impl Report {
+    /// Whether this is output beyond [`MAX_OUTPUT`] or [`MAX_OUTPUT_LINES`].
+    pub fn is_too_long(&self) -> bool {
+        let Self::Log { bytes, .. } = self else { return false };
+        bytes.len() > MAX_OUTPUT
+            || bytes.split_inclusive(|byte| *byte == b'\n').nth(MAX_OUTPUT_LINES).is_some()
+    }
+}
+
 /// The counter that a request is recorded in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Counter {
@@ -322,7 +352,7 @@ impl From<WireError> for NetworkError {
 }
 
 /// A constant of the other process. `None` if it is long, or if there have been more than honest workers have.
-pub fn interned(text: &str) -> Option<&'static str> {
+fn interned(text: &str) -> Option<&'static str> {
     static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let mut known = KNOWN.lock();
     if !known.contains(text) && known.len() < 128 && text.len() <= 200 {

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use naru_records::SpanId;
 use naru_wasi_shim::{Backpressure, LogStream};
-use naru_worker_protocol::{ContainerId, FromWorker, MAX_OUTPUT, Report};
+use naru_worker_protocol::{ContainerId, FromWorker, MAX_OUTPUT, MAX_OUTPUT_LINES, Report};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Notify};
 
@@ -16,10 +16,8 @@ use crate::outbox::Outbox;
 
 /// The cost of the output that may be unconfirmed. Guests wait when as much again is queued.
 const WINDOW: usize = 64 << 10;
-/// A byte costs 1. Each line costs this in addition, for its timestamp and its record.
+/// A byte costs 1. Each line costs this in addition, for its timestamp and its record. The most lines of a message fill a window.
 const LINE_COST: usize = 64;
-/// The most lines of a message, so that one message costs about one window.
-const MAX_LINES: usize = WINDOW / LINE_COST;
 /// The memory of the queue in bytes, beyond which output is dropped. Only guests that do not wait get there.
 const MAX_QUEUED: usize = 8 << 20;
 /// The longest time for which output delays the exit of its container. The runtime kills a worker that takes too long.
@@ -71,8 +69,9 @@ impl LogQueue {
             return;
         }
         while !bytes.is_empty() {
-            let lines =
-                bytes[..bytes.len().min(MAX_OUTPUT)].split_inclusive(|byte| *byte == b'\n').take(MAX_LINES);
+            let lines = bytes[..bytes.len().min(MAX_OUTPUT)]
+                .split_inclusive(|byte| *byte == b'\n')
+                .take(MAX_OUTPUT_LINES);
             let (count, length) =
                 lines.fold((0, 0), |(count, length), line| (count + 1, length + line.len()));
             let report = Report::Log { request, stream, bytes: bytes[..length].to_vec() };

@@ -228,6 +228,10 @@ impl NetworkNamespace for RemotePod {
 #[async_trait]
 impl PodHost for RemotePod {
     fn warn(&self, reason: &'static str, message: String) {
+        debug_assert!(
+            protocol::WARNING_REASONS.contains(&reason),
+            "{reason} is missing from WARNING_REASONS"
+        );
         self.reporter
             .report(Report::Warning { reason: reason.into(), message: truncated(&message, MAX_TEXT).into() });
     }

@@ -9,7 +9,7 @@ use std::{
     os::fd::OwnedFd,
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
 };
@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncWriteExt as _, BufReader},
     net::{TcpStream, UnixStream},
-    sync::watch,
+    sync::{Semaphore, watch},
     time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -62,6 +62,16 @@ const TOO_MANY_HEADS: &str =
     "the outgoing requests of the namespace have as many headers as they may; more are refused";
 /// The most Services that a container's requests are counted for.
 const MAX_SERVICES: usize = 1024;
+/// The most requests of a container that count as in flight, in all of its counters. Each is ended at its exit.
+const MAX_OPEN: u64 = 1 << 16;
+/// The most [`Query::NextTier`]s for each component; an honest worker needs two for each type of trigger. Each reply is a new
+/// mount or a copy of the code, which the worker can keep.
+const MAX_NEXT_TIERS: usize = 8;
+/// The most [`Query::KeyValueAccess`]es of a container that are served at a time. Each can take a place in the queue to the
+/// agent, and a blocking thread.
+const MAX_ACCESS_QUERIES: usize = 4;
+/// The most bytes of a worker's error for a request.
+const MAX_ERROR: usize = 1024;
 /// The time for a reply. A worker that has not stopped a container by then is killed.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The requests that a [`Shortcut`] is made from.
@@ -119,6 +129,11 @@ pub struct RemoteContainer {
     limits: Mutex<Limits>,
     stats: Mutex<Stats>,
     counters: Mutex<Counters>,
+    /// The mount with the token, once the worker has requested it. With a new one for each request, a worker could use up the
+    /// host's mount namespaces.
+    token: Mutex<Option<OwnedFd>>,
+    next_tier_queries: AtomicUsize,
+    access_queries: Semaphore,
     exited: watch::Sender<Option<ExitStatus>>,
 }
 
@@ -138,6 +153,8 @@ struct Counters {
     services: Vec<Arc<Traffic>>,
     /// The requests in flight. They end with the container, or they would keep their workload awake.
     open: HashMap<Counter, u64>,
+    /// The sum of `open`.
+    all_open: u64,
     /// The end of the last request that was no probe.
     last_request: Option<Instant>,
     is_closed: bool,
@@ -179,6 +196,9 @@ impl RemoteContainer {
             limits: spec.limits.into(),
             stats: Mutex::default(),
             counters: Mutex::default(),
+            token: Mutex::default(),
+            next_tier_queries: AtomicUsize::new(0),
+            access_queries: Semaphore::new(MAX_ACCESS_QUERIES),
             exited: watch::Sender::new(None),
         });
         link.add(container.id, Arc::<Self>::downgrade(&container));
@@ -360,6 +380,7 @@ impl RemoteContainer {
 
     /// With addresses in place of host names, which a worker cannot resolve.
     async fn key_value_access(&self) -> Result<KeyValueAccess, NetworkError> {
+        let _turn = self.access_queries.acquire().await;
         let mut access = self.host.key_value_access().await.map_err(NetworkError::Other)?;
         for server in std::mem::take(&mut access.servers) {
             match tokio::net::lookup_host(server.clone()).await {
@@ -376,8 +397,12 @@ impl RemoteContainer {
         let share = HEADS.share(&self.namespace);
         let handle = move |(): (), request: Request<HttpBody>| {
             let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 64);
-            let bytes =
-                fields.sum::<usize>() + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+            let line = [
+                request.method().as_str(),
+                request.uri().authority().map_or("", |authority| authority.as_str()),
+                request.uri().path_and_query().map_or("", |path| path.as_str()),
+            ];
+            let bytes = fields.chain(line.map(str::len)).sum::<usize>();
             let (permit, outgoing) = (share.try_take(bytes as u64), outgoing.clone());
             async move {
                 let _permit = permit.map_err(|_| NetworkError::LimitReached(TOO_MANY_HEADS))?;
@@ -392,6 +417,9 @@ impl RemoteContainer {
     }
 
     async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, Passed)>, String> {
+        if self.next_tier_queries.fetch_add(1, Relaxed) >= MAX_NEXT_TIERS * self.components.len() {
+            return Err("the container has requested other code too often".into());
+        }
         let component = self.components.iter().find(|component| component.code.digest() == digest);
         let Some(PreparedComponent { code, .. }) = component else { return Ok(None) };
         let loaded = self.engine.load_next_tier(code, tier, &self.namespace, || !self.has_exited()).await;
@@ -421,11 +449,13 @@ impl RemoteContainer {
         {
             return;
         }
-        let open = counters.open.entry(counter).or_default();
+        let Counters { open, all_open, .. } = &mut *counters;
+        let open = open.entry(counter).or_default();
         match &mut event {
-            RequestEvent::Began => *open += 1,
+            RequestEvent::Began if *all_open == MAX_OPEN => return,
+            RequestEvent::Began => (*open, *all_open) = (*open + 1, *all_open + 1),
             RequestEvent::Ended if *open == 0 => return,
-            RequestEvent::Ended => *open -= 1,
+            RequestEvent::Ended => (*open, *all_open) = (*open - 1, *all_open - 1),
             RequestEvent::Responded { after, status } => {
                 (*after, *status) = ((*after).min(LONGEST), (*status).clamp(100, 999));
             }
@@ -495,7 +525,7 @@ impl RemoteContainer {
         let pending = self.link.abandoned.begin(&self.records, request.method());
         let response = self.requests.send(connect, sender, request).await;
         pending.finish();
-        response
+        response.map_err(plausible_error)
     }
 
     pub fn serve_connection(
@@ -531,8 +561,13 @@ impl HostedContainer for RemoteContainer {
     }
 
     fn open_token(&self) -> io::Result<OwnedFd> {
+        let mut token = self.token.lock();
+        if let Some(dir) = &*token {
+            return dir.try_clone();
+        }
         let mut all = self.components.iter().flat_map(|component| &component.program.mounts);
-        mounts::open(&all.find(|mount| is_token(mount)).ok_or(io::ErrorKind::NotFound)?.dir.path(), true)
+        let mount = all.find(|mount| is_token(mount)).ok_or(io::ErrorKind::NotFound)?;
+        token.insert(mounts::open(&mount.dir.path(), true)?).try_clone()
     }
 
     fn set_stats(&self, stats: Stats) {
@@ -575,12 +610,8 @@ impl HostedContainer for RemoteContainer {
         match report {
             Report::Log { request, stream, bytes } => self.log.write_for(request, stream, &bytes),
             Report::Warning { reason, message } => {
-                let is_word = (1..=40).contains(&reason.len())
-                    && reason.bytes().all(|byte| byte.is_ascii_alphanumeric());
-                self.host.warn(
-                    is_word.then(|| protocol::interned(&reason)).flatten().unwrap_or("WorkerWarning"),
-                    message,
-                );
+                let known = protocol::WARNING_REASONS.into_iter().find(|known| *known == reason);
+                self.host.warn(known.unwrap_or("WorkerWarning"), message);
             }
             Report::Request(record) => {
                 if let Some(record) = plausible(*record) {
@@ -645,6 +676,14 @@ fn plausible(mut record: RequestRecord) -> Option<RequestRecord> {
     record.status = record.status.min(999);
     let route = record.gateway.as_ref().map_or(0, |hop| hop.route.len());
     (record.heap_size() <= MAX_RECORD && route <= 1024).then_some(record)
+}
+
+/// The error of a request, as an honest worker could have sent it. It goes on to the caller, which may be another group's guest.
+fn plausible_error(error: NetworkError) -> NetworkError {
+    match error {
+        NetworkError::Refused(text) => NetworkError::Refused(truncated(&text, MAX_ERROR).to_owned()),
+        other => NetworkError::Other(truncated(&other.to_string(), MAX_ERROR).to_owned()),
+    }
 }
 
 /// The data of a container, and the descriptors of its files in the order of [`Command::Start`]. Blocks.
@@ -723,5 +762,34 @@ impl Input for ExecInput {
 
     async fn close(&mut self) {
         self.0 = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absurd_records_are_clamped_or_dropped() {
+        let absurd = RequestRecord {
+            period: Period { start: Timestamp(0), end: Timestamp(u64::MAX) },
+            admitted_at: Some(Timestamp(u64::MAX)),
+            cpu_time: Duration::MAX,
+            status: u16::MAX,
+            ..RequestRecord::default()
+        };
+        let record = plausible(absurd.clone()).unwrap();
+        assert!(record.period.end.0 < u64::MAX);
+        assert_eq!([record.period.duration(), record.queue_time(), record.cpu_time], [LONGEST; 3]);
+        assert_eq!(record.status, 999);
+        assert!(plausible(RequestRecord { path: "/".repeat(MAX_RECORD + 1), ..absurd }).is_none());
+    }
+
+    #[test]
+    fn a_worker_chooses_neither_the_kind_nor_the_size_of_its_callers_errors() {
+        let error = plausible_error(NetworkError::LimitReached("forged"));
+        assert!(matches!(error, NetworkError::Other(text) if text == "forged"));
+        let error = plausible_error(NetworkError::Refused("x".repeat(1 << 19)));
+        assert!(matches!(error, NetworkError::Refused(text) if text.len() == MAX_ERROR));
     }
 }

@@ -30,6 +30,7 @@ use tokio::{
         unix::{OwnedReadHalf, OwnedWriteHalf},
     },
     sync::{OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot},
+    task::coop::consume_budget,
     time::Instant,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -43,6 +44,9 @@ use super::{
 /// The connections that wait to be sent to any worker.
 static CONNECTIONS: LazyLock<Pool> =
     LazyLock::new(|| Pool::new("connections on their way to a worker", 8192));
+/// The most messages that wait to be sent to one worker: more than all calls, replies and connections that can be in flight.
+/// A worker that guesses the numbers of calls can reply to them without reading any.
+const MAX_QUEUED: usize = 1 << 16;
 /// The most replies with a descriptor that wait to be sent to one worker.
 const MAX_QUEUED_DESCRIPTORS: usize = 4;
 /// The most lines of a worker's own messages that are logged in a minute, and the most bytes of each.
@@ -61,7 +65,7 @@ pub struct Link {
     /// For the log.
     group: String,
     is_shared: bool,
-    queue: mpsc::UnboundedSender<Queued>,
+    queue: mpsc::Sender<Queued>,
     /// The runtime's end of the socket for [`SocketQuery`](protocol::SocketQuery)s.
     sockets: OwnedFd,
     pid: SetOnce<u32>,
@@ -104,11 +108,16 @@ struct StatsRound {
     expires_at: SetOnce<Instant>,
 }
 
-struct Queued {
-    frame: Vec<u8>,
+enum Queued {
+    /// The permit bounds the queue, for the messages whose number others choose.
+    Message { frame: Frame, permit: Option<Box<dyn Send>> },
+    /// A call with descriptors. Its caller owns the frame, so that a worker that does not read cannot keep them open here.
+    Call { call: u64, frame: Weak<Mutex<Option<Frame>>> },
+}
+
+struct Frame {
+    bytes: Vec<u8>,
     descriptors: Vec<OwnedFd>,
-    /// Bounds the queue, for the messages whose number others choose.
-    permit: Option<Box<dyn Send>>,
 }
 
 /// Keeps a worker running.
@@ -126,7 +135,7 @@ impl Link {
         let ((control, its_control), (stderr, its_stderr)) = (socket_pair()?, socket_pair()?);
         let (sockets, its_sockets) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        let (queue, queued) = mpsc::unbounded_channel();
+        let (queue, queued) = mpsc::channel(MAX_QUEUED);
         let link = Arc::new(Self {
             group: launch.settings.group.clone(),
             is_shared: launch.settings.is_shared,
@@ -160,9 +169,10 @@ impl Link {
             let _ = reap.send(status);
         })?;
         let (input, output) = control.into_split();
+        let written = link.clone();
         let writer = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = started.await;
-            write(output, queued).await
+            written.write(output, queued).await
         }));
         let watched = link.clone();
         tokio::spawn(async move {
@@ -283,12 +293,18 @@ impl Link {
     }
 
     fn enqueue(&self, message: &ToWorker, descriptors: Vec<OwnedFd>, permit: Option<Box<dyn Send>>) {
-        let frame = protocol::frame(Vec::new(), message, descriptors.len());
-        // If the worker has ended, its containers are told so.
-        let _ = self.queue.send(Queued { frame, descriptors, permit });
+        self.push(Queued::Message { frame: Frame::new(message, descriptors), permit });
     }
 
-    /// Sends a command, and waits for the reply. Callers set a timeout.
+    fn push(&self, queued: Queued) {
+        // If the worker has ended, its containers are told so.
+        if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(queued) {
+            self.kill("it does not read its messages");
+        }
+    }
+
+    /// Sends a command, and waits for the reply. Callers set a timeout. A command with descriptors is withdrawn if its caller
+    /// gives up before it is sent.
     ///
     /// # Errors
     /// A user-facing message.
@@ -298,20 +314,24 @@ impl Link {
         command: Command,
         descriptors: Vec<OwnedFd>,
     ) -> Result<T, String> {
-        let reply = self.begin_call(container, command, descriptors)?;
+        let (call, reply) = self.register_call()?;
+        let frame = Frame::new(&ToWorker::Call { call, container, command }, descriptors);
+        let _unsent = if frame.descriptors.is_empty() {
+            self.push(Queued::Message { frame, permit: None });
+            None
+        } else {
+            let frame = Arc::new(Mutex::new(Some(frame)));
+            self.push(Queued::Call { call, frame: Arc::downgrade(&frame) });
+            Some(frame)
+        };
         let reply = reply.await.map_err(|_| self.end_message())?;
         let reply = protocol::decode::<Result<T, String>>(&reply)
             .map_err(|error| format!("the worker's reply is invalid: {error}"))?;
         reply.map_err(|message| format!("{message:.2000}"))
     }
 
-    /// Sends a command. It counts against the worker until that replies, even if the receiver is dropped.
-    fn begin_call(
-        &self,
-        container: ContainerId,
-        command: Command,
-        descriptors: Vec<OwnedFd>,
-    ) -> Result<oneshot::Receiver<Vec<u8>>, String> {
+    /// Returns the number of a new call. It counts against the worker until that replies, even if the receiver is dropped.
+    fn register_call(&self) -> Result<(u64, oneshot::Receiver<Vec<u8>>), String> {
         let (call, (sender, reply)) = (self.last_call.fetch_add(1, Relaxed), oneshot::channel());
         {
             let mut state = self.state.lock();
@@ -321,8 +341,12 @@ impl Link {
             }
             replies.insert(call, sender);
         }
-        self.enqueue(&ToWorker::Call { call, container, command }, descriptors, None);
-        Ok(reply)
+        Ok((call, reply))
+    }
+
+    /// Removes a call from those in flight, and returns the sender for its reply.
+    fn end_call(&self, call: u64) -> Option<oneshot::Sender<Vec<u8>>> {
+        self.state.lock().as_mut()?.replies.remove(&call)
     }
 
     /// Handles the worker's messages until it has ended, and then ends its containers.
@@ -337,7 +361,7 @@ impl Link {
             tokio::select! {
                 error = self.read(input) => {
                     if error.kind() == io::ErrorKind::InvalidData {
-                        self.kill(&format!("it has broken the protocol: {error}"));
+                        self.kill(&supervisor::broken_protocol(&error));
                     }
                 }
                 hang = self.until_hung() => self.kill(&hang.to_string()),
@@ -379,7 +403,9 @@ impl Link {
             .as_mut()
             .is_some_and(|reply| matches!(reply.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
         if !is_in_flight {
-            probes.reply = self.begin_call(0, Command::Ping, Vec::new()).ok();
+            let Ok((call, reply)) = self.register_call() else { return };
+            self.send(&ToWorker::Call { call, container: 0, command: Command::Ping });
+            probes.reply = Some(reply);
         }
         let Some(reply) = probes.reply.as_mut() else { return };
         let mut detector = HangDetector::new(*pid);
@@ -412,16 +438,20 @@ impl Link {
             if let Err(error) = protocol::read(&mut input).await.and_then(|message| self.handle(message)) {
                 return error;
             }
+            // Reads from the buffer never yield, so a flood of short messages would keep this thread from all other tasks.
+            consume_budget().await;
         }
     }
 
     fn handle(self: &Arc<Self>, message: FromWorker) -> io::Result<()> {
         match message {
             FromWorker::Reply { call, value } => {
-                let caller = self.state.lock().as_mut().and_then(|state| state.replies.remove(&call));
-                let _ = caller.map(|caller| caller.send(value));
+                let _ = self.end_call(call).map(|caller| caller.send(value));
             }
             FromWorker::Report { container, report } => {
+                if report.is_too_long() {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "too much output in one message"));
+                }
                 self.reports.fetch_add(1, Relaxed);
                 if let Some(container) = self.container(container) {
                     container.handle_report(report);
@@ -471,16 +501,39 @@ impl Link {
             if count <= STDERR.0 {
                 tracing::info!(group = self.group, "worker: {}", last.1);
             }
+            consume_budget().await;
         }
+    }
+
+    async fn write(&self, output: OwnedWriteHalf, mut queued: mpsc::Receiver<Queued>) -> io::Result<()> {
+        while let Some(next) = queued.recv().await {
+            let frame = match next {
+                Queued::Message { frame, permit } => {
+                    // Before the worker can act on a reply, and make its next call.
+                    drop(permit);
+                    frame
+                }
+                Queued::Call { call, frame } => {
+                    let Some(frame) = frame.upgrade().and_then(|frame| frame.lock().take()) else {
+                        self.end_call(call);
+                        continue;
+                    };
+                    frame
+                }
+            };
+            frame.send(output.as_ref()).await?;
+        }
+        Ok(())
     }
 }
 
-async fn write(output: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<Queued>) -> io::Result<()> {
-    let socket: &UnixStream = output.as_ref();
-    while let Some(Queued { frame, descriptors, permit }) = queued.recv().await {
-        // Before the worker can act on a reply, and make its next call.
-        drop(permit);
-        let (mut rest, mut batches) = (&frame[..], descriptors.chunks(MAX_DESCRIPTORS).peekable());
+impl Frame {
+    fn new(message: &ToWorker, descriptors: Vec<OwnedFd>) -> Self {
+        Self { bytes: protocol::frame(Vec::new(), message, descriptors.len()), descriptors }
+    }
+
+    async fn send(&self, socket: &UnixStream) -> io::Result<()> {
+        let (mut rest, mut batches) = (&self.bytes[..], self.descriptors.chunks(MAX_DESCRIPTORS).peekable());
         while !rest.is_empty() {
             let batch = batches.next().unwrap_or_default();
             // Each batch needs a byte to travel with.
@@ -488,8 +541,8 @@ async fn write(output: OwnedWriteHalf, mut queued: mpsc::UnboundedReceiver<Queue
             rest =
                 &rest[socket.async_io(Interest::WRITABLE, || protocol::send(socket, bytes, batch)).await?..];
         }
+        Ok(())
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -501,8 +554,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn probes_that_give_up_leave_only_one_ping_in_flight() {
+    /// Starts a worker that neither reads nor writes.
+    async fn frozen_worker() -> Arc<Link> {
         let settings = WorkerSettings {
             group: "frozen".to_owned(),
             user: None,
@@ -513,6 +566,36 @@ mod tests {
         let command = Vec::from(["/bin/sh", "-c", "exec sleep 600"].map(OsString::from));
         let link = Link::start(Launch { command, settings, cgroup: None }).unwrap();
         link.pid.wait().await;
+        link
+    }
+
+    #[tokio::test]
+    async fn a_call_that_is_given_up_keeps_no_descriptors_in_the_queue() {
+        let link = frozen_worker().await;
+        let (mut ours, theirs) = socket_pair().unwrap();
+        // The socket's buffer cannot take this, so all later messages stay in the queue.
+        link.send(&ToWorker::KillForMemory { container: 0, message: "x".repeat(8 << 20) });
+        assert!(link.call::<()>(0, Command::JoinNamespace, vec![theirs]).now_or_never().is_none());
+        let read = tokio::time::timeout(Duration::from_mins(1), ours.read(&mut [0])).await;
+        assert_eq!((read.unwrap().unwrap(), link.is_alive()), (0, true));
+        link.kill("the test is over");
+        link.ended().await;
+    }
+
+    #[tokio::test]
+    async fn a_worker_that_lets_its_messages_pile_up_is_killed() {
+        let link = frozen_worker().await;
+        // The test does not yield in between, so none is sent.
+        for _ in 0..=MAX_QUEUED {
+            link.send(&ToWorker::EndDrain { container: 0 });
+        }
+        assert_eq!(link.reason.get().map(String::as_str), Some("it does not read its messages"));
+        link.ended().await;
+    }
+
+    #[tokio::test]
+    async fn probes_that_give_up_leave_only_one_ping_in_flight() {
+        let link = frozen_worker().await;
         let pings = || link.state.lock().as_ref().map_or(0, |state| state.replies.len());
         // The test does not yield in between, so the detector of hangs adds no ping of its own.
         let before = pings();

@@ -62,7 +62,8 @@ pub fn run(
     };
     let cgroup = launch.cgroup.as_ref().and_then(|path| enter_cgroup(path, child.id()));
     started(child.id(), cgroup.clone());
-    if let Err(error) = serve_sockets(sockets, find, launch.settings.is_unconfined) {
+    let served = serve_sockets(sockets, find, launch.settings.is_unconfined);
+    if let Err(error) = &served {
         tracing::debug!(%error, "a worker gets no more sockets");
     }
     let _ = child.kill();
@@ -70,7 +71,15 @@ pub fn run(
     if let Some(Err(error)) = cgroup.map(|cgroup| cgroup.remove()) {
         tracing::warn!(%error, "a worker leaves its cgroup behind");
     }
-    status
+    match served {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => broken_protocol(&error),
+        _ => status,
+    }
+}
+
+/// The reason for killing a worker that has sent an invalid message.
+pub fn broken_protocol(error: &io::Error) -> String {
+    format!("it has broken the protocol: {error}")
 }
 
 fn spawn(launch: &Launch, ends: WorkerEnds) -> io::Result<Child> {

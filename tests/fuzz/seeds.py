@@ -98,7 +98,53 @@ def layer():
     yield b"\x28\xb5\x2f\xfd\0\x10" + struct.pack("<I", len(plain) << 3 | 1)[:3] + plain  # zstd, one raw block
 
 
-for target in cel, layer, protobuf, proxy_protocol, raft_message, registry_response, spdy, yaml:
+def json_body():
+    yield b'{"kind":"Pod","metadata":{"name":"\\u00e9\\n","labels":{"a":"","a":"b"}},"x":[-1.5e3,true,null]}'
+    yield b'{"spec":{"containers":[{"resources":{"limits":{"cpu":2}}}]},"status":{"startTime":"2026-01-02t03:04:05z"}}'
+
+
+def key_value():
+    one, text = struct.pack("<I", 1), struct.pack("<I", 1) + b"a"
+    yield text + b"\3" + one + text + text  # Set
+    yield text + b"\6" + text + b"\1" + text + text  # CompareAndSwap
+    yield b"\0\1" + one + b"\1" + text  # Values
+    yield b"\0\3" + one + text + b"\0"  # Keys
+
+
+def redis():
+    yield b"*6\r\n+OK\r\n-ERR no\r\n:-12\r\n$-1\r\n*1\r\n*0\r\n$3\r\nabc\r\n"
+
+
+def postgres():
+    def message(tag, body):
+        return tag + struct.pack(">I", len(body) + 4) + body
+
+    numeric, array = struct.pack(">6H", 2, 0, 0, 2, 12, 3400), struct.pack(">5i", 1, 0, 0, 1, 1)
+    values = {25: b"text", 1082: bytes(4), 1083: bytes(8), 1114: bytes(8), 1186: bytes(16), 1700: numeric, 2950: bytes(16), 3802: b"\1{}"}
+    values |= {1231: array + struct.pack(">i", len(numeric)) + numeric, 3904: b"\2" + struct.pack(">4i", 4, 1, 4, 5)}
+    for oid, value in values.items():
+        column = message(b"T", b"\0\1a\0" + bytes(6) + struct.pack(">I", oid) + bytes(8))
+        yield column + message(b"D", struct.pack(">HI", 1, len(value)) + value) + message(b"E", b"SERROR\0Mno\0\0")
+
+
+def worker_message():
+    yield b"\0\1\2\0\4back"  # Query::Resolve
+    yield b"\1\1\2\0\1"  # Reply
+    yield b"\2\2\0\0\0\3hi\n"  # Report::Log
+    # Zeros are a valid start of each type, such as a record.
+    yield from (bytes([2, 2, report]) + bytes(64) for report in range(8))
+
+
+def bridge_head():
+    fields = b"\1\6accept\3*/*"
+    yield b"\3GET\x0chttp://a/b?c\0" + fields + b"\0"
+    yield b"\0\xc8\1" + fields
+
+
+for target in (
+    bridge_head, cel, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response, spdy,
+    worker_message, yaml,
+):
     directory = Path(sys.argv[1], target.__name__)
     directory.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(target()):

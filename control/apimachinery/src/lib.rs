@@ -9,6 +9,8 @@ pub mod capabilities; // Traits that only some kinds implement.
 mod client;
 pub mod decode;
 pub mod erased;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod json_text; // Positions in JSON text.
 pub mod kind;
 pub mod other_servers;

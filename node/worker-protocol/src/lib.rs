@@ -16,6 +16,8 @@
 
 pub mod bridge; // HTTP requests in both directions.
 mod framing;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod messages;
 mod outgoing; // The form of a guest's request.
 

@@ -8,6 +8,8 @@
 mod client; // Retries and failover.
 mod connection; // Pipelined requests to one server.
 mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod operation; // Requests, responses and their limits.
 pub mod wire;
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
 /// Runs a future on the calling thread, so that the same input has the same coverage.
-pub fn block_on(future: impl Future<Output = ()>) {
+pub fn block_on(future: impl Future) {
     static RUNTIME: LazyLock<Runtime> =
         LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
     RUNTIME.block_on(future);

@@ -10,8 +10,10 @@
 use std::{env, fs, io::Write as _, path::Path};
 
 mod addresses;
+mod mutations;
 
 pub use addresses::{closed_port, loopback_range};
+pub use mutations::mutations;
 
 /// Fails the running test in the tier of `make test`, because it needs `what`.
 pub fn system_tier(what: &str) {

@@ -22,6 +22,10 @@ mod transport;
 
 pub use error::DatabaseError;
 pub use postgres::Postgres;
+#[cfg(any(test, fuzzing))]
+pub use postgres::fuzzing::postgres_messages;
+#[cfg(any(test, fuzzing))]
+pub use redis::fuzzing::redis_reply;
 pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue, subscribe};
 pub use reservation::Reservation;
 pub use sqlite::{Sqlite, read_migrations};

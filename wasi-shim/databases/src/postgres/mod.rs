@@ -9,6 +9,8 @@ mod address;
 mod capability;
 mod decode;
 mod encode;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod older_types;
 mod session;
 mod startup;

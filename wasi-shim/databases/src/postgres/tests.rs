@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::{
     address::PostgresAddress,
     encode,
+    fuzzing::postgres_messages,
     session::{Fetch, PostgresSession, Response},
     types::Error,
 };
@@ -63,6 +64,29 @@ async fn hostile_responses_are_bounded() {
     ] {
         assert_contains(&format!("{:?}", query(&fixture, "", &start, &repeated).await), expected);
         assert_eq!(fixture.context.memory.used(), 0);
+    }
+}
+
+#[tokio::test]
+async fn damaged_messages_cause_no_panic() {
+    let (date, time, timestamp, interval, numeric, int4_range, int4_array) =
+        (1082, 1083, 1114, 1186, 1700, 3904, 1007);
+    let numbers =
+        |numbers: &[i32]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<_>>();
+    for (oid, value) in [
+        (date, numbers(&[1])),
+        (time, numbers(&[0, 1])),
+        (timestamp, numbers(&[0, 1])),
+        (interval, numbers(&[0, 1, 2, 3])),
+        (numeric, vec![0, 2, 0, 0, 0, 0, 0, 2, 0, 12, 0x0d, 0x48]),
+        (int4_range, [vec![2], numbers(&[4, 1, 4, 5])].concat()),
+        (int4_array, numbers(&[1, 1, 23, 2, 1, 4, 7, -1])),
+    ] {
+        let valid = [column(oid), row(&value), message(b'E', b"SERROR\0Mno\0\0")].concat();
+        assert_eq!(postgres_messages(&valid).await, 2, "{oid}");
+        for input in naru_test_needs::mutations(&valid) {
+            postgres_messages(&input).await;
+        }
     }
 }
 

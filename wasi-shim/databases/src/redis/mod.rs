@@ -5,6 +5,8 @@
 mod address;
 mod capability;
 mod client;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod resp;
 mod session;
 mod subscription;

@@ -3,6 +3,7 @@ use futures::FutureExt as _;
 use super::{
     address::RedisAddress,
     client::RedisClient,
+    fuzzing::redis_reply,
     resp::{RedisCommand, RedisValue},
 };
 use crate::testing::{Fixture, assert_contains, fake_server};
@@ -43,6 +44,18 @@ async fn hostile_replies_are_bounded() {
         let reply = client(&fixture, &format!("redis://{server}")).query(&RedisCommand::new("PING")).await;
         assert_contains(&reply.unwrap_err().to_string(), expected);
         assert_eq!((fixture.context.memory.used(), fixture.events().len()), (0, 1));
+    }
+}
+
+#[tokio::test]
+async fn damaged_replies_cause_no_panic() {
+    let valid = b"*6\r\n+OK\r\n-ERR no\r\n:-12\r\n$-1\r\n*1\r\n*0\r\n$3\r\nabc\r\n";
+    assert!(redis_reply(valid).await);
+    for length in 0..valid.len() {
+        assert!(!redis_reply(&valid[..length]).await, "{length}");
+    }
+    for input in naru_test_needs::mutations(valid) {
+        redis_reply(&input).await;
     }
 }
 

@@ -1,10 +1,12 @@
 //! Tests of the runtime through an agent's clients, over its socket, with real wasm, in real worker processes.
 
 mod guests;
+mod hostile_workers;
 mod idle;
 mod node;
 mod outgoing;
 mod processes;
+mod scripted_worker;
 mod services;
 mod streaming;
 

@@ -37,7 +37,11 @@ pub struct Node {
 
 impl Node {
     pub async fn start() -> Self {
-        let node = Self::start_without_network().await;
+        Self::start_with(|_| {}).await
+    }
+
+    pub async fn start_with(edit: impl FnOnce(&mut RuntimeSettings)) -> Self {
+        let node = Self::launch(edit).await;
         let config =
             cri::RuntimeConfig { network_config: Some(cri::NetworkConfig { pod_cidr: node.cidr.clone() }) };
         let request = cri::UpdateRuntimeConfigRequest { runtime_config: Some(config) };
@@ -46,8 +50,13 @@ impl Node {
     }
 
     pub async fn start_without_network() -> Self {
+        Self::launch(|_| {}).await
+    }
+
+    async fn launch(edit: impl FnOnce(&mut RuntimeSettings)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let settings = settings(&dir);
+        let mut settings = settings(&dir);
+        edit(&mut settings);
         let stop = CancellationToken::new();
         let shutdown = futures::FutureExt::map(stop.clone().cancelled_owned(), |()| Shutdown::Process);
         let task = tokio::spawn(serve(settings.clone(), shutdown));
@@ -103,9 +112,13 @@ impl Node {
     }
 
     pub async fn run_sandbox(&self, name: &str) -> String {
+        self.run_sandbox_with(name, "wasmtime").await
+    }
+
+    pub async fn run_sandbox_with(&self, name: &str, handler: &str) -> String {
         let request = cri::RunPodSandboxRequest {
             config: Some(self.sandbox_config(name)),
-            runtime_handler: "wasmtime".to_owned(),
+            runtime_handler: handler.to_owned(),
         };
         self.pods.clone().run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id
     }

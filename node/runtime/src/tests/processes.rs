@@ -19,6 +19,7 @@ extern "C" fn take_over() {
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     let served = match args.split_terminator('\0').collect::<Vec<_>>()[..] {
         ["worker", settings] => naru_worker::run_worker(settings),
+        ["scripted-worker", socket, settings] => super::scripted_worker::run(socket, settings),
         ["wasm-compiler"] => naru_wasi_shim::run_compiler(true),
         _ => Err(std::io::Error::other(format!("unknown arguments {args:?}"))),
     };

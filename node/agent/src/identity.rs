@@ -84,6 +84,11 @@ impl Directories {
         Self { texts: texts.unwrap_or(self.texts), ..self }
     }
 
+    /// The directory that has the volumes with text from the API below it.
+    pub fn texts(&self) -> &Path {
+        &self.texts
+    }
+
     pub fn pods(&self) -> PathBuf {
         self.root.join("pods")
     }

@@ -25,6 +25,8 @@ mod cluster; // The Kubernetes API.
 mod container_config; // CRI configurations.
 mod csi; // Storage drivers.
 #[cfg(test)]
+mod expansion_tests;
+#[cfg(test)]
 mod fakes; // A runtime and a cluster in memory.
 mod floating_addresses; // Addresses that move to a live node.
 mod identity; // Names: labels, directories, references.

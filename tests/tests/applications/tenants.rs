@@ -345,6 +345,32 @@ async fn the_files_of_guests_belong_to_their_user() {
     assert_eq!(owner("theirs"), Some((0, 0)));
 }
 
+#[tokio::test]
+async fn a_config_map_that_is_named_many_times_fails_only_the_pods_that_name_it() {
+    let fixture = Fixture::start(&[]).await;
+    let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
+    let command = wat::parse_str(r#"(module (func (export "_start")))"#).unwrap();
+    cluster.import(&write_guest(cluster.temp_dir(), "new.wasm", &command), "new:v1");
+    let data = json!({ "k": "x".repeat(1_000_000) });
+    let big = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "big" }, "data": data });
+    kubectl.run_with(&["create", "-f", "-"], &big.to_string()).ok();
+
+    let sources: Value = (0..100)
+        .map(|index| json!({ "prefix": format!("p{index}"), "configMapRef": { "name": "big" } }))
+        .collect();
+    let items: Value = (0..100).map(|index| json!({ "key": "k", "path": format!("f{index}") })).collect();
+    let pod = |name: &str| Pod::new(name, "new:v1").spec(json!({ "restartPolicy": "Never" }));
+    fixture.create(pod("variables").container(json!({ "envFrom": sources }))).await;
+    fixture
+        .create(pod("files").mount("/data", json!({ "configMap": { "name": "big", "items": items } })))
+        .await;
+    kubectl.eventually_event("variables", "environment and arguments are longer than").await;
+    kubectl.eventually_event("files", "would take more than 64Mi of memory").await;
+
+    fixture.create(pod("neighbour").mount("/data", json!({ "configMap": { "name": "big" } }))).await;
+    kubectl.eventually_field("neighbour", ".status.phase", "Succeeded").await;
+}
+
 /// A line of `/proc/PID/status`, without its name.
 fn status_of(pid: &str, name: &str) -> Option<String> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

@@ -28,8 +28,8 @@ use crate::identity::PodIdentity;
 pub const FRESH: Duration = Duration::from_millis(500);
 /// The maximum age of a cached object when mounted volumes are refreshed.
 pub const RECENT: Duration = Duration::from_secs(5);
-const FORGET_AFTER: Duration = Duration::from_mins(2);
-const SWEEP_ABOVE: usize = 1024;
+/// The time after which an unused object is dropped. It is short, because no caller accepts one older than [`RECENT`].
+const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 pub struct Objects {
     cluster: Arc<dyn Cluster>,
@@ -49,21 +49,22 @@ type Slots<T> = HashMap<(String, String), (Instant, Slot<T>)>;
 
 struct Cache<T> {
     /// Held briefly. Only the slot's own lock is held during an API request, so each object has one fetch in flight at
-    /// most.
-    slots: Mutex<Slots<T>>,
+    /// most. The instant is that of the last sweep.
+    slots: Mutex<(Slots<T>, Instant)>,
 }
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {
-        Self { slots: Mutex::default() }
+        Self { slots: Mutex::new((Slots::new(), Instant::now())) }
     }
 }
 
 impl<T> Cache<T> {
-    fn slot(&self, namespace: &str, name: &str) -> Slot<T> {
-        let mut slots = self.slots.lock();
-        let now = Instant::now();
-        if slots.len() > SWEEP_ABOVE {
+    fn slot(&self, namespace: &str, name: &str, now: Instant) -> Slot<T> {
+        let mut guard = self.slots.lock();
+        let (slots, swept_at) = &mut *guard;
+        if now.duration_since(*swept_at) >= FORGET_AFTER {
+            *swept_at = now;
             slots.retain(|_, (used, _)| now.duration_since(*used) < FORGET_AFTER);
         }
         let entry = slots.entry((namespace.into(), name.into())).or_insert_with(|| (now, Slot::default()));
@@ -77,7 +78,7 @@ impl<T> Cache<T> {
         max_age: Duration,
         fetch: impl Future<Output = ClusterResult<T>>,
     ) -> ClusterResult<Arc<T>> {
-        let slot = self.slot(namespace, name);
+        let slot = self.slot(namespace, name, Instant::now());
         let mut slot = slot.lock().await;
         if let Some((at, result)) = &*slot
             && at.elapsed() <= max_age
@@ -183,5 +184,20 @@ fn as_kubelet(error: ClusterError, kind: &str, name: &str) -> ClusterError {
     match error {
         ClusterError::NotFound(_) => ClusterError::NotFound(format!("{kind} {name:?} not found")),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_that_no_pod_uses_any_more_are_dropped() {
+        let cache = Cache::<String>::default();
+        let start = Instant::now();
+        let unused = Arc::downgrade(&cache.slot("shop", "unused", start));
+        let used = Arc::downgrade(&cache.slot("shop", "used", start + FORGET_AFTER / 2));
+        cache.slot("shop", "other", start + FORGET_AFTER);
+        assert_eq!((unused.strong_count(), used.strong_count()), (0, 1));
     }
 }

@@ -1,15 +1,18 @@
 //! A container's environment, command and arguments, with every reference resolved.
+//!
+//! **Invariant:** a value is charged to the container's limit before it is copied. A few bytes of a pod can name a
+//! ConfigMap of a megabyte, and do so thousands of times.
 
-use std::collections::{BTreeMap, HashMap};
-
-use k8s_cri::v1 as cri;
-use k8s_openapi::{
-    ByteString,
-    api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource},
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
 };
 
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvFromSource, EnvVar, EnvVarSource, Secret};
+
 use super::{
-    expansion::{self, expand},
+    expansion::expand,
     field_path::{self, Addresses},
 };
 use crate::{
@@ -20,23 +23,76 @@ use crate::{
     },
 };
 
+/// The maximum size of a container's environment, command and arguments, in bytes: Linux's limit for all together.
+const MAX_BYTES: usize = 2 << 20;
+/// The same for all containers of a pod, in equal parts. The runtime holds them for as long as the containers exist.
+const MAX_POD_BYTES: usize = 16 << 20;
+/// The bytes that a variable or an argument costs beside its text, so that tiny ones are limited, too.
+const OVERHEAD: usize = 32;
+/// The prefix of the variables for the API server's Service, which every container gets.
+const API_PREFIX: &str = "KUBERNETES_";
+
 /// A container's environment variables, in order of first definition.
 #[derive(Debug, Default)]
 pub struct Environment {
     order: Vec<String>,
     values: HashMap<String, String>,
-    /// Bytes of all names and values, replaced ones included.
+    /// The maximum of `bytes`.
+    limit: usize,
+    /// The cost of all variables, replaced and skipped ones included.
     bytes: usize,
     /// Keys of `envFrom` sources that cannot be variable names.
     pub skipped: Vec<String>,
+    /// Whether the variables for the namespace's Services were left out, because they exceed the limit.
+    pub lacks_service_links: bool,
 }
 
 impl Environment {
-    fn set(&mut self, name: &str, value: String) {
-        self.bytes += name.len() + value.len();
-        if self.values.insert(name.to_owned(), value).is_none() {
+    fn charge(&mut self, bytes: usize) -> Result<(), String> {
+        if bytes + OVERHEAD > self.remaining() {
+            return Err(self.too_long());
+        }
+        self.bytes += bytes + OVERHEAD;
+        Ok(())
+    }
+
+    fn too_long(&self) -> String {
+        format!(
+            "environment and arguments are longer than {} bytes once references are resolved; mount large values as files",
+            self.limit
+        )
+    }
+
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        self.charge(name.len() + value.len())?;
+        if self.values.insert(name.to_owned(), value.to_owned()).is_none() {
             self.order.push(name.to_owned());
         }
+        Ok(())
+    }
+
+    /// Sets the variable for one key of an `envFrom` source, or skips it if its name is invalid.
+    fn set_from_key(&mut self, prefix: &str, key: &str, value: &str) -> Result<(), String> {
+        let name = format!("{prefix}{key}");
+        if name.is_empty() || name.contains('=') || name.bytes().any(|byte| !(32..127).contains(&byte)) {
+            self.charge(name.len())?;
+            self.skipped.push(name);
+            return Ok(());
+        }
+        self.set(&name, value)
+    }
+
+    /// Adds the variables for Services. The pod's author does not choose how many Services there are, so the container
+    /// starts without their variables if these do not fit.
+    fn add_services(&mut self, services: &BTreeMap<String, String>) -> Result<(), String> {
+        let bytes: usize = services.iter().map(|(name, value)| name.len() + value.len() + OVERHEAD).sum();
+        self.lacks_service_links = bytes > self.remaining();
+        for (name, value) in services {
+            if self.get(name).is_none() && (!self.lacks_service_links || name.starts_with(API_PREFIX)) {
+                self.set(name, value)?;
+            }
+        }
+        Ok(())
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -50,21 +106,25 @@ impl Environment {
 
     /// The number of bytes left for further variables or arguments.
     fn remaining(&self) -> usize {
-        expansion::MAX_BYTES.saturating_sub(self.bytes)
+        self.limit - self.bytes
     }
 
-    /// `command` or `args` with `$(VAR)` replaced.
+    /// The container's `command` and `args`, with `$(VAR)` replaced.
     ///
     /// # Errors
     /// The message for `CreateContainerConfigError`, if the result is too long.
-    pub fn expand_all(&self, texts: Option<&Vec<String>>) -> Result<Vec<String>, String> {
+    pub fn command_line(&self, container: &Container) -> Result<[Vec<String>; 2], String> {
         let mut remaining = self.remaining();
-        let expanded = texts.into_iter().flatten().map(|text| {
-            let text = expand(text, remaining, |name| self.get(name))?;
-            remaining -= text.len();
-            Ok(text)
-        });
-        expanded.collect()
+        let mut lists = [Vec::new(), Vec::new()];
+        for (list, texts) in lists.iter_mut().zip([&container.command, &container.args]) {
+            for text in texts.iter().flatten() {
+                remaining = remaining.checked_sub(OVERHEAD).ok_or_else(|| self.too_long())?;
+                let text = expand(text, remaining, |name| self.get(name)).ok_or_else(|| self.too_long())?;
+                remaining -= text.len();
+                list.push(text);
+            }
+        }
+        Ok(lists)
     }
 }
 
@@ -81,38 +141,33 @@ impl Sources<'_> {
     /// # Errors
     /// A text for `CreateContainerConfigError`.
     pub async fn environment(&self, container: &Container) -> Result<Environment, String> {
-        let mut environment = Environment::default();
+        let limit = MAX_BYTES.min(MAX_POD_BYTES / self.pod.all_containers().count().max(1));
+        let mut environment = Environment { limit, ..Environment::default() };
         for source in container.env_from.iter().flatten() {
             self.add_all(source, &mut environment).await?;
         }
         for variable in container.env.iter().flatten() {
             if let Some(value) = self.value(variable, container, &environment).await? {
-                environment.set(&variable.name, value);
+                environment.set(&variable.name, &value)?;
             }
         }
-        for (name, value) in self.services {
-            if environment.get(name).is_none() {
-                environment.set(name, value.clone());
-            }
-        }
+        environment.add_services(self.services)?;
         Ok(environment)
     }
 
     async fn add_all(&self, source: &EnvFromSource, environment: &mut Environment) -> Result<(), String> {
         let prefix = source.prefix.as_deref().unwrap_or_default();
-        let data = if let Some(reference) = &source.config_map_ref {
-            self.config_map(&reference.name, reference.optional).await?
+        if let Some(reference) = &source.config_map_ref {
+            let Some(config_map) = self.config_map(&reference.name, reference.optional).await? else {
+                return Ok(());
+            };
+            for (key, value) in config_map.data.iter().flatten() {
+                environment.set_from_key(prefix, key, value)?;
+            }
         } else if let Some(reference) = &source.secret_ref {
-            self.secret(&reference.name, reference.optional).await?
-        } else {
-            None
-        };
-        for (key, value) in data.into_iter().flatten() {
-            let name = format!("{prefix}{key}");
-            if name.is_empty() || name.contains('=') || name.bytes().any(|byte| !(32..127).contains(&byte)) {
-                environment.skipped.push(name);
-            } else {
-                environment.set(&name, value);
+            let Some(secret) = self.secret(&reference.name, reference.optional).await? else { return Ok(()) };
+            for (key, value) in secret.data.iter().flatten() {
+                environment.set_from_key(prefix, key, &String::from_utf8_lossy(&value.0))?;
             }
         }
         Ok(())
@@ -128,7 +183,9 @@ impl Sources<'_> {
             let text = variable.value.as_deref().unwrap_or_default();
             let lookup =
                 |name: &str| environment.get(name).or_else(|| self.services.get(name).map(String::as_str));
-            return expand(text, environment.remaining(), lookup).map(Some);
+            return expand(text, environment.remaining(), lookup)
+                .map(Some)
+                .ok_or_else(|| environment.too_long());
         };
         self.referenced(source, container).await
     }
@@ -150,69 +207,55 @@ impl Sources<'_> {
             resources::field_value(&field.resource, field.divisor.as_ref(), requirements, self.allocatable)
                 .map(Some)
         } else if let Some(reference) = &source.config_map_key_ref {
-            let data = self.config_map(&reference.name, reference.optional).await?;
+            let Some(config_map) = self.config_map(&reference.name, reference.optional).await? else {
+                return Ok(None);
+            };
+            let value = config_map.data.as_ref().and_then(|data| data.get(&reference.key)).cloned();
             let missing =
                 format!("couldn't find key {} in ConfigMap {namespace}/{}", reference.key, reference.name);
-            pick(data, &reference.key, reference.optional, missing)
+            required(value, reference.optional, missing)
         } else if let Some(reference) = &source.secret_key_ref {
-            let data = self.secret(&reference.name, reference.optional).await?;
+            let Some(secret) = self.secret(&reference.name, reference.optional).await? else {
+                return Ok(None);
+            };
+            let value = secret.data.as_ref().and_then(|data| data.get(&reference.key));
+            let value = value.map(|value| String::from_utf8_lossy(&value.0).into_owned());
             let missing =
                 format!("couldn't find key {} in Secret {namespace}/{}", reference.key, reference.name);
-            pick(data, &reference.key, reference.optional, missing)
+            required(value, reference.optional, missing)
         } else {
             Err("this kind of valueFrom is not supported by this node".into())
         }
     }
 
-    async fn config_map(
-        &self,
-        name: &str,
-        optional: Option<bool>,
-    ) -> Result<Option<BTreeMap<String, String>>, String> {
+    async fn config_map(&self, name: &str, optional: Option<bool>) -> Result<Option<Arc<ConfigMap>>, String> {
         match self.objects.config_map(&self.pod.identity.namespace, name, FRESH).await {
-            Ok(config_map) => Ok(Some(config_map.data.clone().unwrap_or_default())),
+            Ok(config_map) => Ok(Some(config_map)),
             Err(ClusterError::NotFound(_)) if optional == Some(true) => Ok(None),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    async fn secret(
-        &self,
-        name: &str,
-        optional: Option<bool>,
-    ) -> Result<Option<BTreeMap<String, String>>, String> {
+    async fn secret(&self, name: &str, optional: Option<bool>) -> Result<Option<Arc<Secret>>, String> {
         match self.objects.secret(&self.pod.identity.namespace, name, FRESH).await {
-            Ok(secret) => Ok(Some(secret.data.iter().flatten().map(as_text).collect())),
+            Ok(secret) => Ok(Some(secret)),
             Err(ClusterError::NotFound(_)) if optional == Some(true) => Ok(None),
             Err(error) => Err(error.to_string()),
         }
     }
 }
 
-fn as_text((key, value): (&String, &ByteString)) -> (String, String) {
-    (key.clone(), String::from_utf8_lossy(&value.0).into_owned())
-}
-
-fn pick(
-    data: Option<BTreeMap<String, String>>,
-    key: &str,
+/// Turns a missing value into the error `missing`, unless the reference is optional.
+fn required(
+    value: Option<String>,
     optional: Option<bool>,
     missing: String,
 ) -> Result<Option<String>, String> {
-    match data {
-        None => Ok(None),
-        Some(mut data) => match data.remove(key) {
-            Some(value) => Ok(Some(value)),
-            None if optional == Some(true) => Ok(None),
-            None => Err(missing),
-        },
-    }
+    if value.is_some() || optional == Some(true) { Ok(value) } else { Err(missing) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use serde_json::json;
 
     use super::*;
@@ -270,6 +313,18 @@ mod tests {
         );
         let error = environment_of(json!({ "name": "c", "env": env })).await.unwrap_err();
         assert!(error.contains("longer than"), "{error}");
+    }
+
+    #[test]
+    fn service_links_that_do_not_fit_are_left_out_except_for_the_api_server() {
+        let names = ["BACK_SERVICE_HOST", "KUBERNETES_SERVICE_HOST"];
+        let services = BTreeMap::from(names.map(|name| (name.to_owned(), "127.4.0.9".to_owned())));
+        for (limit, expected) in [(200, [true, true]), (100, [false, true])] {
+            let mut environment = Environment { limit, ..Environment::default() };
+            environment.add_services(&services).unwrap();
+            assert_eq!(names.map(|name| environment.get(name).is_some()), expected);
+            assert_eq!(environment.lacks_service_links, !expected[0]);
+        }
     }
 
     #[tokio::test]

@@ -221,6 +221,7 @@ impl ContainerInput<'_> {
         if options != WasmOptions::default() {
             annotations.insert(WASM_OPTIONS.into(), json!(options).to_string());
         }
+        let [command, args] = self.environment.command_line(container)?;
         Ok(cri::ContainerConfig {
             metadata: Some(cri::ContainerMetadata {
                 name: container.name.clone(),
@@ -231,8 +232,8 @@ impl ContainerInput<'_> {
                 user_specified_image: image,
                 ..Default::default()
             }),
-            command: self.environment.expand_all(container.command.as_ref())?,
-            args: self.environment.expand_all(container.args.as_ref())?,
+            command,
+            args,
             working_dir: container.working_dir.clone().unwrap_or_default(),
             envs: self.environment.to_cri(),
             labels,

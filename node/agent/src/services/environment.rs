@@ -6,6 +6,9 @@ use k8s_openapi::api::core::v1::Service;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+/// The number of variables after which no more are made. No container's environment has the capacity for that many.
+const MAX_VARIABLES: usize = 50_000;
+
 /// All Services of the cluster; the data plane feed keeps it up to date.
 pub struct Services {
     /// Services by namespace and name. The lock is held only briefly.
@@ -72,7 +75,9 @@ impl Services {
         }
         let mut variables = BTreeMap::new();
         for (name, service) in chosen {
-            add_variables(name, service, &mut variables);
+            if variables.len() < MAX_VARIABLES || name == "kubernetes" {
+                add_variables(name, service, &mut variables);
+            }
         }
         variables
     }

@@ -11,6 +11,7 @@ mod pod_certificates; // Keys and certificates of `podCertificate` sources.
 mod pod_memory;
 pub mod provisioner; // Makes the volumes of the class `local`.
 pub mod storage_limits; // Evicts pods that use more disk space than they may.
+mod text_memory; // Bounds the memory that volumes with text from the API take.
 mod tokens; // Tokens of service accounts.
 mod writer; // Replaces all files of a volume at once.
 
@@ -19,6 +20,7 @@ pub use node_storage::NodeStorage;
 pub use persistent::{PersistentVolumes, Space, VolumeUse};
 pub use pod_certificates::PodCertificates;
 pub use pod_memory::PodMemory;
+pub use text_memory::{TextBudget, TextMemory};
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +47,7 @@ use crate::{
     cluster::{ClusterError, Objects},
     container_config::{
         Environment,
-        expansion::{self, expand},
+        expansion::expand,
         field_path::{self, Addresses},
     },
     identity::Directories,
@@ -58,12 +60,17 @@ use crate::{
 
 const DEFAULT_MODE: i32 = 0o644;
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
+/// The maximum length of an expanded `subPathExpr`, in bytes: Linux's `PATH_MAX`.
+const MAX_SUB_PATH: usize = 4096;
 
 /// The path of each volume, by name.
 pub type VolumePaths = BTreeMap<String, PathBuf>;
 
 /// The pulled image of each image volume, by the volume's name.
 pub type VolumeImages = BTreeMap<String, cri::ImageSpec>;
+
+/// A value of a ConfigMap or Secret that is to become a file: its path, content and mode.
+type Selected<'a> = (&'a str, &'a [u8], i32);
 
 /// Why a volume could not be set up.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +102,7 @@ pub struct VolumeSources<'a> {
     pub directories: &'a Directories,
     pub addresses: &'a Addresses,
     pub allocatable: Allocatable,
+    pub budget: TextBudget<'a>,
     /// The maximum age of a cached ConfigMap or Secret.
     pub max_age: Duration,
 }
@@ -182,6 +190,8 @@ impl VolumeSources<'_> {
 
     /// Writes the files of a volume filled from the API, readable by the pod's `fsGroup`.
     fn write(&self, directory: PathBuf, mut payload: Payload) -> Result<PathBuf, String> {
+        let files: u64 = payload.iter().map(|(path, file)| writer::cost(path, file.content.len())).sum();
+        self.budget.hold(&directory, files + writer::cost_of_retained(&directory))?;
         let Some(group) = fs_group(self.pod) else { return write(directory, payload) };
         for file in payload.values_mut() {
             file.mode |= 0o440;
@@ -238,7 +248,7 @@ impl VolumeSources<'_> {
             }
         };
         let mut payload = Payload::new();
-        add(&mut payload, &source.path, token.into_bytes(), mode)?;
+        self.add(&mut payload, &source.path, token.into_bytes(), mode)?;
         Ok(payload)
     }
 
@@ -262,7 +272,7 @@ impl VolumeSources<'_> {
                 Some(contents) => contents[index].clone().into_bytes(),
                 None => fs::read(directory.join(path)).map_err(|_| "credential bundle is not issued yet")?,
             };
-            add(&mut payload, path, content, mode)?;
+            self.add(&mut payload, path, content, mode)?;
         }
         Ok(payload)
     }
@@ -285,7 +295,7 @@ impl VolumeSources<'_> {
             found => found.map_err(|error| error.to_string())?.as_bytes().to_vec(),
         };
         let mut payload = Payload::new();
-        add(&mut payload, &source.path, content, mode)?;
+        self.add(&mut payload, &source.path, content, mode)?;
         Ok(payload)
     }
 
@@ -297,12 +307,21 @@ impl VolumeSources<'_> {
             Err(ClusterError::NotFound(_)) if is_optional => return Ok(Payload::new()),
             Err(error) => return Err(error.to_string()),
         };
-        let text =
-            config_map.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone().into_bytes()));
-        let binary =
-            config_map.binary_data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
-        let what = format!("configmap {:?}", source.name);
-        select(text.chain(binary).collect(), source.items.as_deref(), mode, is_optional, &what)
+        let (text, binary) = (config_map.data.as_ref(), config_map.binary_data.as_ref());
+        let Some(items) = source.items.as_deref().filter(|items| !items.is_empty()) else {
+            let text = text.into_iter().flatten().map(|(key, value)| (key.as_str(), value.as_bytes(), mode));
+            let binary =
+                binary.into_iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice(), mode));
+            return self.copy(text.chain(binary));
+        };
+        let lookup = |key: &str| match binary.and_then(|binary| binary.get(key)) {
+            Some(value) => Some(value.0.as_slice()),
+            None => text.and_then(|text| text.get(key)).map(String::as_bytes),
+        };
+        let files = select(items, lookup, mode, is_optional).map_err(|key| {
+            format!("configmap {:?} references non-existent config key: {key}", source.name)
+        })?;
+        self.copy(files.into_iter())
     }
 
     async fn secret(&self, source: &SecretProjection, mode: i32) -> Result<Payload, String> {
@@ -313,9 +332,16 @@ impl VolumeSources<'_> {
             Err(ClusterError::NotFound(_)) if is_optional => return Ok(Payload::new()),
             Err(error) => return Err(error.to_string()),
         };
-        let data = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
-        let what = format!("secret {:?}", source.name);
-        select(data.collect(), source.items.as_deref(), mode, is_optional, &what)
+        let data = secret.data.as_ref();
+        let Some(items) = source.items.as_deref().filter(|items| !items.is_empty()) else {
+            return self.copy(
+                data.into_iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice(), mode)),
+            );
+        };
+        let lookup = |key: &str| data.and_then(|data| data.get(key)).map(|value| value.0.as_slice());
+        let files = select(items, lookup, mode, is_optional)
+            .map_err(|key| format!("secret {:?} references non-existent secret key: {key}", source.name))?;
+        self.copy(files.into_iter())
     }
 
     fn downward(&self, items: &[DownwardAPIVolumeFile], mode: i32) -> Result<Payload, String> {
@@ -337,7 +363,23 @@ impl VolumeSources<'_> {
             } else {
                 return Err(format!("{}: neither fieldRef nor resourceFieldRef", item.path));
             };
-            add(&mut payload, &item.path, content.into_bytes(), item.mode.unwrap_or(mode))?;
+            self.add(&mut payload, &item.path, content.into_bytes(), item.mode.unwrap_or(mode))?;
+        }
+        Ok(payload)
+    }
+
+    /// Charges one file, and adds it to the payload.
+    fn add(&self, payload: &mut Payload, path: &str, content: Vec<u8>, mode: i32) -> Result<(), String> {
+        self.budget.charge([writer::cost(path, content.len())])?;
+        add(payload, path, content, mode)
+    }
+
+    /// Charges the files, each with its path, content and mode, and only then copies them.
+    fn copy<'f>(&self, files: impl Iterator<Item = Selected<'f>> + Clone) -> Result<Payload, String> {
+        self.budget.charge(files.clone().map(|(path, content, _)| writer::cost(path, content.len())))?;
+        let mut payload = Payload::new();
+        for (path, content, mode) in files {
+            add(&mut payload, path, content.to_vec(), mode)?;
         }
         Ok(payload)
     }
@@ -362,39 +404,22 @@ fn write(path: PathBuf, payload: Payload) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-/// Maps ConfigMap or Secret data to files: all keys, or only those in `items`, at the paths given there.
-fn select(
-    data: BTreeMap<String, Vec<u8>>,
-    items: Option<&[KeyToPath]>,
+/// The files that `items` make of a ConfigMap or Secret. The error is the first key that is missing and not optional.
+fn select<'a>(
+    items: &'a [KeyToPath],
+    lookup: impl Fn(&str) -> Option<&'a [u8]>,
     mode: i32,
     is_optional: bool,
-    what: &str,
-) -> Result<Payload, String> {
-    let mut payload = Payload::new();
-    let Some(items) = items.filter(|items| !items.is_empty()) else {
-        for (key, content) in data {
-            add(&mut payload, &key, content, mode)?;
-        }
-        return Ok(payload);
-    };
+) -> Result<Vec<Selected<'a>>, &'a str> {
+    let mut files = Vec::new();
     for item in items {
-        match data.get(&item.key) {
-            Some(content) => add(&mut payload, &item.path, content.clone(), item.mode.unwrap_or(mode))?,
+        match lookup(&item.key) {
+            Some(content) => files.push((item.path.as_str(), content, item.mode.unwrap_or(mode))),
             None if is_optional => (),
-            None => {
-                return Err(format!(
-                    "{what} references non-existent {what_kind}: {}",
-                    item.key,
-                    what_kind = kind_word(what)
-                ));
-            }
+            None => return Err(item.key.as_str()),
         }
     }
-    Ok(payload)
-}
-
-fn kind_word(what: &str) -> &'static str {
-    if what.starts_with("secret") { "secret key" } else { "config key" }
+    Ok(files)
 }
 
 fn add(payload: &mut Payload, path: &str, content: Vec<u8>, mode: i32) -> Result<(), String> {
@@ -524,7 +549,11 @@ fn image_mount(
 
 /// The mount's `subPath`, or its expanded `subPathExpr`.
 fn sub_path_of(mount: &VolumeMount, environment: &Environment) -> Result<Option<String>, String> {
-    let replaced = |text: &String| expand(text, expansion::MAX_BYTES, |name| environment.get(name));
+    let replaced = |text: &String| {
+        expand(text, MAX_SUB_PATH, |name| environment.get(name)).ok_or_else(|| {
+            format!("subPathExpr of volumeMount {:?} expands to more than {MAX_SUB_PATH} bytes", mount.name)
+        })
+    };
     let expanded = mount.sub_path_expr.as_ref().map(replaced).transpose()?;
     Ok(expanded.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty()))
 }

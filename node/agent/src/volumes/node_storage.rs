@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{NodeDisk, PersistentVolumes, PodCertificates, storage_limits::StorageLimits};
+use super::{NodeDisk, PersistentVolumes, PodCertificates, TextMemory, storage_limits::StorageLimits};
 use crate::{
     csi::{Drivers, KubeletDir},
     node::NodeContext,
@@ -14,6 +14,7 @@ pub struct NodeStorage {
     pub drivers: Arc<Drivers>,
     pub volumes: Arc<PersistentVolumes>,
     pub certificates: PodCertificates,
+    pub texts: TextMemory,
     pub disk: NodeDisk,
     pub limits: StorageLimits,
 }
@@ -26,6 +27,7 @@ impl NodeStorage {
             drivers,
             volumes: Arc::new(volumes.with_metrics(node.metrics.clone())),
             certificates: PodCertificates::new(node.cluster.clone()),
+            texts: TextMemory::for_dir(node.directories.texts()),
             disk: NodeDisk::new(settings.data_dir.clone(), settings.eviction.disk),
             limits: StorageLimits::default(),
         }

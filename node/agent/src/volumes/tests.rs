@@ -38,8 +38,9 @@ async fn set_up_from(
     let objects = Objects::new(cluster.clone());
     let directories = Directories::new(directory);
     let drivers = Arc::new(Drivers::new("amber", KubeletDir::new(directory.join("kubelet"))));
+    let (pod, memory) = (pod(volume), TextMemory::new(1 << 30));
     let sources = VolumeSources {
-        pod: &pod(volume),
+        pod: &pod,
         objects: &objects,
         certificates: &PodCertificates::new(cluster.clone()),
         events: &Events::start(cluster.clone(), "amber", &Supervisor::default()),
@@ -47,6 +48,7 @@ async fn set_up_from(
         directories: &directories,
         addresses: &Addresses::default(),
         allocatable: Allocatable::default(),
+        budget: memory.budget(&pod),
         max_age: FRESH,
     };
     sources.set_up().await

@@ -17,6 +17,9 @@ use jiff::Timestamp;
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 const NOTHING: &str = "..nothing";
+const MOUNTED: &str = ".mounted";
+/// The bytes that a file in memory takes at least, and that a directory is assumed to take.
+const PAGE: u64 = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
@@ -55,34 +58,69 @@ pub fn part(directory: &Path, path: &str) -> io::Result<PathBuf> {
 
 /// The marker file that says that a directory of this version is mounted: the version then stays as long as the volume.
 fn mark(directory: &Path, version: &Path) -> PathBuf {
-    directory.join(format!("{}.mounted", version.display()))
+    directory.join(format!("{}{MOUNTED}", version.display()))
 }
 
-/// Makes the directory hold exactly the payload; true if anything changed.
+/// The bytes of memory that a file of `len` bytes takes: whole pages, and one for each directory in its path.
+pub fn cost(path: &str, len: usize) -> u64 {
+    PAGE * ((len as u64).div_ceil(PAGE).max(1) + path.matches('/').count() as u64)
+}
+
+/// The bytes of memory that the volume's old versions take, which stay because they were mounted.
+pub fn cost_of_retained(directory: &Path) -> u64 {
+    let cost_of_version = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let version = name.to_str()?.strip_suffix(MOUNTED).filter(|version| version.starts_with(".."))?;
+        let is_current =
+            fs::read_link(directory.join(DATA)).is_ok_and(|current| current == Path::new(version));
+        (!is_current).then(|| cost_below(&directory.join(version)))
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(cost_of_version).sum()
+}
+
+fn cost_below(directory: &Path) -> u64 {
+    let cost_of_entry = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => PAGE + cost_below(&entry.path()),
+        Ok(metadata) => cost("", metadata.len() as usize),
+        Err(_) => 0,
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().map(cost_of_entry).sum()
+}
+
+/// Makes the directory hold exactly the payload; true if anything changed. A new volume that cannot be written is
+/// removed, and an existing one is left with a single version.
 pub fn write(directory: &Path, payload: &Payload) -> io::Result<bool> {
     fs::create_dir_all(directory)?;
-    let data = directory.join(DATA);
-    let old = fs::read_link(&data).ok();
-    if let Some(old) = &old
-        && is_current(&directory.join(old), payload)
-    {
+    let Ok(old) = fs::read_link(directory.join(DATA)) else {
+        let written = write_version(directory, payload).and_then(|()| link_names(directory, payload, true));
+        return written.map(|()| true).inspect_err(|_| {
+            let _ = fs::remove_dir_all(directory);
+        });
+    };
+    if is_current(&directory.join(&old), payload) {
         return Ok(false);
     }
-    let name = format!("..{}", Timestamp::now().strftime("%Y_%m_%d_%H_%M_%S.%f"));
-    let fresh = directory.join(&name);
-    // On a full disk, each attempt would leave a directory behind.
-    write_files(&fresh, payload).inspect_err(|_| {
-        let _ = fs::remove_dir_all(&fresh);
-    })?;
-    let link = directory.join(NEW_DATA);
-    remove_if_there(&link)?;
-    symlink(&name, &link)?;
-    fs::rename(&link, &data)?;
-    link_names(directory, payload, old.is_none())?;
-    if let Some(old) = old.filter(|old| !mark(directory, old).exists()) {
+    write_version(directory, payload)?;
+    let linked = link_names(directory, payload, false);
+    if !mark(directory, &old).exists() {
         fs::remove_dir_all(directory.join(old))?;
     }
-    Ok(true)
+    linked.map(|()| true)
+}
+
+/// Writes the payload to a new directory, and points `..data` to it.
+fn write_version(directory: &Path, payload: &Payload) -> io::Result<()> {
+    let name = format!("..{}", Timestamp::now().strftime("%Y_%m_%d_%H_%M_%S.%f"));
+    let (fresh, link) = (directory.join(&name), directory.join(NEW_DATA));
+    let written = write_files(&fresh, payload).and_then(|()| {
+        remove_if_there(&link)?;
+        symlink(&name, &link)?;
+        fs::rename(&link, directory.join(DATA))
+    });
+    // On a full disk, each attempt would leave a directory behind.
+    written.inspect_err(|_| {
+        let _ = fs::remove_dir_all(&fresh);
+    })
 }
 
 fn is_current(directory: &Path, payload: &Payload) -> bool {
@@ -197,6 +235,20 @@ mod tests {
         let new = part(directory.path(), "sub").unwrap();
         assert!(write(directory.path(), &payload(&[("b", "3")])).unwrap());
         assert_eq!([old, new].map(|dir| fs::read_to_string(dir.join("a")).unwrap()), ["1", "2"]);
+        assert_eq!(cost_of_retained(directory.path()), 2 * cost("sub/a", 1));
+    }
+
+    #[test]
+    fn a_new_volume_that_cannot_be_written_is_removed_and_an_existing_one_keeps_its_files() {
+        let directory = TempDir::new().unwrap();
+        let volume = directory.path().join("v");
+        let impossible = payload(&[("a", "2"), ("a/b", "3")]);
+        assert!(write(&volume, &impossible).is_err());
+        assert!(!volume.exists());
+        assert!(write(&volume, &payload(&[("a", "1")])).unwrap());
+        assert!(write(&volume, &impossible).is_err());
+        assert_eq!(fs::read_to_string(volume.join("a")).unwrap(), "1");
+        assert_eq!(fs::read_dir(&volume).unwrap().count(), 3, "the version, `..data` and `a`");
     }
 
     #[test]

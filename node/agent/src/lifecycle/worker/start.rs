@@ -239,6 +239,19 @@ impl Worker {
                 message,
             );
         }
+        if environment.lacks_service_links {
+            let message = format!(
+                "Container {} gets no variables for the namespace's Services, because they exceed the size of its \
+                 environment; use DNS names, and set enableServiceLinks to false",
+                container.name
+            );
+            self.context.node.events.pod(
+                &self.pod.identity,
+                EventKind::Warning,
+                "TooManyServiceLinks",
+                message,
+            );
+        }
         let paths = self.volumes.clone().unwrap_or_default();
         let restart_count = start.restart_count;
         let mut mounts = volumes::mounts(&self.pod, container, &paths, volume_images, &environment)?;

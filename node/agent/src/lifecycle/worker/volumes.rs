@@ -38,6 +38,7 @@ impl Worker {
             directories: &self.context.node.directories,
             addresses: &addresses,
             allocatable: self.context.allocatable.within(self.pod.spec()),
+            budget: self.context.storage.texts.budget(&self.pod),
             max_age,
         };
         match sources.set_up().await {
@@ -87,6 +88,7 @@ impl Worker {
         for volumes in self.context.node.directories.volumes(&self.pod.identity.uid) {
             remove(&volumes).await;
         }
+        self.context.storage.texts.forget(&self.pod.identity.uid);
         true
     }
 }

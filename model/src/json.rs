@@ -30,6 +30,9 @@ const MAX_DEPTH: usize = 127;
 const MAX_TOLD: usize = 1000;
 /// A path counts once more towards [`MAX_TOLD`] for each this many bytes. The key of a map in it can have megabytes.
 const LONG_PATH: usize = 1024;
+/// The maximum memory for the items of all lists in an object from a client, in bytes. The three bytes `{},` are a
+/// container or a volume of two kilobytes.
+const MAX_ITEM_BYTES: usize = 32 << 20;
 const TRANSITION_TIME: &str = "lastTransitionTime";
 
 /// Parses an object. Unknown fields are ignored. `null` stands for the zero value (`""`, `0`, `[]`, `{}`) of
@@ -38,19 +41,28 @@ const TRANSITION_TIME: &str = "lastTransitionTime";
 /// # Errors
 /// The first syntax error, or else the first value of a wrong type.
 pub fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
-    from_slice_reporting(json, &mut |_| ())
+    parse(json, &mut |_| (), usize::MAX)
 }
 
-/// As [`from_slice`], and passes the paths of unknown fields (`spec.containers[0].imagee`) to `unknown`, up
-/// to a limit of 1000.
+/// As [`from_slice`], for an object from a client. Passes the paths of unknown fields
+/// (`spec.containers[0].imagee`) to `unknown`, up to a limit of 1000.
 ///
 /// # Errors
-/// As [`from_slice`].
+/// As [`from_slice`], or the items of its lists would take more than 32 MiB.
 pub fn from_slice_reporting<T: DeserializeOwned>(
     json: &[u8],
     unknown: &mut dyn FnMut(String),
 ) -> Result<T, DecodeError> {
+    parse(json, unknown, MAX_ITEM_BYTES)
+}
+
+fn parse<T: DeserializeOwned>(
+    json: &[u8],
+    unknown: &mut dyn FnMut(String),
+    item_bytes: usize,
+) -> Result<T, DecodeError> {
     let mut reader = Reader::new(json, unknown)?;
+    reader.item_bytes = item_bytes;
     match T::deserialize(&mut reader) {
         Ok(object) => reader.end().map(|()| object),
         Err(error) => Err(reader.explain(error)),
@@ -89,6 +101,8 @@ struct Reader<'de, 'u> {
     steps: Vec<Step<'de>>,
     unknown: &'u mut dyn FnMut(String),
     told: usize,
+    /// The bytes that further items of lists may take in memory.
+    item_bytes: usize,
 }
 
 enum Step<'de> {
@@ -109,7 +123,7 @@ enum Begin<'de> {
 impl<'de, 'u> Reader<'de, 'u> {
     fn new(json: &'de [u8], unknown: &'u mut dyn FnMut(String)) -> Result<Self, DecodeError> {
         match std::str::from_utf8(json) {
-            Ok(text) => Ok(Self { text, at: 0, steps: Vec::new(), unknown, told: 0 }),
+            Ok(text) => Ok(Self { text, at: 0, steps: Vec::new(), unknown, told: 0, item_bytes: usize::MAX }),
             Err(error) => Err(serde_json::from_slice::<Value>(json)
                 .map_or_else(DecodeError::from, |_| DecodeError::custom(error))),
         }
@@ -255,6 +269,14 @@ impl<'de, 'u> Reader<'de, 'u> {
 #[cold]
 fn malformed() -> DecodeError {
     DecodeError::custom("malformed JSON")
+}
+
+#[cold]
+fn too_many_items() -> DecodeError {
+    let mib = MAX_ITEM_BYTES >> 20;
+    DecodeError::custom(format_args!(
+        "the object's lists take more than {mib} MiB once decoded; use fewer items"
+    ))
 }
 
 fn visit_number<'de, V: Visitor<'de>>(number: &Number, visitor: V) -> Result<V::Value, DecodeError> {
@@ -435,7 +457,7 @@ impl<'de> SeqAccess<'de> for Items<'_, 'de, '_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, DecodeError> {
-        if !self.advance()? {
+        if !self.advance(size_of::<T::Value>())? {
             return Ok(None);
         }
         seed.deserialize(&mut *self.reader).map(Some)
@@ -443,12 +465,14 @@ impl<'de> SeqAccess<'de> for Items<'_, 'de, '_> {
 }
 
 impl Items<'_, '_, '_> {
-    fn advance(&mut self) -> Result<bool, DecodeError> {
+    /// Moves to the next item, if there is one, and charges its `size` in bytes.
+    fn advance(&mut self, size: usize) -> Result<bool, DecodeError> {
         let Some(index) = self.next else { return Ok(false) };
         let has_next = self.reader.has_next(index == 0, b']')?;
         self.next = has_next.then_some(index + 1);
         if let (true, Some(step)) = (has_next, self.reader.steps.last_mut()) {
             *step = Step::Index(index);
+            self.reader.item_bytes = self.reader.item_bytes.checked_sub(size).ok_or_else(too_many_items)?;
         }
         Ok(has_next)
     }

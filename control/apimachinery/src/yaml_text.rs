@@ -16,8 +16,12 @@ use serde_json::{Map, Value};
 const MAX_DEPTH: usize = 128;
 /// Maximum number of repeated keys that are reported.
 const MAX_REPEATED: usize = 100;
-/// Limit on YAML alias expansion, counted in bytes and values.
-const ALLOWANCE_OF_ALIASES: usize = 1 << 20;
+/// The maximum memory for all that aliases repeat, in bytes.
+const MAX_ALIASED_BYTES: usize = 8 << 20;
+/// The memory of a value or key without its text, and the first allocation of a list and of a map, in bytes.
+const VALUE_BYTES: usize = 32;
+const LIST_BYTES: usize = 128;
+const MAP_BYTES: usize = 640;
 
 /// A YAML parse error.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +69,13 @@ pub struct Document {
 pub fn read(text: &[u8]) -> Result<Document, Error> {
     let text = std::str::from_utf8(text).map_err(|_| Error::NotUtf8)?;
     let parts = scan(text)?;
-    let budget = 2 * text.len() + ALLOWANCE_OF_ALIASES;
-    let mut reader = Reader { parts: &parts, next: 0, budget, repeated: Vec::new() };
+    let mut reader = Reader {
+        parts: &parts,
+        next: 0,
+        is_in_alias: false,
+        budget: MAX_ALIASED_BYTES,
+        repeated: Vec::new(),
+    };
     let value = if parts.is_empty() { Value::Null } else { reader.value(0)? };
     let repeated =
         reader.repeated.iter().map(|(line, key)| format!("line {line}: key {key:?} already set in map"));
@@ -193,7 +202,9 @@ struct Reader<'a> {
     parts: &'a [(Part<'a>, usize)],
     /// The index of the next element.
     next: usize,
-    /// How much the result may still grow, counted in values and bytes of text.
+    /// Whether the next element is read for an alias, and so not for the first time.
+    is_in_alias: bool,
+    /// The bytes of memory that aliases may still add to the result.
     budget: usize,
     /// Repeated keys, with the lines of their later values.
     repeated: Vec<(usize, String)>,
@@ -207,17 +218,13 @@ impl Reader<'_> {
         }
         let (part, line) = &self.parts[self.next];
         self.next += 1;
-        self.spend(1)?;
+        if self.is_in_alias {
+            self.spend(part)?;
+        }
         Ok(match part {
             Part::Plain(text) if is_not_finite(text) => return Err(Error::NotFinite(*line)),
-            Part::Plain(text) => {
-                self.spend(text.len())?;
-                plain(text)
-            }
-            Part::Text(text) => {
-                self.spend(text.len())?;
-                text.as_ref().into()
-            }
+            Part::Plain(text) => plain(text),
+            Part::Text(text) => text.as_ref().into(),
             Part::List => {
                 let mut list = Vec::new();
                 while !self.is_at_end() {
@@ -228,9 +235,11 @@ impl Reader<'_> {
             Part::Map => self.map(depth)?.into(),
             Part::Alias(target) => {
                 let next = mem::replace(&mut self.next, *target);
+                let was_in_alias = mem::replace(&mut self.is_in_alias, true);
                 // An alias inside the value that it repeats ends with an error at `MAX_DEPTH`.
                 let value = self.value(depth + 1)?;
                 self.next = next;
+                self.is_in_alias = was_in_alias;
                 value
             }
             Part::End => Value::Null,
@@ -270,9 +279,12 @@ impl Reader<'_> {
         let parts = self.parts;
         let (part, line) = &parts[self.next];
         self.next += 1;
+        let is_repeated = self.is_in_alias || matches!(part, Part::Alias(_));
         let part = if let Part::Alias(target) = part { &parts[*target].0 } else { part };
         let (Part::Plain(text) | Part::Text(text)) = part else { return Err(Error::ComplexKey(*line)) };
-        self.spend(text.len())?;
+        if is_repeated {
+            self.spend(part)?;
+        }
         if matches!(part, Part::Text(_)) {
             return Ok(Some(text.to_string()));
         }
@@ -294,8 +306,15 @@ impl Reader<'_> {
         false
     }
 
-    fn spend(&mut self, cost: usize) -> Result<(), Error> {
-        self.budget = self.budget.checked_sub(cost).ok_or(Error::TooManyAliases)?;
+    /// Charges an element that an alias repeats, without the elements in it.
+    fn spend(&mut self, part: &Part<'_>) -> Result<(), Error> {
+        let cost = match part {
+            Part::Plain(text) | Part::Text(text) => text.len(),
+            Part::List => LIST_BYTES,
+            Part::Map => MAP_BYTES,
+            Part::Alias(_) | Part::End => 0,
+        };
+        self.budget = self.budget.checked_sub(VALUE_BYTES + cost).ok_or(Error::TooManyAliases)?;
         Ok(())
     }
 }

@@ -35,6 +35,8 @@ static RESOURCE: ResourceInfo = ResourceInfo {
 };
 
 const DEFAULT_REVISION_HISTORY: i32 = 10;
+/// The maximum number of claim templates. The controller makes a claim of each for every replica.
+const MAX_CLAIM_TEMPLATES: usize = 100;
 
 const COLUMNS: &[Column] = &[
     table::NAME,
@@ -115,6 +117,10 @@ impl Kind for StatefulSets {
             check::not_negative(start.into(), &path.child("ordinals.start"), errors);
         }
         workload::selector(&spec.selector, "statefulset", &path.child("selector"), errors);
+        let claims = spec.volume_claim_templates.or_empty().len();
+        if claims > MAX_CLAIM_TEMPLATES {
+            return errors.too_many(&path.child("volumeClaimTemplates"), claims, MAX_CLAIM_TEMPLATES);
+        }
         template(spec, &path.child("template"), errors);
         for (index, claim) in spec.volume_claim_templates.or_empty().iter().enumerate() {
             let path = path.child("volumeClaimTemplates").index(index);

@@ -203,7 +203,7 @@ impl ContentType {
 
 /// Decodes a request body. `kind` names its type in the error.
 pub(super) fn decode_as<T: serde::de::DeserializeOwned>(kind: &str, json: &[u8]) -> Result<T, ApiError> {
-    naru_model::json::from_slice(json).map_err(|error| {
+    naru_model::json::from_slice_reporting(json, &mut |_| ()).map_err(|error| {
         ApiError::BadRequest(format!("{kind} in version \"v1\" cannot be handled as a {kind}: {error}"))
     })
 }

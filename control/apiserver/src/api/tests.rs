@@ -17,6 +17,7 @@ mod corners;
 mod deletions;
 mod encodings;
 mod evictions;
+mod expansion;
 mod expectations;
 mod go_clients;
 mod managers;

@@ -131,7 +131,7 @@ impl Registry {
             }
             return Ok(Deleted::Gone(entry.clone()));
         }
-        let (json, entry) = self.put(call, entry, &*old, &*new, Owners::Keep, now).await?;
+        let (json, entry) = self.put(call, (entry, &*old), &*new, Owners::Keep, usize::MAX, now).await?;
         let is_undecided = kind.behavior().orphans_by_default && options.propagation_policy.is_none();
         call.warn(is_undecided.then(|| orphan_warning(call.served.info.plural)));
         Ok(Deleted::Pending(Outcome { json, entry, is_created: false }))

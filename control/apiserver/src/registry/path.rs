@@ -51,6 +51,11 @@ pub(super) const MAX_ATTEMPTS: usize = 64;
 const MAX_STEPS_BACK: usize = 16;
 /// Maximum attempts to generate an unused name.
 const MAX_NAMES: usize = 8;
+/// The maximum size of a stored object with its `managedFields`, in bytes. The limit for requests is not enough:
+/// defaults add to an object, and so does each patch.
+const MAX_OBJECT_BYTES: usize = 3 << 20;
+/// The further bytes that a write to the status may use, so that an object at the limit still gets one.
+const STATUS_BYTES: usize = 1 << 20;
 
 /// Reads and writes objects of all kinds, for HTTP handlers and controllers alike.
 #[derive(Clone)]
@@ -280,6 +285,7 @@ impl Registry {
         if let Some(managers) = managers {
             draft = draft.with_managed_fields(managers.as_bytes());
         }
+        check_size(&draft, None, MAX_OBJECT_BYTES)?;
         let charges = match (quota::charge(view, turn.as_ref(), call, object, None, now), turn) {
             (Ok(charges), turn) => charges.in_turn(turn),
             // The quota may have capacity after all, because the in-flight writes that it counts may still fail.
@@ -443,7 +449,8 @@ impl Registry {
             self.allocate(call, view, &mut *object, Some(&*old))?;
         }
         self.0.admission.validate(self.store(), &preparation, &*object).await?;
-        let (json, entry) = self.put(call, entry, &*old, &*object, owners, now).await?;
+        let max_bytes = MAX_OBJECT_BYTES + if subresource == Subresource::Status { STATUS_BYTES } else { 0 };
+        let (json, entry) = self.put(call, (entry, &*old), &*object, owners, max_bytes, now).await?;
         // If this write removed the object, the entry has its last state before.
         if let Some(entry) =
             entry.as_ref().filter(|_| survives_round_trip && object.meta().deletion_timestamp.is_none())
@@ -454,13 +461,14 @@ impl Registry {
     }
 
     /// Writes the new state. Removes the object if it is being deleted and this update removed its last finalizer.
+    /// The object may not grow beyond `max_bytes`.
     pub(super) async fn put(
         &self,
         call: &ApiCall<'_>,
-        entry: &Arc<Entry>,
-        old: &dyn AnyObject,
+        (entry, old): (&Arc<Entry>, &dyn AnyObject),
         new: &dyn AnyObject,
         owners: Owners,
+        max_bytes: usize,
         now: Timestamp,
     ) -> Result<(Bytes, Option<Arc<Entry>>), WriteError> {
         let kind = &call.served.kind;
@@ -471,6 +479,7 @@ impl Registry {
         if let Some(managers) = owners.settle(call, &self.kinds(), entry, &draft.json, now)? {
             draft = draft.with_managed_fields(managers.as_bytes());
         }
+        check_size(&draft, Some(&**entry), max_bytes)?;
         let turn = if quota::may_grow(new) {
             self.0.admission.turn(&self.store().snapshot(), call, false).await
         } else {
@@ -533,6 +542,20 @@ impl From<ApiError> for WriteError {
 
 pub(super) fn draft(object: &dyn AnyObject) -> Result<Draft, ApiError> {
     object.draft().map_err(|error| ApiError::Internal(format!("cannot serialize the object: {error}")))
+}
+
+/// Refuses a draft above `limit` bytes, unless it is no larger than the `stored` object, which must be able to shrink
+/// and to lose its finalizers.
+fn check_size(draft: &Draft, stored: Option<&Entry>, limit: usize) -> Result<(), ApiError> {
+    let is_no_larger = |stored: &Entry| {
+        let revision = format!(r#","resourceVersion":"{}""#, stored.revision.0);
+        draft.json.len() + revision.len() <= stored.json.len()
+    };
+    if draft.json.len() <= limit || stored.is_some_and(is_no_larger) {
+        Ok(())
+    } else {
+        Err(ApiError::TooLarge { limit })
+    }
 }
 
 /// Whether an object that is being deleted can be removed: no finalizer or grace period remains.

@@ -42,7 +42,7 @@ impl Registry {
             if let Some(pod) = new.get_mut::<Pod>() {
                 assign(pod, binding, node, now);
             }
-            match self.put(call, &entry, &*old, &*new, Owners::Keep, now).await {
+            match self.put(call, (&entry, &*old), &*new, Owners::Keep, usize::MAX, now).await {
                 Ok(_) => return Ok(()),
                 Err(WriteError::Other(error)) => return Err(error),
                 Err(WriteError::AlreadyExists | WriteError::Conflict) => (),

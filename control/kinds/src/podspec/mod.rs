@@ -21,6 +21,7 @@ mod disabled;
 mod dns;
 mod env;
 mod ephemeral;
+mod limits;
 mod mounts;
 mod network_disks;
 mod operating_system;
@@ -114,7 +115,11 @@ impl<'a> Check<'a> {
 
 /// Checks the spec of a pod or template at `path`.
 pub fn validate_spec(spec: &PodSpec, owner: SpecOwner<'_>, path: &Path, errors: &mut FieldErrors) {
-    errors.check(path, |path, errors| Check::new(spec, owner).spec(path, errors));
+    errors.check(path, |path, errors| {
+        if limits::check(spec, path, errors) {
+            Check::new(spec, owner).spec(path, errors);
+        }
+    });
 }
 
 /// Checks the template of a workload at `path`.
@@ -166,6 +171,8 @@ struct Visited<'a> {
     security_context: Option<&'a k8s_openapi::api::core::v1::SecurityContext>,
     resources: Option<&'a k8s_openapi::api::core::v1::ResourceRequirements>,
     env: &'a [k8s_openapi::api::core::v1::EnvVar],
+    env_from: &'a [k8s_openapi::api::core::v1::EnvFromSource],
+    volume_mounts: &'a [k8s_openapi::api::core::v1::VolumeMount],
     ports: &'a [k8s_openapi::api::core::v1::ContainerPort],
     volume_devices: &'a [k8s_openapi::api::core::v1::VolumeDevice],
 }
@@ -177,6 +184,8 @@ impl<'a> From<&'a Container> for Visited<'a> {
             security_context: container.security_context.as_ref(),
             resources: container.resources.as_ref(),
             env: container.env.or_empty(),
+            env_from: container.env_from.or_empty(),
+            volume_mounts: container.volume_mounts.or_empty(),
             ports: container.ports.or_empty(),
             volume_devices: container.volume_devices.or_empty(),
         }
@@ -190,6 +199,8 @@ impl<'a> From<&'a EphemeralContainer> for Visited<'a> {
             security_context: container.security_context.as_ref(),
             resources: container.resources.as_ref(),
             env: container.env.or_empty(),
+            env_from: container.env_from.or_empty(),
+            volume_mounts: container.volume_mounts.or_empty(),
             ports: container.ports.or_empty(),
             volume_devices: container.volume_devices.or_empty(),
         }

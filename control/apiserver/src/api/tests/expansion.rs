@@ -1,0 +1,136 @@
+//! Inputs that expand: each is accepted at its limit, and refused beyond it.
+
+use super::*;
+
+const PODS: &str = "/api/v1/namespaces/shop/pods";
+
+fn list(len: usize, item: impl Fn(usize) -> Value) -> Value {
+    (0..len).map(item).collect()
+}
+
+fn containers(len: usize) -> Value {
+    list(len, |index| json!({ "name": format!("k{index}"), "image": "i" }))
+}
+
+/// The fields of a spec with one container, which has the list `field`.
+fn in_container(field: &str, items: Value) -> Value {
+    json!({ "containers": [{ "name": "c", "image": "i", field: items }], "volumes": [{ "name": "v", "emptyDir": {} }] })
+}
+
+/// A selector whose term or constraint has `entries` entries in all.
+fn selector(entries: usize) -> Value {
+    let values = list(entries - 2, |index| json!(format!("v{index}")));
+    json!({ "matchExpressions": [{ "key": "app", "operator": "In", "values": values }] })
+}
+
+#[tokio::test]
+async fn the_lists_of_a_pod_are_accepted_up_to_their_limits() {
+    type Fields = fn(usize) -> Value;
+    let cases: [(&str, usize, Fields); 11] = [
+        ("spec.containers", 250, |len| json!({ "containers": containers(len) })),
+        ("spec.initContainers", 250, |len| json!({ "initContainers": containers(len) })),
+        (
+            "spec.volumes",
+            500,
+            |len| json!({ "volumes": list(len, |index| json!({ "name": format!("v{index}"), "emptyDir": {} })) }),
+        ),
+        ("spec.volumes", 250, |len| {
+            let sources = list(len, |_| json!({ "configMap": { "name": "big" } }));
+            json!({ "volumes": [{ "name": "v", "projected": { "sources": sources } }] })
+        }),
+        (
+            "spec.imagePullSecrets",
+            100,
+            |len| json!({ "imagePullSecrets": list(len, |index| json!({ "name": format!("s{index}") })) }),
+        ),
+        (
+            "spec.schedulingGates",
+            1000,
+            |len| json!({ "schedulingGates": list(len, |index| json!({ "name": format!("g{index}") })) }),
+        ),
+        ("spec.containers[0].env", 5000, |len| {
+            in_container("env", list(len, |index| json!({ "name": format!("V{index}") })))
+        }),
+        ("spec.containers[0].envFrom", 1000, |len| {
+            in_container("envFrom", list(len, |_| json!({ "configMapRef": { "name": "big" } })))
+        }),
+        ("spec.containers[0].volumeMounts", 1000, |len| {
+            in_container(
+                "volumeMounts",
+                list(len, |index| json!({ "name": "v", "mountPath": format!("/m{index}") })),
+            )
+        }),
+        ("spec.affinity", 1000, |len| {
+            let terms = json!([{ "topologyKey": "zone", "labelSelector": selector(len) }]);
+            json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } })
+        }),
+        ("spec.topologySpreadConstraints", 1000, |len| {
+            json!({ "topologySpreadConstraints": [
+                { "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector(len) },
+            ] })
+        }),
+    ];
+    let cluster = Cluster::start().await;
+    let path = format!("{PODS}?dryRun=All");
+    for (field, limit, fields) in cases {
+        let with = |len: usize| {
+            let mut object = pod("p");
+            // The token's volume and mount would count, too.
+            object["spec"]["automountServiceAccountToken"] = false.into();
+            for (name, value) in fields(len).as_object().expect("fields") {
+                object["spec"][name] = value.clone();
+            }
+            object
+        };
+        let accepted = cluster.post(&path, &with(limit)).await;
+        assert_eq!(accepted.status, 201, "{field}: {}", accepted.message());
+        let bytes = accepted.body.to_string().len();
+        assert!(bytes < 1 << 20, "{field}: {bytes} bytes would be stored");
+        let refused = cluster.post(&path, &with(limit + 1)).await;
+        let message = refused.message();
+        assert_eq!(refused.status, 422, "{field}: {message}");
+        assert!(
+            message.contains(&format!("{field}: ")) && message.contains(&format!("at most {limit} ")),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn bodies_that_expand_are_refused() {
+    let cluster = Cluster::start().await;
+    let mut volumes = pod("p");
+    volumes["spec"]["volumes"] = list(100_000, |_| json!({}));
+    let mut claims = deployment("d", json!(1));
+    claims["kind"] = "StatefulSet".into();
+    claims["spec"]["volumeClaimTemplates"] = list(101, |_| json!({}));
+    // 20,000 maps from 2 kB.
+    let aliases =
+        format!("a: &a {{k: v}}\nb: &b [{}]\nc: [{}]\n", ["*a"; 200].join(","), ["*b"; 100].join(","));
+    let aliased_keys = format!("a: &a {}\nb: [{}]\n", "k".repeat(100_000), ["{*a : 1}"; 100].join(","));
+    let sets = "/apis/apps/v1/namespaces/shop/statefulsets";
+    for (path, kind, body, status, expected) in [
+        (PODS, JSON, volumes.to_string(), 400, "lists take more than 32 MiB once decoded"),
+        (sets, JSON, claims.to_string(), 422, "spec.volumeClaimTemplates: Too many: 101"),
+        (MAPS, "application/yaml", aliases, 400, "repeats too much of itself"),
+        (MAPS, "application/yaml", aliased_keys, 400, "repeats too much of itself"),
+    ] {
+        let response = cluster.exchange("POST", path, kind, JSON, body.into()).await;
+        assert_eq!(response.status, status, "{expected}");
+        assert!(response.message().contains(expected), "{}", response.message());
+    }
+}
+
+#[tokio::test]
+async fn patches_cannot_grow_an_object_without_limit() {
+    let cluster = Cluster::start().await;
+    let (all, path) =
+        ("/apis/apps/v1/namespaces/shop/deployments", "/apis/apps/v1/namespaces/shop/deployments/d");
+    cluster.post(all, &deployment("d", json!(1))).await.expect(201);
+    for (field, status) in [("command", 200), ("args", 413)] {
+        let pointer = format!("/spec/template/spec/containers/0/{field}");
+        let patch = json!([{ "op": "add", "path": pointer, "value": ["x".repeat(1_600_000)] }]);
+        let response = cluster.patch(path, "application/json-patch+json", &patch).await;
+        assert_eq!(response.status, status, "{field}");
+    }
+}

@@ -8,11 +8,14 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
 };
 use naru_model::{Object, condition, owner::controller_reference, selector};
+use serde::Serialize;
 use serde_json::json;
 
 use super::framework::{Action, Event, Report, Write, key_of};
 
 const LONGEST_NAME: usize = 253;
+/// The bytes of JSON that the objects which one reconcile makes from a template may have together.
+const BURST_BYTES: usize = 1 << 20;
 
 /// A reference to the object, as events and endpoints use it.
 pub fn reference<T: Object>(object: &T) -> ObjectReference {
@@ -71,6 +74,13 @@ pub fn until(then: Timestamp, now: Timestamp) -> Duration {
 /// The time `delay` after `then`, or the latest time that exists. Objects can hold any time and any delay.
 pub fn later(then: Timestamp, delay: impl TryInto<SignedDuration>) -> Timestamp {
     then.saturating_add(delay.try_into().unwrap_or(SignedDuration::MAX)).unwrap_or(Timestamp::MAX)
+}
+
+/// The number of objects that one reconcile may make from `template`: `max`, or fewer of a large one, but at least one.
+/// Each is a copy, in the plan or on its way through the API server, before any quota can refuse it.
+pub fn burst(template: &impl Serialize, max: usize) -> usize {
+    let bytes = serde_json::to_vec(template).map_or(1, |json| json.len());
+    (BURST_BYTES / bytes).max(1).min(max)
 }
 
 /// The count, or `None` for zero, which the API omits.

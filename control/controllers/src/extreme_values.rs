@@ -1,5 +1,5 @@
 //! Sets each number of the workload kinds to its extremes, and takes the object from creation to deletion. No controller
-//! may panic.
+//! may panic, and none may plan a copy of a large template for every replica.
 
 use k8s_openapi::api::{
     apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -13,7 +13,7 @@ use crate::{
     cron_job::CronJobs,
     daemon_set::DaemonSets,
     deployment::Deployments,
-    framework::{Controller, Typed, key_of},
+    framework::{Action, Body, Controller, Typed, key_of},
     job::Jobs,
     replica_set::{ReplicaSets, ReplicationControllers},
     stateful_set::StatefulSets,
@@ -184,4 +184,42 @@ fn no_number_of_a_job_or_cron_job_makes_a_controller_panic() {
         "schedule": "*/3 * * * *", "jobTemplate": {"spec": spec(json!({}))},
         "startingDeadlineSeconds": 600, "successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1,
     }));
+}
+
+/// The bytes of JSON in the pods and claims that one reconcile plans for a workload with 100 replicas.
+fn planned_bytes<T: Object>(controller: &dyn Controller, mut spec: Value, padding: &str) -> usize {
+    spec["template"]["spec"]["containers"][0]["args"] = json!([padding]);
+    let mut cluster = SimulatedCluster::default();
+    for index in 0..100 {
+        cluster.add::<Node>(from_value(json!({"metadata": {"name": format!("n{index}")}})).unwrap());
+    }
+    cluster.add::<T>(
+        from_value(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec})).unwrap(),
+    );
+    let plan = cluster.plan(controller, &key_of::<T>("default", "web"));
+    let created = plan.writes().filter_map(|write| match &write.action {
+        Action::Create(body @ (Body::Pod(_) | Body::PersistentVolumeClaim(_))) => Some(body.to_json().1),
+        _ => None,
+    });
+    created.map(|object| object.to_string().len()).sum()
+}
+
+#[test]
+fn one_reconcile_makes_few_copies_of_a_large_template() {
+    let large = "x".repeat(100_000);
+    let parallel = spec(json!({"replicas": 100, "podManagementPolicy": "Parallel"}));
+    let mut claims = parallel.clone();
+    claims["volumeClaimTemplates"] = json!([{"metadata": {"name": "data", "annotations": {"a": large}}}]);
+    let job = |mode: &str| spec(json!({"completionMode": mode, "parallelism": 100, "completions": 100}));
+    let (sets, jobs) = (Typed(ReplicaSets::new()), Typed(Jobs::default()));
+    for (name, bytes) in [
+        ("ReplicaSet", planned_bytes::<ReplicaSet>(&sets, spec(json!({"replicas": 100})), &large)),
+        ("StatefulSet", planned_bytes::<StatefulSet>(&Typed(StatefulSets), parallel, &large)),
+        ("claims", planned_bytes::<StatefulSet>(&Typed(StatefulSets), claims, "")),
+        ("DaemonSet", planned_bytes::<DaemonSet>(&Typed(DaemonSets::default()), spec(json!({})), &large)),
+        ("Job", planned_bytes::<Job>(&jobs, job("NonIndexed"), &large)),
+        ("indexed Job", planned_bytes::<Job>(&Typed(Jobs::default()), job("Indexed"), &large)),
+    ] {
+        assert!((100_000..1_100_000).contains(&bytes), "{name}: {bytes} bytes");
+    }
 }

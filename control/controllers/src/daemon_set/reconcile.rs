@@ -23,7 +23,7 @@ use super::{
     status,
 };
 use crate::{
-    common::{is_deleting, reference},
+    common::{burst, is_deleting, reference},
     framework::{
         Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write, decoded, key_of,
     },
@@ -271,7 +271,9 @@ impl Reconciliation<'_> {
         };
         let deleted = steps.delete.iter().take(BURST).filter_map(Member::pod);
         plan.then(steps.records.into_iter().chain(deleted.map(delete)));
-        plan.then_slowly(steps.create.iter().take(BURST).map(create));
+        if !steps.create.is_empty() {
+            plan.then_slowly(steps.create.iter().take(burst(self.set.template(), BURST)).map(create));
+        }
         if let Some(again) = steps.again {
             plan.requeue_after(again);
         }

@@ -22,7 +22,7 @@ use super::{
     template,
 };
 use crate::{
-    common::reference,
+    common::{burst, reference},
     framework::{Action, Event, Report, Write},
     replica_set::least_useful,
 };
@@ -78,7 +78,7 @@ impl<'a> RunningJob<'a> {
             return self.create_indexes(missing);
         }
         let create = self.create(template::pod(self.job, self.spec));
-        PodChanges { create: vec![create; missing], ..PodChanges::default() }
+        PodChanges { create: vec![create; burst(&self.spec.template, missing)], ..PodChanges::default() }
     }
 
     /// The number of pods that should be active.
@@ -129,12 +129,16 @@ impl<'a> RunningJob<'a> {
             taken = indexes.failed.iter().fold(taken, |taken, failed| taken.and(failed));
         }
         let mut changes = PodChanges::default();
+        let max_creates = burst(&self.spec.template, missing);
         for index in taken.missing(self.spec.completions.unwrap_or(0)).take(missing) {
             let replaced = self.replaced.get(&index).copied();
             let wait = replaced.map_or(Duration::ZERO, |pod| self.wait_after(pod));
             if wait.is_zero() {
                 let pod = template::pod_of_index(self.job, self.spec, index, replaced);
                 changes.create.push(self.create(pod));
+                if changes.create.len() == max_creates {
+                    break;
+                }
             } else {
                 changes.wait = Some(changes.wait.map_or(wait, |other| other.min(wait)));
             }

@@ -15,7 +15,7 @@ use naru_store::{Key, Meta};
 
 use super::{ranking, replicated::Replicated, status};
 use crate::{
-    common::{derived_name, is_deleting, reference},
+    common::{burst, derived_name, is_deleting, reference},
     framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write},
     members::{claim, concerned},
 };
@@ -83,7 +83,10 @@ fn manage<T: Replicated>(
             success: Some(Event::normal("SuccessfulCreate", "Created pod: {name}")),
             failure: Some(Event::warning("FailedCreate", "Error creating: {error}")),
         });
-        plan.then_slowly(std::iter::repeat_n(create, (desired - active.len()).min(BURST)));
+        plan.then_slowly(std::iter::repeat_n(
+            create,
+            (desired - active.len()).min(burst(&spec.template, BURST)),
+        ));
     } else if active.len() > desired {
         let surplus = active.len() - desired;
         let neighbours = neighbours(set, view.cache);

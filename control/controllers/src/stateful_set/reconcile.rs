@@ -19,13 +19,13 @@ use super::{
     status,
 };
 use crate::{
-    common::{is_deleting, reference, tell, until},
+    common::{burst, is_deleting, reference, tell, until},
     framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write, key_of},
     members::{claim, concerned},
     revisions::{History, Revised, template_of},
 };
 
-/// The maximum number of pods to create per reconcile, if their order does not matter.
+/// The maximum number of ordinals that get pods or claims per reconcile, if their order does not matter.
 const BURST: usize = 500;
 /// The minimum age at which a finished pod is deleted, so that a pod that cannot run is created once per
 /// second, not continuously.
@@ -181,7 +181,10 @@ impl<'a> Reconciliation<'a> {
 
     /// Creates missing pods. Returns whether surplus pods can be deleted and a rollout can continue.
     fn fill(&self, steps: &mut Steps) -> bool {
+        // Ordinals below the partition get the template of the current revision.
+        let mut remaining = burst(&(&self.set.spec, &self.current.data), BURST);
         for ordinal in self.ordinals.clone() {
+            let writes = steps.create.len() + steps.claims.len();
             let is_settled = match self.pods.get(&ordinal) {
                 Some(pod) => self.keep(ordinal, pod, steps),
                 None => {
@@ -189,7 +192,10 @@ impl<'a> Reconciliation<'a> {
                     false
                 }
             };
-            if self.is_ordered() && !is_settled || steps.create.len() >= BURST {
+            if steps.create.len() + steps.claims.len() > writes {
+                remaining -= 1;
+            }
+            if self.is_ordered() && !is_settled || remaining == 0 {
                 return false;
             }
         }

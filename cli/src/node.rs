@@ -87,6 +87,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
     }
     let mut settings = AgentSettings::new(config, name, data_dir, socket);
     settings.api_servers = credentials.servers();
+    settings.annotations.extend(credentials.key_annotation());
     settings.heartbeat = args.heartbeat_interval.map_or(settings.heartbeat, Duration::from_secs);
     settings.api_address = addresses.all[0];
     args.monitoring.apply_to(&mut settings)?;

@@ -3,6 +3,9 @@
 //! A node that joins with a token or a bootstrap kubeconfig requests, keeps and renews a certificate as a kubelet does. It is in
 //! the `kubeconfig` of the node's data directory. With `--kubeconfig`, somebody else renews the certificate, and the node reads
 //! it again.
+//!
+//! Such a node also keeps one key for good, which its Node names. With that key, a token gets the node's certificate again after
+//! it has expired. No other host's token does.
 
 use std::{
     net::SocketAddr,
@@ -26,10 +29,10 @@ use k8s_openapi::{
 use kube::{Api, Client, api::PostParams, client::ConfigExt as _, runtime::wait::await_condition};
 use naru_access::auth::{
     JoinToken, NODES,
-    pki::{self, Identity},
+    pki::{self, ClientKey, Identity},
 };
 use naru_agent::{ApiServers, certificate_outcome};
-use naru_model::condition;
+use naru_model::{condition, node_key};
 use parking_lot::Mutex;
 use rustls::{SignatureScheme, client::ResolvesClientCert, pki_types::CertificateDer, sign::CertifiedKey};
 use tokio::time::{Instant, timeout};
@@ -43,6 +46,8 @@ use crate::{
 
 /// The file in the node's data directory with the addresses of the API servers.
 const SERVERS_FILE: &str = "api-servers";
+/// The file in the node's data directory with the key for all requests that are made without its certificate.
+const KEY_FILE: &str = "node.key";
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// Timeout for the cluster to issue a certificate.
 const ISSUE_DEADLINE: Duration = Duration::from_mins(1);
@@ -59,6 +64,8 @@ const RENEW_AFTER: Duration = Duration::from_hours(1);
 pub struct NodeCredentials {
     node: String,
     source: CredentialSource,
+    /// The key in [`KEY_FILE`]. `None` if somebody else provides the certificate.
+    key: Option<ClientKey>,
     /// The file with the credentials in use.
     kubeconfig: PathBuf,
     /// `None` if the cluster is not Naru: its servers' own addresses and names may not be meant for nodes.
@@ -99,8 +106,13 @@ impl NodeCredentials {
             (.., Some(file)) => (CredentialSource::BootstrapKubeconfig(file), own),
             _ => bail!("name the cluster with --join, --kubeconfig or --bootstrap-kubeconfig"),
         };
-        if !source.is_usable(&kubeconfig, node).await? {
-            source.bootstrap(None, node, &kubeconfig).await?;
+        let is_usable = source.is_usable(&kubeconfig, node).await?;
+        let key = match source {
+            CredentialSource::Kubeconfig => None,
+            _ => Some(open_key(&dir.join(KEY_FILE), node)?),
+        };
+        if !is_usable {
+            source.bootstrap(None, node, key.as_ref(), &kubeconfig).await?;
         }
         let current = load(&kubeconfig).await?;
         let named = address_of(&source.url(&current.config).await?).await;
@@ -109,6 +121,7 @@ impl NodeCredentials {
         Ok(Arc::new(Self {
             node: node.into(),
             source,
+            key,
             kubeconfig,
             servers,
             current: Mutex::new(current),
@@ -118,6 +131,11 @@ impl NodeCredentials {
 
     pub fn servers(&self) -> Option<ApiServers> {
         self.servers.clone()
+    }
+
+    /// The annotation by which the Node names this host's key.
+    pub fn key_annotation(&self) -> Option<(String, String)> {
+        self.key.as_ref().map(|key| (node_key::ANNOTATION.to_owned(), key.digest()))
     }
 
     /// The settings for a server that accepts connections now, or else for the one that the user has named.
@@ -144,7 +162,7 @@ impl NodeCredentials {
     /// Replaces a certificate that the cluster rejects.
     pub async fn bootstrap(&self) -> anyhow::Result<()> {
         let url = self.config().await?.cluster_url;
-        self.source.bootstrap(Some(url), &self.node, &self.kubeconfig).await?;
+        self.source.bootstrap(Some(url), &self.node, self.key.as_ref(), &self.kubeconfig).await?;
         self.reload().await
     }
 
@@ -189,7 +207,8 @@ impl NodeCredentials {
     async fn renew(&self) -> anyhow::Result<()> {
         let mut config = self.config().await?;
         config.default_retry = false;
-        match request(&Client::try_from(config.clone())?, &self.node).await {
+        let key = ClientKey::generate(&user_of(&self.node))?;
+        match request(&Client::try_from(config.clone())?, &self.node, &key).await {
             Ok(identity) => store(&self.kubeconfig, &config, &self.node, &identity)?,
             Err(error) if is_unauthorized(&error) => return self.bootstrap().await,
             Err(error) => return Err(error),
@@ -312,27 +331,41 @@ impl CredentialSource {
         &self,
         server: Option<http::Uri>,
         node: &str,
+        key: Option<&ClientKey>,
         kubeconfig: &Path,
     ) -> anyhow::Result<()> {
-        let config = match self {
-            Self::Join { url, token: Some(token) } => {
+        let (config, key) = match (self, key) {
+            (Self::Join { url, token: Some(token) }, Some(key)) => {
                 let url = server.map_or_else(|| url.clone(), |server| server.to_string());
                 let config = Invitation::accept(&url, token).await?.config()?;
                 if !kubeconfig.exists() {
                     refuse_taken_name(&Client::try_from(config.clone())?, node).await?;
                 }
-                config
+                (config, key)
             }
-            Self::BootstrapKubeconfig(file) => {
+            (Self::BootstrapKubeconfig(file), Some(key)) => {
                 let mut config = read_config(file).await?;
                 config.cluster_url = server.unwrap_or(config.cluster_url);
-                config
+                (config, key)
             }
             _ => bail!("{node} has no valid certificate: join with --token, from `naru token create`"),
         };
-        let identity = request(&Client::try_from(config.clone())?, node).await?;
+        let identity = request(&Client::try_from(config.clone())?, node, key).await?;
         store(kubeconfig, &config, node, &identity)
     }
+}
+
+/// Reads the node's key, or replaces one that is missing or damaged.
+fn open_key(file: &Path, node: &str) -> anyhow::Result<ClientKey> {
+    if let Some(key) = std::fs::read_to_string(file).ok().and_then(|pem| ClientKey::from_pem(&pem)) {
+        return Ok(key);
+    }
+    let key = ClientKey::generate(&user_of(node))?;
+    // A node with a certificate must start on a full disk, too.
+    if let Err(error) = state_file::save(file, &key.to_pem()) {
+        tracing::warn!(error = output::sentence(&error), "the node makes another key at its next start");
+    }
+    Ok(key)
 }
 
 async fn address_of(url: &http::Uri) -> Option<SocketAddr> {
@@ -396,8 +429,8 @@ async fn refuse_taken_name(client: &Client, node: &str) -> anyhow::Result<()> {
 }
 
 /// Requests a client certificate for the node, and waits until the cluster has issued it.
-async fn request(client: &Client, node: &str) -> anyhow::Result<Identity> {
-    let (key, request) = pki::request(&user_of(node), NODES)?;
+async fn request(client: &Client, node: &str, key: &ClientKey) -> anyhow::Result<Identity> {
+    let request = key.request(&user_of(node), NODES)?;
     let request = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("node-csr-".into()), ..ObjectMeta::default() },
         spec: CertificateSigningRequestSpec {
@@ -423,7 +456,7 @@ async fn request(client: &Client, node: &str) -> anyhow::Result<Identity> {
     let outcome =
         decided.as_ref().and_then(certificate_outcome).unwrap_or_else(|| Err("it was deleted".into()));
     let certificate = outcome.map_err(|why| anyhow!("the certificate request {name} has failed: {why}"))?;
-    Ok(Identity { certificate, key })
+    Ok(Identity { certificate, key: key.to_pem() })
 }
 
 #[cfg(test)]
@@ -501,5 +534,18 @@ mod tests {
         credentials.reload().await.unwrap();
         assert_eq!(leaf(&*credentials), second);
         assert!(credentials.servers().unwrap().list().contains(&"127.0.0.1:2".to_owned()));
+    }
+
+    #[test]
+    fn a_node_keeps_its_key_unless_it_is_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(KEY_FILE);
+        let digest = || open_key(&file, "amber").unwrap().digest();
+        let first = digest();
+        assert_eq!(digest(), first);
+        std::fs::write(&file, "half a k").unwrap();
+        let second = digest();
+        assert_ne!(second, first);
+        assert_eq!(digest(), second);
     }
 }

@@ -22,6 +22,7 @@ pub mod loopback;
 pub mod network_policy;
 pub mod node_affinity;
 pub mod node_features;
+pub mod node_key;
 pub mod node_volumes;
 mod object;
 pub mod owner;

@@ -49,6 +49,8 @@ pub struct AgentSettings {
     pub api_port: NodeApiPort,
     /// Extra labels of the Node.
     pub labels: BTreeMap<String, String>,
+    /// Annotations of the Node. Others that it has are kept.
+    pub annotations: BTreeMap<String, String>,
     /// The `spec.podCIDR` to request when the agent creates the Node; without it the control plane assigns one.
     pub pod_cidr: Option<String>,
     pub max_pods: u32,
@@ -120,6 +122,7 @@ impl AgentSettings {
             api_address: IpAddr::from([127, 0, 0, 1]),
             api_port: NodeApiPort::Free,
             labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
             pod_cidr: None,
             max_pods: 10_000,
             cluster_domain: "cluster.local".into(),

@@ -312,16 +312,38 @@ pub fn subject(certificate: &[u8]) -> Option<(String, Vec<String>)> {
     Some((name, groups.collect()))
 }
 
-/// Generates a key and a certificate signing request for a client certificate, both as PEM.
-pub fn request(user: &str, group: &str) -> Result<(String, String), PkiError> {
-    let failed = |source| PkiError::Issue { subject: user.into(), source };
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, user);
-    params.distinguished_name.push(DnType::OrganizationName, group);
-    let key = KeyPair::generate().map_err(failed)?;
-    let request = params.serialize_request(&key).and_then(|request| request.pem()).map_err(failed)?;
-    Ok((key.serialize_pem(), request))
+/// The private key for a client certificate that is requested from the cluster.
+pub struct ClientKey(KeyPair);
+
+impl ClientKey {
+    /// `user` is for the error.
+    pub fn generate(user: &str) -> Result<Self, PkiError> {
+        KeyPair::generate().map(Self).map_err(|source| PkiError::Issue { subject: user.into(), source })
+    }
+
+    /// `None` if `pem` is not a key.
+    pub fn from_pem(pem: &str) -> Option<Self> {
+        KeyPair::from_pem(pem).ok().map(Self)
+    }
+
+    pub fn to_pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// The digest of the public key, as in [`naru_model::node_key::ANNOTATION`].
+    pub fn digest(&self) -> String {
+        super::signing::key_digest(&self.0)
+    }
+
+    /// A certificate signing request as PEM.
+    pub fn request(&self, user: &str, group: &str) -> Result<String, PkiError> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, user);
+        params.distinguished_name.push(DnType::OrganizationName, group);
+        let request = params.serialize_request(&self.0).and_then(|request| request.pem());
+        request.map_err(|source| PkiError::Issue { subject: user.into(), source })
+    }
 }
 
 /// Encodes a certificate as PEM.

@@ -2,12 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use k8s_openapi::jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
+    KeyUsagePurpose, PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject as _};
+use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{
     AttributeTypeAndValue, FromDer, GeneralName, ParsedExtension, X509Certificate, X509CertificationRequest,
 };
@@ -55,6 +57,11 @@ impl SigningRequest {
         Some(Self { name, groups, subject: info.subject.as_raw().to_vec(), names, key })
     }
 
+    /// The digest of the key that has signed the request, as in [`naru_model::node_key::ANNOTATION`].
+    pub fn key_digest(&self) -> String {
+        key_digest(&self.key)
+    }
+
     /// Whether the request has any subject alternative names.
     pub fn has_names(&self) -> bool {
         !self.names.is_empty()
@@ -82,6 +89,10 @@ impl SigningRequest {
 pub fn check_request(der: &[u8]) -> Result<(), String> {
     let (_, request) = X509CertificationRequest::from_der(der).map_err(|error| format!("asn1: {error}"))?;
     request.verify_signature().map_err(|error| format!("x509: {error}"))
+}
+
+pub(super) fn key_digest(key: &impl PublicKeyData) -> String {
+    BASE64.encode(Sha256::digest(key.subject_public_key_info()))
 }
 
 fn alternative(name: &GeneralName<'_>) -> Option<SanType> {

@@ -1,4 +1,7 @@
 //! Approves certificate requests of kubelets, issues approved certificates, and deletes old requests.
+//!
+//! A node reads the Secrets of its pods. So a bootstrap token, which many hosts share, gets the certificate of a Node that exists
+//! only for the key that this Node names. k3s has its node password for that, but all who join can read each other's requests.
 
 mod serving; // Decides on the serving certificates of nodes.
 
@@ -6,14 +9,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use k8s_openapi::{
     ByteString,
-    api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
+    api::{certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition}, core::v1::Node},
     jiff::{SignedDuration, Timestamp},
 };
 use naru_access::auth::{
-    Attributes, Authorizer, User,
+    Attributes, Authorizer, User, bootstrap_secret_key,
     signing::{CertificateAuthority, SigningRequest},
 };
-use naru_model::{Object, Patch};
+use naru_model::{Object, Patch, node_key};
 use naru_store::{Key, Store};
 use serde_json::json;
 
@@ -62,7 +65,12 @@ impl Controller for Certificates {
         }
         plan.again = Some(Duration::try_from(ends.duration_since(view.now)).unwrap_or_default());
         match decision {
-            None if self.approves(&request) => plan.then([approval(&request, CLIENT_APPROVAL)]),
+            None if self.approves(&request) => {
+                plan.then([match name_conflict(&request, view.cache) {
+                    Some(message) => decide(&request, "Denied", "NodeNameInUse", &message),
+                    None => approval(&request, CLIENT_APPROVAL),
+                }]);
+            }
             None if self.approves_serving(&request, view.cache) => {
                 plan.then([approval(&request, SERVING_APPROVAL)]);
             }
@@ -85,13 +93,7 @@ impl Certificates {
         if spec.signer_name != KUBELET_CLIENT || check(KUBELET_CLIENT, &requested, request).is_err() {
             return false;
         }
-        let user = User {
-            name: spec.username.clone().unwrap_or_default().into(),
-            uid: spec.uid.clone().unwrap_or_default().into(),
-            groups: spec.groups.clone().unwrap_or_default().into(),
-            extra: Arc::new(spec.extra.clone().unwrap_or_default()),
-            is_own: false,
-        };
+        let user = requester(request);
         let may = |subresource| {
             let attributes = Attributes {
                 verb: "create",
@@ -136,6 +138,32 @@ impl Certificates {
         };
         Some(issue())
     }
+}
+
+fn requester(request: &CertificateSigningRequest) -> User {
+    let spec = &request.spec;
+    User {
+        name: spec.username.clone().unwrap_or_default().into(),
+        uid: spec.uid.clone().unwrap_or_default().into(),
+        groups: spec.groups.clone().unwrap_or_default().into(),
+        extra: Arc::new(spec.extra.clone().unwrap_or_default()),
+        is_own: false,
+    }
+}
+
+/// The message for a bootstrap token that requests the certificate of another host's Node.
+fn name_conflict(request: &CertificateSigningRequest, cache: &Cache) -> Option<String> {
+    bootstrap_secret_key(&requester(request))?;
+    let requested = SigningRequest::parse(&request.spec.request.0)?;
+    let name = requested.name.strip_prefix("system:node:")?;
+    let node = cache.get::<Node>("", name)?;
+    let known_key = node.metadata.annotations.as_ref().and_then(|all| all.get(node_key::ANNOTATION));
+    (known_key != Some(&requested.key_digest())).then(|| {
+        format!(
+            "the cluster has a node {name} already, and this host lacks its key: choose another name, or, if this host \
+             replaces that node or has lost its data, run `kubectl delete node {name}` and join again"
+        )
+    })
 }
 
 /// Checks the request against the rules of its signer.
@@ -204,12 +232,11 @@ fn ends_at(request: &CertificateSigningRequest, is_done: bool) -> Timestamp {
 }
 
 fn approval(request: &CertificateSigningRequest, message: &str) -> Write {
-    let condition = json!({
-        "type": "Approved",
-        "status": "True",
-        "reason": "AutoApproved",
-        "message": message,
-    });
+    decide(request, "Approved", "AutoApproved", message)
+}
+
+fn decide(request: &CertificateSigningRequest, kind: &str, reason: &str, message: &str) -> Write {
+    let condition = json!({ "type": kind, "status": "True", "reason": reason, "message": message });
     let patch = Patch::Merge(json!({ "status": { "conditions": [condition] } }));
     let key = key_of::<CertificateSigningRequest>("", request.name());
     Action::Patch { key, subresource: "approval", patch }.into()
@@ -236,12 +263,12 @@ fn with_outcome(
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::{Node, Service};
+    use k8s_openapi::api::core::v1::Service;
     use rcgen::{CertificateParams, DnType, KeyPair};
     use serde_json::Value;
 
     use super::*;
-    use naru_access::auth::pki::Pki;
+    use naru_access::auth::pki::{ClientKey, Pki};
 
     use crate::testing::SimulatedCluster;
 
@@ -303,7 +330,7 @@ mod tests {
                 let (name, groups) = naru_access::auth::pki::subject(&der).expect("a subject");
                 return format!("issued to {name} of {}", groups.join(","));
             }
-            let failed = conditions(&request).find(|of| of.type_ == "Failed");
+            let failed = conditions(&request).find(|of| of.type_ == "Failed" || of.type_ == "Denied");
             failed.map_or_else(String::new, |of| of.message.clone().unwrap_or_default())
         }
     }
@@ -435,6 +462,35 @@ mod tests {
                 expected,
                 "{username} {group}"
             );
+        }
+    }
+
+    #[test]
+    fn a_bootstrap_token_gets_the_certificate_of_an_existing_node_only_for_its_key() {
+        const AMBER: &str = "system:node:amber";
+        let [own, other] = [AMBER; 2].map(|user| ClientKey::generate(user).expect("a key"));
+        let outcome = |(username, group): (&str, &str), key: &ClientKey, annotations: &Value| {
+            let mut desk = Desk::new();
+            let node = json!({ "metadata": { "name": "amber", "annotations": annotations } });
+            desk.cluster.add(serde_json::from_value::<Node>(node).expect("a Node"));
+            let pem = key.request(AMBER, "system:nodes").expect("a request");
+            let spec = json!({
+                "request": ByteString(pem.into_bytes()), "signerName": KUBELET_CLIENT, "username": username, "groups": [group],
+            });
+            let changes = json!({ "spec": spec, "status": { "conditions": null } });
+            desk.outcome(changes, &[(DnType::CommonName, "replaced")], &[])
+        };
+        let issued = "issued to system:node:amber of system:nodes";
+        let token = ("system:bootstrap:abcdef", "system:bootstrappers:naru:nodes");
+        let (with_key, without_key) = (json!({ "naru.dev/node-key": own.digest() }), json!({}));
+        assert_eq!(outcome(token, &own, &with_key), issued);
+        for annotations in [&with_key, &without_key] {
+            let denial = outcome(token, &other, annotations);
+            assert!(denial.contains("`kubectl delete node amber`"), "{denial}");
+            // A renewal, and the credentials that a server keeps for its own host.
+            for user in [(AMBER, "system:nodes"), ("naru-node-bootstrap", token.1)] {
+                assert_eq!(outcome(user, &other, annotations), issued, "{user:?}");
+            }
         }
     }
 }

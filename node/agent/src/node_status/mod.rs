@@ -68,6 +68,7 @@ pub struct NodeStatus {
     name: String,
     addresses: Vec<String>,
     labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
     pod_cidr: Option<String>,
     capacity: HostCapacity,
     allocatable: HostCapacity,
@@ -106,6 +107,7 @@ impl NodeStatus {
             name: settings.node_name.clone(),
             addresses: settings.node_addresses.clone(),
             labels: settings.labels.clone(),
+            annotations: settings.annotations.clone(),
             pod_cidr: settings.pod_cidr.clone(),
             capacity,
             allocatable: capacity.allocatable(settings),
@@ -191,11 +193,12 @@ impl NodeStatus {
         }
     }
 
-    /// Creates the Node, or adopts it with the current labels.
+    /// Creates the Node, or adopts it with the current labels and annotations.
     async fn register(&mut self) -> ClusterResult<Node> {
         let metadata = ObjectMeta {
             name: Some(self.name.clone()),
             labels: Some(self.all_labels()),
+            annotations: Some(self.annotations.clone()).filter(|all| !all.is_empty()),
             ..Default::default()
         };
         let pod_cidrs = self.pod_cidr.as_deref().map(naru_model::loopback::pod_cidrs);
@@ -204,7 +207,7 @@ impl NodeStatus {
         let node = Node { metadata, spec: Some(spec), status: Some(status) };
         match self.client.create(None, &node).await {
             Err(ClusterError::Conflict(_)) => {
-                let patch = json!({ "metadata": { "labels": self.all_labels() } });
+                let patch = json!({ "metadata": node.metadata });
                 self.client.patch::<Node>(None, &self.name, &Patch::Strategic(&patch)).await?;
                 self.client.get(None, &self.name).await
             }

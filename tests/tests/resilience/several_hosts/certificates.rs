@@ -34,6 +34,14 @@ pub async fn check(node: &mut Host, dead: &str, member: &Host) {
     heartbeat_arrives(node, member).await;
 
     node.stop("node").await;
+    // A token is not enough for the certificate of a Node that exists.
+    let impostor = node.dir().join("impostor");
+    fs::create_dir(&impostor).expect("a directory");
+    write(&impostor.join("kubeconfig"), (-10, -1));
+    let (url, token, dir) = (member.url(), member.token("node"), impostor.display().to_string());
+    let denial = node.naru(&["node", "--join", &url, "--token", &token, "--name", &name, "--data-dir", &dir]).refused();
+    assert!(denial.contains(&format!("`kubectl delete node {name}`")), "{denial}");
+
     write(&given, fresh);
     let mut arguments = node.node_arguments(dead, "none");
     let flags = ["--kubeconfig", given.to_str().expect("text"), "--heartbeat-interval", "1"];

@@ -7,12 +7,12 @@ mod disk_usage;
 pub mod durable;
 pub mod guest_files;
 pub mod memory_dir; // Volumes with text from the API.
-mod mounts; // File systems in memory.
+mod mounts; // Mount points, and file systems in memory.
 mod ownership; // Volumes of a pod with an `fsGroup`.
 pub mod project_quota;
 
 pub use disk_usage::DiskUsage;
-pub use mounts::{is_mount_point, mount_memory, unmount_below};
+pub use mounts::{is_mount_point, mount_memory, refuse_mount_point, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
 
 /// The extended attribute of directories that a layer's archive only implies by the paths of its files, and of the root

@@ -1,13 +1,18 @@
-//! File systems in memory that are mounted for pods. Needs root.
+//! Mount points, and the file systems in memory that are mounted for pods. Mounting needs root.
 
 use std::{
     ffi::OsString,
-    fs, io,
+    fs::{self, File},
+    io,
     os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
 };
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rustix::{
+    fs::{AtFlags, StatxAttributes, StatxFlags, statx},
+    io::Errno,
+};
 
 /// Mounts a tmpfs on `dir`, limited to `max_bytes` or by default to half of the host's memory. Does nothing if the
 /// directory is already a mount point.
@@ -29,6 +34,22 @@ pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return Ok(true) };
     let dir = parent.canonicalize()?.join(name);
     Ok(mount_points()?.contains(&dir))
+}
+
+/// To be called before the entry `name` of `dir` is removed, renamed or replaced for a guest. The kernel protects only the mount
+/// points of the caller's mount namespace, and a worker's has none of the host's: it would unmount them there.
+///
+/// # Errors
+/// `EBUSY` if something is mounted on the entry. A mount that `dir` does not show, since it was made later, is not found.
+pub fn refuse_mount_point(dir: &File, name: &Path) -> Result<(), Errno> {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    match statx(dir, name, flags, StatxFlags::empty()) {
+        Ok(entry) if entry.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Err(Errno::BUSY),
+        // Without `statx`, workers have no mount namespace of their own.
+        Ok(_) | Err(Errno::NOENT | Errno::NOSYS) => Ok(()),
+        // A mounted file system may refuse or fail the call, as FUSE does for other users.
+        Err(error) => Err(error),
+    }
 }
 
 /// Unmounts everything at or below `dir`, the latest first.

@@ -2,9 +2,9 @@
 //!
 //! To the kernel, a mount point is an ordinary file or directory. A guest that replaced it would write to a file that is
 //! in no volume, so that is refused here with `EBUSY`, as on Linux. So is the move of a directory with mounts below it,
-//! which could not move with it.
+//! which could not move with it. The host's own mount points in a volume are refused, too (see [`Entry`]).
 
-use std::{io, path::Path};
+use std::{fs::File, io, path::Path};
 
 use cap_primitives::fs::{self, DirOptions};
 use rustix::io::Errno;
@@ -14,6 +14,37 @@ use super::{
     open::{OpenHow, open_in},
     paths::{GuestPath, Target, TargetKind},
 };
+
+/// A directory entry that is about to be removed, renamed or replaced, and on which the host has mounted nothing.
+///
+/// Its parent is open, so that a guest cannot exchange a directory of the path between the check and the operation.
+struct Entry<'a> {
+    start: &'a File,
+    /// `None` if that is `start`.
+    parent: Option<File>,
+    /// The path in the parent. It keeps an ending that demands a directory.
+    name: &'a Path,
+}
+
+impl<'a> Entry<'a> {
+    /// Blocks.
+    fn find(start: &'a File, path: &'a str) -> io::Result<Self> {
+        let whole = Path::new(path);
+        // A path that ends in `..` names no entry, and every operation on it fails.
+        let (Some(parent), Some(name)) = (whole.parent(), whole.file_name()) else {
+            return Ok(Self { start, parent: None, name: whole });
+        };
+        let length = parent.as_os_str().len();
+        let parent = (length > 0).then(|| fs::open_dir(start, parent)).transpose()?;
+        let entry = Self { start, parent, name: Path::new(path[length..].trim_start_matches('/')) };
+        naru_files::refuse_mount_point(entry.dir(), Path::new(name))?;
+        Ok(entry)
+    }
+
+    fn dir(&self) -> &File {
+        self.parent.as_ref().unwrap_or(self.start)
+    }
+}
 
 pub(super) async fn create_dir(path: GuestPath) -> io::Result<()> {
     let owner = path.owner;
@@ -32,7 +63,11 @@ pub(super) async fn remove_dir(path: GuestPath) -> io::Result<()> {
         return Err(Errno::BUSY.into());
     }
     let Target { dir, path, .. } = writable(target)?;
-    spawn_blocking(move || fs::remove_dir(&dir.dir, Path::new(&path))).await
+    spawn_blocking(move || {
+        let entry = Entry::find(&dir.dir, &path)?;
+        fs::remove_dir(entry.dir(), entry.name)
+    })
+    .await
 }
 
 pub(super) async fn remove_file(path: GuestPath) -> io::Result<()> {
@@ -41,7 +76,11 @@ pub(super) async fn remove_file(path: GuestPath) -> io::Result<()> {
         return Err(Errno::BUSY.into());
     }
     let Target { dir, path, .. } = writable(target)?;
-    spawn_blocking(move || fs::remove_file(&dir.dir, Path::new(&path))).await
+    spawn_blocking(move || {
+        let entry = Entry::find(&dir.dir, &path)?;
+        fs::remove_file(entry.dir(), entry.name)
+    })
+    .await
 }
 
 pub(super) async fn rename(old: GuestPath, new: GuestPath) -> io::Result<()> {
@@ -55,8 +94,11 @@ pub(super) async fn rename(old: GuestPath, new: GuestPath) -> io::Result<()> {
     if new.path.ends_with('/') {
         old.path.push('/');
     }
-    spawn_blocking(move || fs::rename(&old.dir.dir, Path::new(&old.path), &new.dir.dir, Path::new(&new.path)))
-        .await
+    spawn_blocking(move || {
+        let (from, to) = (Entry::find(&old.dir.dir, &old.path)?, Entry::find(&new.dir.dir, &new.path)?);
+        fs::rename(from.dir(), from.name, to.dir(), to.name)
+    })
+    .await
 }
 
 pub(super) async fn hard_link(old: GuestPath, new: GuestPath, follow: bool) -> io::Result<()> {
@@ -91,4 +133,24 @@ fn writable(target: Target) -> io::Result<Target> {
 
 fn is_busy(target: &Target) -> bool {
     matches!(target.kind, TargetKind::MountedDir | TargetKind::MountedFile) || target.above_mounts.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_point_of_the_host_is_busy_however_it_is_spelled() {
+        let root = File::open("/").unwrap();
+        let find = |path: &str| {
+            let entry = Entry::find(&root, path).map_err(|error| Errno::from_io_error(&error));
+            entry.map(|entry| entry.name.to_str().unwrap().to_owned())
+        };
+        for path in ["proc", "proc//", "./proc", "dev/../proc/.", "dev/.././proc"] {
+            assert_eq!(find(path), Err(Some(Errno::BUSY)), "{path}");
+        }
+        for (path, name) in [("missing", "missing"), ("proc//missing/", "missing/"), ("dev/..", "dev/..")] {
+            assert_eq!(find(path), Ok(name.to_owned()), "{path}");
+        }
+    }
 }

@@ -11,11 +11,13 @@ use std::{
         fd::AsRawFd as _,
         unix::fs::{FileExt as _, MetadataExt as _},
     },
+    path::Path,
     sync::{Arc, LazyLock},
     time::{Duration, UNIX_EPOCH},
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use naru_files::refuse_mount_point;
 use naru_shares::{Pool, Share};
 use naru_wasm_settings::DataDir;
 use rustix::{
@@ -114,7 +116,7 @@ impl Backend for DirectoryBackend {
     async fn delete_empty_container(&self, container: &ContainerName) -> Result<(), BlobError> {
         let container = container.clone();
         self.run(move |root| {
-            ignore(Errno::NOENT, unlinkat(root, container.as_str(), AtFlags::REMOVEDIR))?;
+            ignore(Errno::NOENT, remove_entry(root, container.as_str(), AtFlags::REMOVEDIR))?;
             Ok(root.sync_all()?)
         })
         .await
@@ -176,7 +178,7 @@ impl Backend for DirectoryBackend {
             self.run(move |root| {
                 let dir = open_container(root, &container)?;
                 for object in page {
-                    ignore(Errno::NOENT, unlinkat(&dir, file_name(object.name()), AtFlags::empty()))?;
+                    ignore(Errno::NOENT, remove_entry(&dir, file_name(object.name()), AtFlags::empty()))?;
                 }
                 Ok(dir.sync_all()?)
             })
@@ -260,6 +262,11 @@ fn ignore(harmless: Errno, result: Result<(), Errno>) -> Result<(), Errno> {
     if result == Err(harmless) { Ok(()) } else { result }
 }
 
+fn remove_entry(dir: &File, name: impl AsRef<Path>, flags: AtFlags) -> Result<(), Errno> {
+    refuse_mount_point(dir, name.as_ref())?;
+    unlinkat(dir, name.as_ref(), flags)
+}
+
 fn open_dir(root: &File, name: &str) -> Result<File, Errno> {
     openat(root, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()).map(File::from)
 }
@@ -296,7 +303,10 @@ fn find_object(root: &File, path: &ObjectPath) -> Result<(File, Metadata), BlobE
 
 fn rename_durably(root: &File, dir: &File, name: &str, to: &ObjectPath) -> Result<(), BlobError> {
     let container = open_container(root, &to.container)?;
-    renameat(dir, name, &container, file_name(to.name()))?;
+    let new_name = file_name(to.name());
+    refuse_mount_point(dir, Path::new(name))?;
+    refuse_mount_point(&container, Path::new(&new_name))?;
+    renameat(dir, name, &container, new_name)?;
     Ok(container.sync_all()?)
 }
 
@@ -313,7 +323,7 @@ fn remove_stale_uploads(root: &File) -> io::Result<()> {
     for entry in fs::read_dir(path_of(&uploads))?.take(PAGE_NAMES) {
         let entry = entry?;
         if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > STALE_UPLOAD_AGE) {
-            unlinkat(&uploads, entry.file_name(), AtFlags::empty())?;
+            remove_entry(&uploads, entry.file_name(), AtFlags::empty())?;
         }
     }
     Ok(())

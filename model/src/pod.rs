@@ -23,6 +23,10 @@ pub const ISOLATED_HANDLER: &str = "naru-isolated";
 /// annotations of the namespace's pods, where runtimes see it.
 pub const PROCESS_ISOLATION: (&str, &str) = ("naru.dev/isolation", "process");
 
+/// The annotation of pods whose Linux containers may not reach link-local addresses, and its value. Admission gives it to the
+/// pods of namespaces that enforce the Pod Security level `restricted`.
+pub const NO_LINK_LOCAL: (&str, &str) = ("naru.dev/link-local", "deny");
+
 /// RuntimeClass names that work without a RuntimeClass object, so that manifests written for other Wasm
 /// runtimes apply unchanged. Except for [`ISOLATED_HANDLER`] and [`SPIN_HANDLERS`], they select nothing: the
 /// image decides how a container runs.

@@ -116,8 +116,8 @@ pub struct GuestArgs {
     /// requires it].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_instances: Option<u32>,
-    /// Let WebAssembly containers connect to link-local addresses, such as a cloud's metadata service. That hands out the
-    /// host's credentials to every pod.
+    /// Let WebAssembly containers, and Linux containers of `restricted` namespaces, connect to link-local addresses, such as a
+    /// cloud's metadata service. That hands out the host's credentials to every pod.
     #[arg(long)]
     pub allow_link_local: bool,
     /// Ports of the host that no pod, load balancer or gateway gets. As root, those on which programs of the host listen are

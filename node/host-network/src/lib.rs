@@ -16,6 +16,7 @@ mod floating; // Addresses that move between hosts.
 mod forwarding; // Rules in the FORWARD chain of iptables.
 mod hosts; // Routes to pods on other hosts.
 mod ipv6; // IPv6 addresses of pods, services and nodes.
+mod link_local; // Keeps pods from a cloud's metadata service.
 mod masquerade; // Source NAT for connections from pods to other hosts.
 mod namespace; // Network namespaces as files.
 mod netlink; // Requests to the kernel.
@@ -38,6 +39,7 @@ pub use firewall::Firewall;
 pub use floating::FloatingAddress;
 pub use hosts::NodeRange;
 pub use ipv6::ipv6;
+pub use link_local::{deny_link_local, is_link_local};
 pub use masquerade::{policy_table_name, table_name};
 pub use namespace::Namespace;
 use netlink::Netlink;

@@ -2,7 +2,9 @@
 
 use std::{io, process::Stdio};
 
-use tokio::{io::AsyncWriteExt as _, process::Command};
+use tokio::{io::AsyncWriteExt as _, process::{Child, Command}};
+
+use crate::Namespace;
 
 /// Runs commands as one atomic transaction. Returns their output.
 ///
@@ -12,14 +14,27 @@ pub async fn nft(commands: &str) -> io::Result<String> {
     run(&["-f", "-"], commands).await
 }
 
+/// As [`nft`], for the rules of another network namespace.
+pub(crate) async fn nft_within(namespace: &Namespace, commands: &str) -> io::Result<String> {
+    let child = namespace.within(|| spawn(&["-f", "-"]))??;
+    finish(child, commands).await
+}
+
 /// Runs `nft ARGUMENTS` with `commands` as its input.
 pub(crate) async fn run(arguments: &[&str], commands: &str) -> io::Result<String> {
+    finish(spawn(arguments)?, commands).await
+}
+
+fn spawn(arguments: &[&str]) -> io::Result<Child> {
     let mut command = Command::new("nft");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.kill_on_drop(true).spawn().map_err(|error| match error.kind() {
+    command.kill_on_drop(true).spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => io::Error::new(error.kind(), "it is not installed (package nftables)"),
         _ => error,
-    })?;
+    })
+}
+
+async fn finish(mut child: Child, commands: &str) -> io::Result<String> {
     if let Some(mut input) = child.stdin.take() {
         input.write_all(commands.as_bytes()).await?;
     }

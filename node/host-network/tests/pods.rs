@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use naru_host_network::{HostNetwork, Namespace, NodeRange, ipv6};
+use naru_host_network::{HostNetwork, Namespace, NodeRange, deny_link_local, ipv6};
 use naru_model::loopback::Block;
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
@@ -116,6 +116,45 @@ fn wasm_pods_linux_pods_and_the_host_reach_each_other() {
         for path in &paths {
             umount2(path, MntFlags::MNT_DETACH).expect("unmounted");
         }
+    });
+}
+
+#[test]
+fn a_pod_that_is_denied_link_local_addresses_keeps_dns_and_its_gateway() {
+    alone(async || {
+        let ip = |line: &str| {
+            assert!(Command::new("ip").args(line.split(' ')).status().expect("ip").success(), "{line}");
+        };
+        let dir = tempfile::tempdir().expect("a directory");
+        let network = HostNetwork::open(NODE).await.expect("open");
+        network.claim("10.244.0.0/16".parse().expect("a range")).await.expect("claimed");
+        let (path, address) = (dir.path().join("pod"), Ipv4Addr::new(10, 244, 0, 5));
+        make_namespace(&path);
+        let pod = Namespace::open(&path).expect("open");
+        network.add_pod("0123456789abcdef", &pod, address).await.expect("connected");
+
+        ip("address add 169.254.169.254/32 dev lo");
+        let mut metadata = vec!["169.254.169.254:80"];
+        if ipv6(address).is_some() {
+            ip("address add fd00:ec2::254/128 dev lo nodad");
+            pod.within(|| ip("-6 route add default via fe80::1 dev eth0")).expect("entered");
+            metadata.push("[fd00:ec2::254]:80");
+        }
+        let listen = |address: &str| TcpListener::bind(address).expect("a port");
+        let metadata: Vec<_> = metadata.into_iter().map(listen).collect();
+        let others = ["169.254.169.254:53", "10.244.0.7:80"].map(listen);
+        let connects = |server: &TcpListener| {
+            let to = server.local_addr().expect("an address");
+            pod.within(|| TcpStream::connect_timeout(&to, TIME)).expect("entered").is_ok()
+        };
+        assert!(metadata.iter().all(connects));
+
+        deny_link_local(&pod).await.expect("denied");
+        assert!(!metadata.iter().any(connects));
+        assert!(others.iter().all(connects));
+        let send = || UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", "169.254.169.254:123");
+        pod.within(send).expect("entered").expect_err("datagrams are denied, too");
+        umount2(&path, MntFlags::MNT_DETACH).expect("unmounted");
     });
 }
 

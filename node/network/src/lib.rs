@@ -486,7 +486,7 @@ impl Network {
     /// host's own services trust, they may reach only the cluster's block.
     fn may_reach(&self, address: IpAddr) -> bool {
         match address {
-            _ if is_link_local(address) => self.shared.is_link_local_allowed.load(Relaxed),
+            _ if naru_host_network::is_link_local(address) => self.shared.is_link_local_allowed.load(Relaxed),
             IpAddr::V4(address) if address.is_loopback() => {
                 let block = |address: Ipv4Addr| u32::from(address) >> 18;
                 let own = self
@@ -544,17 +544,6 @@ async fn query_host(name: &str) -> Vec<IpAddr> {
     let mut addresses: Vec<_> = found.into_iter().flatten().map(|address| address.ip()).collect();
     addresses.dedup();
     addresses
-}
-
-/// Includes the IPv6 addresses of the metadata services of AWS and Google Cloud, which are not link-local.
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => {
-            address.is_unicast_link_local()
-                || matches!(address.segments(), [0xfd00, 0xec2, 0, ..] | [0xfd20, 0xce, 0, ..])
-        }
-    }
 }
 
 fn is_localhost(address: IpAddr) -> bool {

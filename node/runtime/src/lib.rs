@@ -294,7 +294,8 @@ async fn open(
     let opened = match node {
         Some(node) => {
             let dir = settings.data_dir.join("linux");
-            Linux::open(&dir, node, settings.oci_runtime.clone(), images.clone(), plugins.clone()).await
+            let oci_runtime = settings.oci_runtime.clone();
+            Linux::open(&dir, node, oci_runtime, images.clone(), plugins.clone(), settings.allow_link_local).await
         }
         None => Err(NO_HOST_NETWORK.to_owned()),
     };

@@ -34,7 +34,7 @@ pub struct RuntimeSettings {
     pub worker: Vec<OsString>,
     /// Whether a host without seccomp runs the shared worker and compilers unconfined. Otherwise it runs no guests.
     pub allow_unconfined_worker: bool,
-    /// Whether guests may connect to link-local addresses.
+    /// Whether guests, and Linux containers of `restricted` namespaces, may connect to link-local addresses.
     pub allow_link_local: bool,
     /// Ports of the host that no pod or Service gets, beside those on which programs are seen.
     pub reserved_ports: Vec<u16>,

@@ -66,7 +66,7 @@ static PLUGINS: [&dyn Plugin; 13] = [
     &ProtectInUse,
     &Resize,
     &runtime_class::RuntimeClasses,
-    &super::isolation::ProcessIsolation,
+    &super::isolation::Isolation,
     &pod_security::PodSecurity,
     &ingress::DefaultIngressClass,
     &ingress::HostOwnership,

@@ -1,19 +1,26 @@
-//! Marks the pods of a namespace that has a worker process, so that runtimes need not know namespaces.
+//! Marks the pods of a namespace that has a worker process or is `restricted`, so that runtimes need not know namespaces.
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use naru_apimachinery::AnyObject;
-use naru_model::{ApiError, pod::PROCESS_ISOLATION};
+use naru_model::{ApiError, pod::{NO_LINK_LOCAL, PROCESS_ISOLATION}};
 use naru_store::Key;
 
 use super::chain::{Plugin, Write};
 
-pub(super) struct ProcessIsolation;
+/// A label or an annotation, and its value.
+type Mark = (&'static str, &'static str);
 
-impl Plugin for ProcessIsolation {
-    /// Also on updates: a pod without the annotation would run in the shared process after its next restart.
+/// Labels of namespaces, each with the annotation that their pods get.
+const MARKS: [(Mark, Mark); 2] =
+    [(PROCESS_ISOLATION, PROCESS_ISOLATION), (("pod-security.kubernetes.io/enforce", "restricted"), NO_LINK_LOCAL)];
+
+pub(super) struct Isolation;
+
+impl Plugin for Isolation {
+    /// Also on updates: a pod without the annotation would lose its isolation at its next restart.
     fn mutate(&self, write: &Write<'_>, object: &mut dyn AnyObject) -> Result<(), ApiError> {
-        if let Some(pod) = object.get_mut::<Pod>().filter(|pod| is_missing(write, pod)) {
-            let (key, value) = PROCESS_ISOLATION;
+        let Some(pod) = object.get_mut::<Pod>() else { return Ok(()) };
+        for (key, value) in missing(write, pod) {
             pod.metadata.annotations.get_or_insert_default().insert(key.into(), value.into());
         }
         Ok(())
@@ -21,9 +28,8 @@ impl Plugin for ProcessIsolation {
 
     /// Mutating webhooks run after this plugin.
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
-        if object.get::<Pod>().is_some_and(|pod| is_missing(write, pod)) {
-            let message =
-                format!("the pods of this namespace must keep the annotation {}", PROCESS_ISOLATION.0);
+        if let Some((key, _)) = object.get::<Pod>().and_then(|pod| missing(write, pod).pop()) {
+            let message = format!("the pods of this namespace must keep the annotation {key}");
             return Err(write.refuse(object, message));
         }
         // A misspelt value would look like isolation.
@@ -37,11 +43,15 @@ impl Plugin for ProcessIsolation {
     }
 }
 
-/// Whether the pod's namespace has the label, and the pod lacks the annotation.
-fn is_missing(write: &Write<'_>, pod: &Pod) -> bool {
-    let (key, value) = PROCESS_ISOLATION;
-    let namespace = write.view.get(&Key::new("namespaces", "", write.call.namespace));
-    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(key));
-    namespace.is_some_and(|namespace| namespace.meta.labels.get(key).is_some_and(|found| found == value))
-        && annotation.is_none_or(|found| found != value)
+/// The annotations that the pod lacks, although its namespace has their labels.
+fn missing(write: &Write<'_>, pod: &Pod) -> Vec<Mark> {
+    let Some(namespace) = write.view.get(&Key::new("namespaces", "", write.call.namespace)) else {
+        return Vec::new();
+    };
+    let has_label = |(key, value): Mark| namespace.meta.labels.get(key).is_some_and(|found| found == value);
+    let has_annotation = |(key, value): Mark| {
+        pod.metadata.annotations.as_ref().and_then(|all| all.get(key)).is_some_and(|found| found == value)
+    };
+    let marks = MARKS.into_iter().filter(|(label, annotation)| has_label(*label) && !has_annotation(*annotation));
+    marks.map(|(_, annotation)| annotation).collect()
 }

@@ -190,6 +190,16 @@ async fn a_restricted_namespace_admits_only_pods_with_a_restricted_security_cont
     spec.containers[0].security_context =
         Some(object(json!({ "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } })));
     client.create(&web).await.expect("nothing is wrong with it");
+
+    let link_local = || {
+        let entry = client.store().snapshot().get(&Key::new("pods", "shop", "web")).expect("a pod");
+        let stored: Value = serde_json::from_slice(&entry.json).expect("json");
+        stored["metadata"]["annotations"]["naru.dev/link-local"].clone()
+    };
+    assert_eq!(link_local(), "deny");
+    let patch = json!({ "metadata": { "annotations": { "naru.dev/link-local": "allow" } } });
+    client.patch::<Pod>("shop", "web", "", Patch::Merge(patch)).await.expect("patched");
+    assert_eq!(link_local(), "deny");
 }
 
 #[tokio::test]

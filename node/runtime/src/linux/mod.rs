@@ -31,7 +31,7 @@ use naru_linux_containers::{
     CheckpointSpec, Container, Containers, Error, Namespace, Namespaces, NamespacesSpec, Settings,
     is_in_user_namespace,
 };
-use naru_model::loopback::Block;
+use naru_model::{loopback::Block, pod::NO_LINK_LOCAL};
 use naru_oci_fallback::{Image, ImageKind, ImageStore, Lease};
 use parking_lot::{Mutex, MutexGuard};
 use pod_cgroup::PodCgroup;
@@ -62,6 +62,8 @@ pub struct Linux {
     host: Option<HostNetwork>,
     /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
+    /// Whether pods with [`NO_LINK_LOCAL`] may reach link-local addresses all the same.
+    allows_link_local: bool,
     images: ImageStore,
     /// Each sandbox has a directory here, with its state records and the files that its containers see as
     /// `/etc/resolv.conf` and `/etc/hostname`.
@@ -90,6 +92,7 @@ impl Linux {
         oci_runtime: Option<PathBuf>,
         images: ImageStore,
         plugins: Option<Arc<PodPlugins>>,
+        allows_link_local: bool,
     ) -> Result<(Self, Leftovers), String> {
         let reason = |error| match error {
             Error::Unavailable(reason) => reason,
@@ -107,7 +110,7 @@ impl Linux {
         };
         let dir = dir.join("sandboxes");
         let (created, pod_cgroups) = (Mutex::default(), Mutex::default());
-        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, images, dir }, left))
+        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, allows_link_local, images, dir }, left))
     }
 
     pub fn node_address(&self) -> Ipv4Addr {
@@ -274,6 +277,11 @@ impl Linux {
             }
             _ => None,
         };
+        let (key, value) = NO_LINK_LOCAL;
+        if !self.allows_link_local && config.annotations.get(key).is_some_and(|found| found == value) {
+            let denied = naru_host_network::deny_link_local(&namespace).await;
+            denied.map_err(|error| failed(&format!("{error}; with --allow-link-local, a node does without")))?;
+        }
         sandbox.network = Some(namespace);
         Ok(address)
     }

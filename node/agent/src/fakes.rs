@@ -370,6 +370,8 @@ struct RuntimeState {
     failing_resizes: Option<String>,
     /// Bytes written to disk, by container name.
     written: HashMap<String, u64>,
+    /// Bytes of deleted files that are open, by the mounted directory.
+    deleted: Vec<(String, u64)>,
     calls: Vec<String>,
     next: usize,
 }
@@ -404,6 +406,10 @@ impl FakeRuntime {
 
     pub fn set_written(&self, container: &str, bytes: u64) {
         self.state.lock().written.insert(container.into(), bytes);
+    }
+
+    pub fn add_deleted(&self, dir: &str, bytes: u64) {
+        self.state.lock().deleted.push((dir.into(), bytes));
     }
 
     /// All mutating calls so far, such as `start web`, `stop web 30` or `pull x`.
@@ -656,6 +662,10 @@ impl Runtime for FakeRuntime {
     async fn written_by(&self, id: &str) -> RuntimeResult<u64> {
         let name = self.name_of(id);
         Ok(self.state.lock().written.get(&name).copied().unwrap_or_default())
+    }
+
+    async fn deleted_files(&self, _: Vec<String>) -> RuntimeResult<Vec<(String, u64)>> {
+        Ok(self.state.lock().deleted.clone())
     }
 
     async fn update_resources(

@@ -172,6 +172,12 @@ impl Directories {
     }
 }
 
+/// Whether `path` leads to or into a pod's volume. It may lack its beginning, or have another one than the data directory.
+pub fn is_in_volume(path: &Path, uid: &str, plugin: &str, name: &str) -> bool {
+    let volume = volume_below(Path::new(""), uid, plugin, name);
+    path.ancestors().any(|dir| dir.ends_with(&volume))
+}
+
 fn volume_below(pods: &Path, uid: &str, plugin: &str, name: &str) -> PathBuf {
     pods.join(uid).join("volumes").join(format!("kubernetes.io~{plugin}")).join(name)
 }

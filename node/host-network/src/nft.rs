@@ -2,7 +2,10 @@
 
 use std::{io, process::Stdio};
 
-use tokio::{io::AsyncWriteExt as _, process::{Child, Command}};
+use tokio::{
+    io::AsyncWriteExt as _,
+    process::{Child, Command},
+};
 
 use crate::Namespace;
 

@@ -22,6 +22,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use k8s_cri::v1::{ContainerConfig, ImageSpec, KeyValue, LinuxContainerResources};
+use naru_files::deleted_files::DeletedFile;
 use naru_linux_containers::DiskIo;
 use naru_model::telemetry::ComponentImports;
 use naru_oci_fallback::Image;
@@ -145,6 +146,10 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     async fn set_resources(&self, resources: &LinuxContainerResources) -> Result<(), String>;
 
     async fn usage(&self) -> Usage;
+
+    /// The deleted files that it holds open. For those outside its volumes, the source has the container's ID as a component.
+    /// May be slow; returns early when `stop` is cancelled.
+    async fn deleted_files(&self, stop: CancellationToken) -> Vec<DeletedFile>;
 
     /// What its WebAssembly components import.
     fn imports(&self) -> Vec<ComponentImports> {

@@ -1,6 +1,7 @@
 //! The record of a container: its description and its state.
 
 use std::{
+    collections::HashMap,
     path::PathBuf,
     sync::{Arc, atomic::AtomicU64},
 };
@@ -8,6 +9,7 @@ use std::{
 use k8s_cri::v1::{
     self as cri, ContainerMetadata, ContainerState, ImageSpec, LinuxContainerResources, Mount,
 };
+use naru_files::deleted_files::DeletedFile;
 use naru_oci_fallback::Lease;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -297,8 +299,17 @@ impl Container {
     /// Measures the container's disk usage, excluding mounts and its log. Slow if it has many files; returns early when
     /// `stop` is cancelled.
     pub(super) async fn measure_written(&self, stop: CancellationToken) {
-        let bytes = self.backend.disk_usage(&self.id, stop).await;
-        *self.written.lock() = Some((now(), bytes));
+        let bytes = self.backend.disk_usage(&self.id, stop.clone()).await;
+        let deleted = self.deleted_files(stop).await.into_iter();
+        let own = deleted.filter(|file| file.source.iter().any(|name| name == self.id.as_str()));
+        let own: HashMap<_, _> = own.map(|file| (file.id, file.bytes)).collect();
+        *self.written.lock() = Some((now(), bytes + own.values().sum::<u64>()));
+    }
+
+    /// See [`RunningContainer::deleted_files`]. A file may be listed more than once.
+    pub(super) async fn deleted_files(&self, stop: CancellationToken) -> Vec<DeletedFile> {
+        let Some(running) = self.running() else { return Vec::new() };
+        running.deleted_files(stop).await
     }
 
     pub(super) fn resources(&self) -> Option<LinuxContainerResources> {

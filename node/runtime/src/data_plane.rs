@@ -1,6 +1,12 @@
 //! The second service on the CRI socket: updates for the network, and images from the cluster's own store.
 
-use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    net::IpAddr,
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{Stream, StreamExt};
 use k8s_cri::v1::PodSandboxMetadata;
@@ -142,6 +148,26 @@ impl DataPlane for DataPlaneService {
     ) -> Result<Response<Self::ContainerMetricsStream>, Status> {
         let families = cadvisor::families(cadvisor::sample(&self.pods).await);
         Ok(Response::new(Box::pin(futures::stream::iter(families).map(Ok))))
+    }
+
+    async fn deleted_files(
+        &self,
+        request: Request<wire::DeletedFilesRequest>,
+    ) -> Result<Response<wire::DeletedFilesResponse>, Status> {
+        // The scan stops early when the server does, or when the caller no longer waits for the response.
+        let stop = self.closing.child_token();
+        let _stop_on_return = stop.clone().drop_guard();
+        let (mut seen, mut bytes) = (HashSet::new(), HashMap::<String, u64>::new());
+        for id in request.into_inner().container_ids {
+            let Ok(container) = self.pods.container(&id) else { continue };
+            for file in container.deleted_files(stop.clone()).await {
+                if seen.insert(file.id) {
+                    let sum = bytes.entry(file.source.display().to_string()).or_default();
+                    *sum = sum.saturating_add(file.bytes);
+                }
+            }
+        }
+        Ok(Response::new(wire::DeletedFilesResponse { bytes }))
     }
 
     type KeyValueStream = Pin<Box<dyn Stream<Item = Result<wire::KeyValueRequest, Status>> + Send>>;

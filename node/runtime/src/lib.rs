@@ -295,7 +295,8 @@ async fn open(
         Some(node) => {
             let dir = settings.data_dir.join("linux");
             let oci_runtime = settings.oci_runtime.clone();
-            Linux::open(&dir, node, oci_runtime, images.clone(), plugins.clone(), settings.allow_link_local).await
+            Linux::open(&dir, node, oci_runtime, images.clone(), plugins.clone(), settings.allow_link_local)
+                .await
         }
         None => Err(NO_HOST_NETWORK.to_owned()),
     };

@@ -23,6 +23,8 @@ pub const MAX_OUTPUT: usize = 256 << 10;
 pub const MAX_OUTPUT_LINES: usize = 1024;
 /// The most [`FromWorker::Call`]s that wait for their replies.
 pub const MAX_CALLS: usize = 4096;
+/// The most files in the reply to [`Command::DeletedFiles`]. A container can open fewer.
+pub const MAX_DELETED_FILES: usize = 4096;
 
 /// The reasons of [`Report::Warning`]s. The runtime limits a container's warnings by reason, so it accepts no others.
 pub const WARNING_REASONS: [&str; 15] = [
@@ -124,6 +126,8 @@ pub enum Command {
     Ping,
     /// For all containers. `T` is [`Usage`].
     Stats,
+    /// `T` is `Vec<DeletedFile>`, of at most [`MAX_DELETED_FILES`].
+    DeletedFiles,
     /// With a socket for the program's [`ExecOutput`], and one for its input. `T` is `Option<ExecRefusal>`.
     Exec {
         args: Vec<String>,
@@ -135,6 +139,17 @@ pub enum Command {
 pub struct Usage {
     pub containers: Vec<(ContainerId, Stats)>,
     pub descriptors: Descriptors,
+}
+
+/// A deleted file that the worker holds open for a container.
+#[derive(Serialize, Deserialize)]
+pub struct DeletedFile {
+    /// The device and the inode of the directory that the runtime has passed, and that had the file.
+    pub dir: (u64, u64),
+    /// The file's own device and inode.
+    pub id: (u64, u64),
+    /// Its disk space.
+    pub bytes: u64,
 }
 
 /// The plain data of a [`ContainerSpec`](naru_wasi_shim::ContainerSpec).

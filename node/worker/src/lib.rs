@@ -13,6 +13,7 @@
 //! which pods share a worker, its cgroup, and its restart (`naru-runtime`).
 
 mod confinement;
+mod deleted_files; // Disk space that only descriptors hold.
 mod exec; // The streams of further programs in a container.
 mod inbox; // Messages from the runtime.
 mod log_queue; // Flow control for output.

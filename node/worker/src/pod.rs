@@ -13,6 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::{Request, Response, Uri, uri::Scheme};
+use naru_files::deleted_files::HeldDir;
 use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, truncated};
 use naru_wasi_shim::{
     Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter, MachineCode,
@@ -38,6 +39,8 @@ pub struct Running {
     pub container: Container,
     pub pod: Arc<RemotePod>,
     pub is_stopping: AtomicBool,
+    /// The directories that the runtime has passed for it.
+    pub dirs: Arc<[HeldDir]>,
 }
 
 pub struct RemotePod {

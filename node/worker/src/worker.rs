@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use naru_files::deleted_files::HeldDir;
 use naru_records::Arrival;
 use naru_shares::PerNamespace;
 use naru_wasi_shim::{
@@ -28,7 +29,7 @@ use tokio::{
 };
 
 use crate::{
-    confinement, exec, inbox,
+    confinement, deleted_files, exec, inbox,
     log_queue::LogQueue,
     modules::Modules,
     outbox::Outbox,
@@ -205,6 +206,11 @@ impl WorkerState {
             Command::SetLimits(limits) => container()?.set_limits(limits).map(done),
             Command::Ping => Ok(done(())),
             Command::Stats => Ok(self.stats()),
+            Command::DeletedFiles => {
+                let dirs = self.running(id).ok_or(EXITED)?.dirs.clone();
+                let found = tokio::task::spawn_blocking(move || deleted_files::below(&dirs)).await;
+                found.map(done).map_err(|panic| panic.to_string())
+            }
             Command::Exec { args, has_stdin } => {
                 let [output, input] =
                     <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| "its sockets are missing")?.map(stream);
@@ -229,6 +235,7 @@ impl WorkerState {
         mut start: Start,
         descriptors: Vec<OwnedFd>,
     ) -> Result<(), String> {
+        let dirs = descriptors.iter().filter_map(HeldDir::new).collect();
         let mut descriptors = descriptors.into_iter();
         let stdin =
             start.stdin.then(|| descriptors.next()).flatten().map(stream).transpose().map_err(text)?;
@@ -267,7 +274,7 @@ impl WorkerState {
         };
         let container = naru_wasi_shim::start(&self.engine, spec).await?;
         listen(&container, descriptors)?;
-        let running = Arc::new(Running { container, pod, is_stopping: AtomicBool::new(false) });
+        let running = Arc::new(Running { container, pod, dirs, is_stopping: AtomicBool::new(false) });
         *self.containers.lock().get_mut(&id).ok_or(EXITED)? = Some(running.clone());
         tokio::spawn(async move {
             running.serve(stdin).await;

@@ -362,7 +362,7 @@ impl Cgroup {
         tree(freezer).for_each(|dir| set(&dir, "THAWED"));
     }
 
-    fn processes(&self) -> Vec<Pid> {
+    pub(crate) fn processes(&self) -> Vec<Pid> {
         let dir = ["freezer", "pids", "memory", ""].iter().find_map(|controller| self.dir(controller));
         let mut pids = Vec::new();
         for dir in tree(dir) {

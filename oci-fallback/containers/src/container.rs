@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use naru_files::DiskUsage;
+use naru_files::{DiskUsage, deleted_files::DeletedFile};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -260,6 +260,17 @@ impl Container {
             Ok(used(dir::UPPER) + used(dir::VOLUMES))
         };
         self.clone().blocking(measure).await
+    }
+
+    /// The deleted files that the container's processes hold open. The source of those in its root file system is a directory
+    /// that is named after the container. Slow with many descriptors; cancelling `stop` aborts it.
+    pub async fn deleted_files(&self, stop: CancellationToken) -> Result<Vec<DeletedFile>, Error> {
+        let find = move |container: Self| {
+            let pids: Vec<_> =
+                container.cgroup().processes().into_iter().map(|pid| pid.as_raw_nonzero().get()).collect();
+            Ok(DeletedFile::of_processes(&pids, &container.dir, &stop))
+        };
+        self.clone().blocking(find).await
     }
 
     /// Saves the container's memory, processes and files in an archive. The container keeps running. Needs the program

@@ -35,7 +35,7 @@ impl DiskUsage {
         let Ok(top) = fs::symlink_metadata(dir) else { return usage };
         usage.add(&top);
         let mut dirs = vec![(dir.to_owned(), top.ino())];
-        let mut pace = Pace { since: Instant::now() };
+        let mut pace = Pace::start();
         while let Some((dir, inode)) = dirs.pop() {
             let opened = match open_found(&dir, (top.dev(), inode)) {
                 Ok(Some(opened)) => opened,
@@ -92,14 +92,18 @@ pub(crate) fn open_found(dir: &Path, found: (u64, u64)) -> Result<Option<File>, 
 }
 
 /// Throttles the scan to a quarter of a CPU: it is not urgent, and there may be millions of files.
-struct Pace {
+pub(crate) struct Pace {
     since: Instant,
 }
 
 impl Pace {
     const STRETCH: Duration = Duration::from_millis(10);
 
-    fn keep(&mut self) {
+    pub(crate) fn start() -> Self {
+        Self { since: Instant::now() }
+    }
+
+    pub(crate) fn keep(&mut self) {
         let worked = self.since.elapsed();
         if worked >= Self::STRETCH {
             thread::sleep(worked.min(Self::STRETCH * 10) * 3);

@@ -3,6 +3,7 @@
 //! Containers may write to some of them at any time. See [`guest_files`] for how to open paths there safely.
 
 pub mod data_dir;
+pub mod deleted_files;
 mod disk_usage;
 pub mod durable;
 pub mod guest_files;

@@ -72,7 +72,7 @@ fn mount_points() -> io::Result<Vec<PathBuf>> {
 }
 
 /// Decodes the octal escapes in a mount path, such as `\040` for a space.
-fn unescaped(text: &[u8]) -> PathBuf {
+pub(crate) fn unescaped(text: &[u8]) -> PathBuf {
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((first, others)) = rest.split_first() {

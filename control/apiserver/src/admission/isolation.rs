@@ -2,7 +2,10 @@
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use naru_apimachinery::AnyObject;
-use naru_model::{ApiError, pod::{NO_LINK_LOCAL, PROCESS_ISOLATION}};
+use naru_model::{
+    ApiError,
+    pod::{NO_LINK_LOCAL, PROCESS_ISOLATION},
+};
 use naru_store::Key;
 
 use super::chain::{Plugin, Write};
@@ -11,8 +14,10 @@ use super::chain::{Plugin, Write};
 type Mark = (&'static str, &'static str);
 
 /// Labels of namespaces, each with the annotation that their pods get.
-const MARKS: [(Mark, Mark); 2] =
-    [(PROCESS_ISOLATION, PROCESS_ISOLATION), (("pod-security.kubernetes.io/enforce", "restricted"), NO_LINK_LOCAL)];
+const MARKS: [(Mark, Mark); 2] = [
+    (PROCESS_ISOLATION, PROCESS_ISOLATION),
+    (("pod-security.kubernetes.io/enforce", "restricted"), NO_LINK_LOCAL),
+];
 
 pub(super) struct Isolation;
 
@@ -52,6 +57,7 @@ fn missing(write: &Write<'_>, pod: &Pod) -> Vec<Mark> {
     let has_annotation = |(key, value): Mark| {
         pod.metadata.annotations.as_ref().and_then(|all| all.get(key)).is_some_and(|found| found == value)
     };
-    let marks = MARKS.into_iter().filter(|(label, annotation)| has_label(*label) && !has_annotation(*annotation));
+    let marks =
+        MARKS.into_iter().filter(|(label, annotation)| has_label(*label) && !has_annotation(*annotation));
     marks.map(|(_, annotation)| annotation).collect()
 }

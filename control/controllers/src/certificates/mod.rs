@@ -9,7 +9,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use k8s_openapi::{
     ByteString,
-    api::{certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition}, core::v1::Node},
+    api::{
+        certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
+        core::v1::Node,
+    },
     jiff::{SignedDuration, Timestamp},
 };
 use naru_access::auth::{

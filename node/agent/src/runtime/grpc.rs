@@ -203,6 +203,11 @@ impl Runtime for GrpcRuntime {
         Ok(used.map_or(0, |bytes| bytes.value))
     }
 
+    async fn deleted_files(&self, ids: Vec<String>) -> RuntimeResult<Vec<(String, u64)>> {
+        let request = dataplane::DeletedFilesRequest { container_ids: ids };
+        Ok(self.data_plane.clone().deleted_files(request).await?.into_inner().bytes.into_iter().collect())
+    }
+
     async fn update_resources(
         &self,
         id: &str,

@@ -80,6 +80,8 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> RuntimeResult<BoxStream<'static, RuntimeResult<dataplane::ContainerMetricFamily>>>;
     /// Bytes that a container has on disk apart from its volumes. The runtime scans all of its files for this.
     async fn written_by(&self, id: &str) -> RuntimeResult<u64>;
+    /// Bytes of the deleted files that these containers of one pod hold open, by the end of the mounted directory's path.
+    async fn deleted_files(&self, ids: Vec<String>) -> RuntimeResult<Vec<(String, u64)>>;
     /// Updates a container's limits; 0 leaves a limit unchanged. `of_pod` holds the pod's limits after all its
     /// containers are resized.
     async fn update_resources(

@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::PodMemory;
 use crate::{
-    identity::{Directories, PodIdentity},
+    identity::{PodIdentity, is_in_volume},
     node::NodeContext,
     pod::{
         Inbox, ObservedPod, PodView,
@@ -87,7 +87,7 @@ impl Usage {
         let empty_dirs: Vec<_> = on_disk.map(names).collect();
         let config_maps: Vec<_> = volumes().filter(|volume| volume.config_map.is_some()).map(names).collect();
         let mut usage = Self::default();
-        usage.add_empty_dirs(&pod.identity, &empty_dirs, &context.directories, stop).await;
+        usage.add_empty_dirs(&pod.identity, observed, &empty_dirs, context, stop).await;
         usage.add_rest(&pod.identity, observed, &config_maps, context, stop).await;
         usage
     }
@@ -96,16 +96,28 @@ impl Usage {
         self.empty_dirs.values().chain(self.containers.values()).sum::<u64>() + self.files
     }
 
+    /// Adds the files of these emptyDirs, with those that are deleted but still open.
     async fn add_empty_dirs(
         &mut self,
         pod: &PodIdentity,
+        observed: &ObservedPod,
         names: &[String],
-        directories: &Directories,
+        context: &NodeContext,
         stop: &CancellationToken,
     ) {
+        if names.is_empty() {
+            return;
+        }
+        let running = observed.containers.iter().filter(|record| record.is_running());
+        let ids = running.map(|record| record.id.clone()).collect();
+        // Runtimes of earlier builds do not report them.
+        let deleted = context.runtime.deleted_files(ids).await.unwrap_or_default();
         for name in names {
-            let dir = directories.volume(&pod.uid, "empty-dir", name);
-            self.empty_dirs.insert(name.clone(), bytes_below(dir, stop).await);
+            let held =
+                deleted.iter().filter(|(dir, _)| is_in_volume(Path::new(dir), &pod.uid, "empty-dir", name));
+            let held: u64 = held.map(|(_, bytes)| bytes).sum();
+            let dir = context.directories.volume(&pod.uid, "empty-dir", name);
+            self.empty_dirs.insert(name.clone(), held + bytes_below(dir, stop).await);
         }
     }
 
@@ -251,7 +263,7 @@ impl Watched {
         };
         let mut usage = Usage::default();
         let empty_dirs: Vec<_> = self.limits.empty_dirs.iter().map(|volume| volume.name.clone()).collect();
-        usage.add_empty_dirs(&self.pod, &empty_dirs, &context.directories, stop).await;
+        usage.add_empty_dirs(&self.pod, &observed, &empty_dirs, context, stop).await;
         if self.limits.pod.is_some() {
             usage.add_rest(&self.pod, &observed, &self.limits.config_maps, context, stop).await;
         }

@@ -25,7 +25,7 @@ use std::{
 
 use async_trait::async_trait;
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, NamespaceMode, PodSandboxConfig};
-use naru_files::guest_files;
+use naru_files::{deleted_files::DeletedFile, guest_files};
 use naru_host_network::{HostNetwork, Namespace as NetworkNamespace, NetworkError};
 use naru_linux_containers::{
     CheckpointSpec, Container, Containers, Error, Namespace, Namespaces, NamespacesSpec, Settings,
@@ -110,7 +110,20 @@ impl Linux {
         };
         let dir = dir.join("sandboxes");
         let (created, pod_cgroups) = (Mutex::default(), Mutex::default());
-        Ok((Self { containers, created, pod_cgroups, node_address, host, plugins, allows_link_local, images, dir }, left))
+        Ok((
+            Self {
+                containers,
+                created,
+                pod_cgroups,
+                node_address,
+                host,
+                plugins,
+                allows_link_local,
+                images,
+                dir,
+            },
+            left,
+        ))
     }
 
     pub fn node_address(&self) -> Ipv4Addr {
@@ -280,7 +293,8 @@ impl Linux {
         let (key, value) = NO_LINK_LOCAL;
         if !self.allows_link_local && config.annotations.get(key).is_some_and(|found| found == value) {
             let denied = naru_host_network::deny_link_local(&namespace).await;
-            denied.map_err(|error| failed(&format!("{error}; with --allow-link-local, a node does without")))?;
+            denied
+                .map_err(|error| failed(&format!("{error}; with --allow-link-local, a node does without")))?;
         }
         sandbox.network = Some(namespace);
         Ok(address)
@@ -552,6 +566,10 @@ impl RunningContainer for Running {
             threads: Some(usage.pids),
             disks: usage.disks,
         }
+    }
+
+    async fn deleted_files(&self, stop: CancellationToken) -> Vec<DeletedFile> {
+        self.container.deleted_files(stop).await.unwrap_or_default()
     }
 
     async fn checkpoint(&self, request: CheckpointRequest<'_>) -> Result<(), PodError> {

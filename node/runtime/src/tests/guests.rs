@@ -36,6 +36,36 @@ pub fn sleeps_or_copies() -> Vec<u8> {
     wasm(include_str!("../../../../tests/guests/copies.wat"))
 }
 
+/// A preview-1 command that holds a deleted file open in each of its first two mounts, of 1 MiB and of 2 MiB. It then
+/// creates the directory `done` in the second, and sleeps for an hour.
+pub fn holds_deleted_files() -> Vec<u8> {
+    wasm(
+        r#"(module
+            (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "path_unlink_file" (func $unlink (param i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "path_create_directory" (func $mkdir (param i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll (param i32 i32 i32 i32) (result i32)))
+            (memory (export "memory") 1)
+            (data (i32.const 200) "filedone")
+            (func $hold (param $dir i32) (param $pages i32)
+                (drop (call $open (local.get $dir) (i32.const 0) (i32.const 200) (i32.const 4) (i32.const 1)
+                    (i64.const 64) (i64.const 0) (i32.const 0) (i32.const 208)))
+                (drop (call $unlink (local.get $dir) (i32.const 200) (i32.const 4)))
+                (i32.store (i32.const 220) (i32.const 4096))
+                (loop $next
+                    (drop (call $write (i32.load (i32.const 208)) (i32.const 216) (i32.const 1) (i32.const 224)))
+                    (br_if $next (local.tee $pages (i32.sub (local.get $pages) (i32.const 1))))))
+            (func (export "_start")
+                (call $hold (i32.const 3) (i32.const 256))
+                (call $hold (i32.const 4) (i32.const 512))
+                (drop (call $mkdir (i32.const 4) (i32.const 204) (i32.const 4)))
+                (i32.store (i32.const 16) (i32.const 1))
+                (i64.store (i32.const 24) (i64.const 3600000000000))
+                (drop (call $poll (i32.const 0) (i32.const 64) (i32.const 1) (i32.const 128)))))"#,
+    )
+}
+
 /// A preview-1 command that never yields.
 pub fn spins() -> Vec<u8> {
     wasm(r#"(module (memory (export "memory") 1) (func (export "_start") (loop (br 0))))"#)

@@ -471,6 +471,35 @@ async fn usage_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleted_files_that_a_guest_holds_open_count_for_its_container_or_its_volume() {
+    let node = Node::start().await;
+    node.import("holder", &guests::holds_deleted_files()).await;
+    let volume = node.dir.path().join("volume");
+    fs::create_dir(&volume).unwrap();
+    let host_path = volume.display().to_string();
+    let mount =
+        cri::Mount { container_path: "/data".into(), host_path: host_path.clone(), ..Default::default() };
+    let sandbox = node.run_sandbox("one").await;
+    let container =
+        node.create_with(&sandbox, "main", "holder", |config| config.mounts.push(mount)).await.unwrap();
+    node.start_container(&container).await.unwrap();
+    let begin = Instant::now();
+    while !volume.join("done").exists() {
+        assert!(begin.elapsed() < Duration::from_mins(1), "the guest has not written its files");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    let request = cri::ContainerStatsRequest { container_id: container.clone() };
+    let stats = node.pods.clone().container_stats(request).await.unwrap().into_inner().stats.unwrap();
+    assert_eq!(stats.writable_layer.unwrap().used_bytes.unwrap().value >> 20, 1);
+    // A file that is reported twice counts once.
+    let request = naru_protocol::dataplane::DeletedFilesRequest { container_ids: vec![container; 2] };
+    let bytes = node.data_plane.clone().deleted_files(request).await.unwrap().into_inner().bytes;
+    assert_eq!(bytes.get(&host_path).map(|bytes| bytes >> 20), Some(2), "{bytes:?}");
+    node.remove_sandbox(&sandbox).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn exec_runs_the_module_again_and_a_service_has_nothing_to_run() {
     let node = Node::start().await;
     node.import("sleeper", &guests::sleeps_or_copies()).await;

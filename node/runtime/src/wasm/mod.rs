@@ -2,6 +2,7 @@
 
 mod backends; // Settings of stores and databases.
 mod blocking;
+mod deleted_files; // Disk space that only descriptors hold.
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
@@ -43,7 +44,7 @@ use files::{ContainerFiles, Root};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use local_containers::LocalContainers;
 use log::LogFile;
-use naru_files::DiskUsage;
+use naru_files::{DiskUsage, deleted_files::DeletedFile};
 use naru_model::{pod::SPIN_HANDLERS, telemetry::ComponentImports};
 use naru_network::Network;
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
@@ -586,6 +587,10 @@ impl RunningContainer for RunningWasm {
             anonymous_bytes: stats.memory_bytes,
             ..Usage::default()
         }
+    }
+
+    async fn deleted_files(&self, _: CancellationToken) -> Vec<DeletedFile> {
+        self.container.deleted_files().await
     }
 
     fn imports(&self) -> Vec<ComponentImports> {

@@ -21,6 +21,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::{Request, Response};
+use naru_files::deleted_files::DeletedFile;
 use naru_model::telemetry::ComponentImports;
 use naru_network::Traffic;
 use naru_records::{Arrival, Period, Timestamp};
@@ -379,6 +380,18 @@ impl OnDemandContainer {
             Some(container) => total(earlier, container.stats().await),
             None => earlier,
         }
+    }
+
+    /// The deleted files that the container holds open. An idle one has none.
+    pub async fn deleted_files(&self) -> Vec<DeletedFile> {
+        let Some(container) = self.resident() else { return Vec::new() };
+        let files = container.deleted_files().await;
+        if files.is_empty() {
+            return Vec::new();
+        }
+        let spec = self.spec.lock().clone();
+        let located = tokio::task::spawn_blocking(move || super::deleted_files::with_sources(&files, &spec));
+        located.await.unwrap_or_default()
     }
 
     /// The imports of the components. `name` is that of the container in its pod.

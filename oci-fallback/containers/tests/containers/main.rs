@@ -354,6 +354,27 @@ async fn the_first_process_of_shared_pids_shows_nothing_of_the_host() {
 }
 
 #[tokio::test]
+async fn deleted_files_that_are_open_are_found_once_with_their_mounts() {
+    let world = World::open().await;
+    let script = "exec 3>/own 4>/data/file; head -c 1048576 /dev/zero >&3; head -c 2097152 /dev/zero >&4
+        rm /own /data/file; sleep 1000 & echo ready; wait";
+    let mut spec = world.script("one", script);
+    fs::create_dir(world.dir.join("volume")).unwrap();
+    spec.mounts.push(Mount::bind(world.dir.join("volume"), "/data"));
+    let container = world.run(spec).await;
+    world.logged("one", "ready").await;
+    let files = container.deleted_files(CancellationToken::new()).await.unwrap();
+    let mut found: Vec<_> = files
+        .iter()
+        .map(|file| (file.source.file_name().unwrap().to_str().unwrap(), file.bytes >> 20))
+        .collect();
+    found.sort_unstable();
+    assert_eq!(found, [("one", 1), ("volume", 2)]);
+    container.remove().await.unwrap();
+    world.close().await;
+}
+
+#[tokio::test]
 async fn directories_are_measured_and_removed_however_deep_a_container_nests_them() {
     let world = World::open().await;
     // Directories nested too deeply for any path, and for recursion on a thread's stack.

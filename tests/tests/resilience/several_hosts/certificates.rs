@@ -39,7 +39,9 @@ pub async fn check(node: &mut Host, dead: &str, member: &Host) {
     fs::create_dir(&impostor).expect("a directory");
     write(&impostor.join("kubeconfig"), (-10, -1));
     let (url, token, dir) = (member.url(), member.token("node"), impostor.display().to_string());
-    let denial = node.naru(&["node", "--join", &url, "--token", &token, "--name", &name, "--data-dir", &dir]).refused();
+    let denial = node
+        .naru(&["node", "--join", &url, "--token", &token, "--name", &name, "--data-dir", &dir])
+        .refused();
     assert!(denial.contains(&format!("`kubectl delete node {name}`")), "{denial}");
 
     write(&given, fresh);

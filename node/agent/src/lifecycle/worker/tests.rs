@@ -624,6 +624,24 @@ async fn a_pod_over_its_storage_limit_is_evicted() {
 }
 
 #[tokio::test]
+async fn deleted_files_that_are_open_count_against_the_limit_of_their_own_empty_dir() {
+    let volume = |name: &str| json!({ "name": name, "emptyDir": { "sizeLimit": "1Mi" } });
+    let mount = |name: &str| json!({ "name": name, "mountPath": format!("/{name}") });
+    let container = json!({ "name": "web", "image": "x", "volumeMounts": [mount("v"), mount("vv")] });
+    let fixture =
+        fixture(json!({ "volumes": [volume("v"), volume("vv")], "containers": [container] })).start();
+    fixture.context.storage.limits.watch(&fixture.view(), &fixture.inbox);
+    fixture.until_status("/phase", "Running").await;
+    let reports = |fixture: &Fixture| fixture.inbox.observed().is_some_and(|(_, seen)| seen.has_running());
+    fixture.until("a report of what runs", reports).await;
+
+    fixture.runtime.add_deleted("/volumes/claim/v", 2 << 20);
+    fixture.runtime.add_deleted("/pods/u/volumes/kubernetes.io~empty-dir/vv/sub/path", 2 << 20);
+    storage_limits::check(&fixture.context.node, &fixture.context.storage.limits, &fixture.shutdown).await;
+    fixture.until_status("/message", "Usage of EmptyDir volume \"vv\" exceeds the limit \"1Mi\". ").await;
+}
+
+#[tokio::test]
 async fn files_written_by_a_container_and_its_hosts_file_count_against_the_storage_limit_of_its_pod() {
     let in_container = |fixture: &Fixture| fixture.runtime.set_written("web", 2 << 20);
     let to_hosts_file = |fixture: &Fixture| {

@@ -301,6 +301,14 @@ impl RemoteContainer {
         *self.stats.lock()
     }
 
+    /// The deleted files that the worker holds open for the container. None if it does not respond.
+    pub async fn deleted_files(&self) -> Vec<protocol::DeletedFile> {
+        let mut files: Vec<protocol::DeletedFile> =
+            self.call(Command::DeletedFiles, Vec::new()).await.unwrap_or_default();
+        files.truncate(protocol::MAX_DELETED_FILES);
+        files
+    }
+
     pub fn kill_for_memory(&self, message: String) {
         self.link.send(&ToWorker::KillForMemory { container: self.id, message });
     }

@@ -16,7 +16,10 @@ use naru_model::Threshold;
 use naru_oci_fallback::PullError;
 use naru_wasi_shim::{Engine, SpaceRequest};
 
-use super::pods::Pods;
+use super::{
+    pods::Pods,
+    wasm::{Wasm, worker::Workers},
+};
 
 /// The longest interval between clean-ups.
 const PERIOD: Duration = Duration::from_mins(5);
@@ -25,6 +28,9 @@ const PERIOD: Duration = Duration::from_mins(5);
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
 /// The interval between verifications of all compiled code. Code is also verified whenever it is loaded from the cache.
 const VERIFY_PERIOD: Duration = Duration::from_hours(24);
+/// The least delay after a verification, in addition to ten times its duration. A guest that keeps crashing its worker then costs
+/// less than a tenth of a core.
+const LEAST_VERIFY_DELAY: Duration = Duration::from_secs(10);
 /// The minimum free disk space, in percent. The agent's threshold may be higher.
 const LEAST_FREE: u64 = 10;
 /// A margin above the minimum free space, in percent of the disk. Images are removed when less than this margin is
@@ -35,15 +41,10 @@ const LEAST_AGE: Duration = Duration::from_mins(2);
 
 /// Keeps free space on the disk that has the directory `images`. With less free space than `threshold`, the agent
 /// evicts pods.
-pub(super) async fn run(
-    pods: &Arc<Pods>,
-    engine: &Engine,
-    images: &Path,
-    threshold: Threshold,
-) -> Infallible {
+pub(super) async fn run(pods: &Arc<Pods>, wasm: &Wasm, images: &Path, threshold: Threshold) -> Infallible {
     tokio::select! {
-        never = keep_clean(pods, engine, images, threshold) => never,
-        never = keep_verified(engine) => never,
+        never = keep_clean(pods, &wasm.engine, images, threshold) => never,
+        never = keep_verified(&wasm.engine, &wasm.workers) => never,
     }
 }
 
@@ -81,14 +82,22 @@ async fn keep_clean(pods: &Arc<Pods>, engine: &Engine, images: &Path, threshold:
     }
 }
 
-async fn keep_verified(engine: &Engine) -> Infallible {
+/// Verifies all compiled code daily, and when a worker is lost: code that a faulty disk has damaged would crash each new worker, too.
+async fn keep_verified(engine: &Engine, workers: &Workers) -> Infallible {
     loop {
-        tokio::time::sleep(VERIFY_PERIOD).await;
+        let _ = tokio::time::timeout(VERIFY_PERIOD, workers.wait_for_loss()).await;
+        let (engine, began) = (engine.clone(), Instant::now());
+        let (running, finished) = tokio::sync::oneshot::channel::<()>();
         // A process waits for tokio's blocking threads when it exits, but not for this one.
-        let engine = engine.clone();
-        if let Err(error) = std::thread::Builder::new().spawn(move || engine.verify_cache()) {
+        let verify = move || {
+            engine.verify_cache();
+            drop(running);
+        };
+        if let Err(error) = std::thread::Builder::new().spawn(verify) {
             tracing::warn!(%error, "cannot verify the compiled code");
         }
+        let _ = finished.await;
+        tokio::time::sleep(LEAST_VERIFY_DELAY + 10 * began.elapsed()).await;
     }
 }
 

@@ -201,7 +201,7 @@ pub async fn serve(
             tracing::info!("the parent process is gone");
             true
         }
-        never = image_cleanup::run(&pods, &wasm.engine, &images_dir, settings.disk_threshold) => match never {},
+        never = image_cleanup::run(&pods, &wasm, &images_dir, settings.disk_threshold) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         Some(never) = async { Some(scanner?.run().await) } => match never {},

@@ -27,7 +27,9 @@ pub enum LibraryError {
         "the images of the namespace \"{namespace}\" would exceed {limit}: delete applications or old ReplicaSets that you no longer need, and try again"
     )]
     NamespaceFull { namespace: String, limit: String },
-    #[error("the disk of the cluster's image store is nearly full: free some space on this server, or use another member's address")]
+    #[error(
+        "the disk of the cluster's image store is nearly full: free some space on this server, or use another member's address"
+    )]
     DiskFull,
     #[error("the upload ended early: {0}")]
     Interrupted(String),

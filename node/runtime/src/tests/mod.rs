@@ -261,6 +261,32 @@ async fn files_that_are_damaged_while_the_runtime_runs_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn code_that_a_disk_has_damaged_is_found_when_a_worker_is_lost() {
+    let fixture = scripted_worker::Fixture::start().await;
+    let (node, mut worker) = (&fixture.node, fixture.worker("lost").await);
+    let other_code = cached(node, "cwasm");
+    node.import("hello", &guests::says("sound", 7)).await;
+    let exit_code = async |pod: &str| node.wait_exited(&node.run(pod, "hello").await.1).await.exit_code;
+    assert_eq!(exit_code("first").await, 7);
+    let code = cached(node, "cwasm").into_iter().find(|path| !other_code.contains(path)).unwrap();
+    let file = fs::File::options().write(true).open(&code).unwrap();
+    // Unlike a write, a faulty disk leaves the modification time alone.
+    let modified = file.metadata().unwrap().modified().unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"damage", 4096).unwrap();
+    file.set_modified(modified).unwrap();
+
+    worker.write(&[0; 8]).await;
+    fixture.assert_killed(worker, "it has broken the protocol").await;
+    let deadline = Instant::now() + Duration::from_mins(1);
+    while code.exists() {
+        assert!(Instant::now() < deadline, "the damaged code stays");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(exit_code("second").await, 7);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn images_are_listed_pulled_and_removed() {
     let node = Node::start().await;
     let digest = node.import("hello:v1", &guests::says("x", 0)).await;

@@ -58,6 +58,8 @@ const STATS_LIFETIME: Duration = Duration::from_micros(100);
 /// A worker's memory limit in bytes is this, plus twice the limits of its containers: the engine only estimates what the
 /// host holds for them.
 const BASE_MEMORY: u64 = 256 << 20;
+/// The reason for killing a worker that has no containers left.
+const NOT_NEEDED: &str = "it is not needed any more";
 /// How long the last messages of a worker that has ended are read.
 const DRAIN: Duration = Duration::from_millis(200);
 
@@ -125,7 +127,7 @@ pub struct Worker(pub Arc<Link>);
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.0.kill("it is not needed any more");
+        self.0.kill(NOT_NEEDED);
     }
 }
 
@@ -184,6 +186,11 @@ impl Link {
 
     pub fn is_alive(&self) -> bool {
         self.reason.get().is_none()
+    }
+
+    /// Whether the worker has exited, or is being killed, although it was needed.
+    pub fn is_lost(&self) -> bool {
+        self.reason.get().is_some_and(|reason| reason != NOT_NEEDED)
     }
 
     /// Completes when the process has been reaped, and its containers have exited.

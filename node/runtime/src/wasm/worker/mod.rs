@@ -34,6 +34,7 @@ use naru_worker_protocol::WorkerSettings;
 use parking_lot::Mutex;
 pub use seccomp::seccomp_error;
 use supervisor::Launch;
+use tokio::sync::Notify;
 
 use super::listeners::Listeners;
 use crate::{sandbox::Sandbox, settings::RuntimeSettings};
@@ -100,6 +101,8 @@ pub struct Workers {
     shared: Mutex<Option<Arc<Worker>>>,
     /// The workers whose processes exist, by a number that gives each its user and its cgroup.
     numbers: Arc<Mutex<BTreeMap<u32, Arc<Link>>>>,
+    /// Notified for each worker that is lost.
+    losses: Arc<Notify>,
 }
 
 impl Workers {
@@ -116,6 +119,7 @@ impl Workers {
             groups: Mutex::default(),
             shared: Mutex::default(),
             numbers: Arc::default(),
+            losses: Arc::default(),
         };
         if let Err(reason) = workers.check(&TrustGroup::Shared) {
             tracing::warn!(reason, "WebAssembly containers cannot run");
@@ -202,6 +206,11 @@ impl Workers {
         }
     }
 
+    /// Returns when a worker has crashed or hung since the last call. For one caller only.
+    pub async fn wait_for_loss(&self) {
+        self.losses.notified().await;
+    }
+
     /// The descriptors of the shared worker, if it runs.
     pub async fn descriptors(&self) -> Option<Descriptors> {
         let link = self.shared.lock().as_ref()?.0.clone();
@@ -255,10 +264,13 @@ impl Workers {
         };
         let link = Link::start(launch).map_err(|error| format!("cannot start a worker process: {error}"))?;
         numbers.insert(number, link.clone());
-        let (all, watched) = (self.numbers.clone(), link.clone());
+        let (all, losses, watched) = (self.numbers.clone(), self.losses.clone(), link.clone());
         tokio::spawn(async move {
             watched.ended().await;
             all.lock().remove(&number);
+            if watched.is_lost() {
+                losses.notify_one();
+            }
         });
         let worker = Arc::new(Worker(link));
         groups.retain(|_, worker| worker.strong_count() > 0);

@@ -121,23 +121,22 @@ impl Worker {
         };
         self.has_containers = true;
         let mut creating = context.node.runtime.create_container(request);
-        let created = match tokio::time::timeout(SHORT_CREATION, &mut creating).await {
-            Ok(created) => created,
-            Err(_) => {
-                let is_compiling = context.node.runtime.is_compiling(&image.image).await.unwrap_or(false);
-                if is_compiling {
-                    told("Compiling", format!("Compiling image {:?}", image.user_specified_image));
-                }
-                // Compiling may take a minute, and a debugger waits for the pod's requests in flight. Other containers
-                // can start meanwhile.
-                if is_compiling || role == Role::Ephemeral {
-                    drop(permit);
-                    let created = creating.await;
-                    permit = context.start_permits.acquire().await.expect("never closed");
-                    created
-                } else {
-                    creating.await
-                }
+        // The runtime may verify or extract the image first, so one query is not enough.
+        let created = loop {
+            if let Ok(created) = tokio::time::timeout(SHORT_CREATION, &mut creating).await {
+                break created;
+            }
+            let is_compiling = context.node.runtime.is_compiling(&image.image).await.unwrap_or(false);
+            if is_compiling {
+                told("Compiling", format!("Compiling image {:?}", image.user_specified_image));
+            }
+            // Compiling may take a minute, and a debugger waits for the pod's requests in flight. Other containers
+            // can start meanwhile.
+            if is_compiling || role == Role::Ephemeral {
+                drop(permit);
+                let created = creating.await;
+                permit = context.start_permits.acquire().await.expect("never closed");
+                break created;
             }
         };
         let id = match created {

@@ -288,7 +288,9 @@ async fn deleted_pods_are_recreated_and_orphan_deletion_keeps_pods() {
     cluster.client.delete::<Pod>("default", victim.name(), Delete::default()).await.unwrap();
     cluster
         .until("a replacement", |cluster| {
-            cluster.list::<Pod>().len() == 3 && cluster.find::<Pod>("default", victim.name()).is_none()
+            // One read: between two, the deleted pod could count in the first and be gone in the second.
+            let pods = cluster.list::<Pod>();
+            pods.len() == 3 && pods.iter().all(|pod| pod.name() != victim.name())
         })
         .await;
     let set = cluster.list::<ReplicaSet>().remove(0);

@@ -21,6 +21,9 @@
 //!   that has its Lease.
 //! - `node_api` has the API server review tokens and rights. A path that its `access` does not list is for the control plane alone.
 
+// The check that a pod worker's future is `Send` descends into the HTTP client of its hooks, past the default of 128 levels.
+#![recursion_limit = "256"]
+
 mod cluster; // The Kubernetes API.
 mod container_config; // CRI configurations.
 mod csi; // Storage drivers.

@@ -24,7 +24,7 @@ pub(super) fn mark(
     if !is_balancer || stays_unmarked || call.user.is_own {
         return;
     }
-    // Whoever may change the Service of the Ingresses can have their ports anyway.
+    // A user with the right to change the Service of the Ingresses is no tenant: that right gives their ports anyway.
     let (namespace, name) = INGRESS_SERVICE;
     let is_allowed = |verb: &'static str| {
         let attributes = Attributes { verb, resource: "services", namespace, name, ..Attributes::default() };

@@ -182,6 +182,10 @@ impl Nftables {
                 nft(&(fresh + &all)).await?;
             }
             state.handles = current_tables().await.handles(state.rules.tables());
+            match nft("list chains\n").await {
+                Ok(listing) => state.rules.mark_leftover_chains(&listing),
+                Err(error) => tracing::warn!(%error, "the nftables chains of earlier rules stay"),
+            }
             state.is_written = true;
         }
         if had_clients || (is_first && has_clients(&state.rules)) {
@@ -229,7 +233,8 @@ impl Nftables {
     }
 
     /// Compares the written rules with the kernel's tables. Those whose table is missing or replaced count as unwritten
-    /// from now on. `None` until the agent has sent the services.
+    /// from now on. Also deletes the chains that no Service has needed since the last check. `None` until the agent has sent
+    /// the services.
     pub(super) async fn check(&self) -> io::Result<Option<RulesCheck>> {
         let mut policies = self.policies.lock().await;
         let mut state = self.state.lock().await;
@@ -243,6 +248,9 @@ impl Nftables {
         let lacks_services = state.is_written && !is_intact;
         state.is_written &= !lacks_services;
         let were_deleted = policies.forget_if_deleted(&tables) || lacks_services;
+        if state.is_written {
+            delete_unused_chains(&mut state.rules).await;
+        }
         Ok(Some(RulesCheck { tables, were_deleted }))
     }
 
@@ -262,6 +270,18 @@ impl Nftables {
 /// The tables after a write. If they cannot be listed, the next check takes ours for replaced, and writes them again.
 async fn current_tables() -> Tables {
     Tables::list().await.unwrap_or_default()
+}
+
+/// Deletes the marked chains, and marks those for the next call. That call also repeats a deletion that fails.
+async fn delete_unused_chains(rules: &mut Rules) {
+    let commands = rules.delete_marked_chains();
+    if !commands.is_empty() {
+        match nft(&commands).await {
+            Ok(_) => rules.forget_marked_chains(),
+            Err(error) => tracing::warn!(%error, "unused nftables chains were not deleted"),
+        }
+    }
+    rules.mark_unused_chains();
 }
 
 /// Deletes the session affinity entries for removed endpoints.

@@ -13,6 +13,9 @@
 //!    host programs, to which the kernel gives the service's address; and non-pod clients whose endpoint is on another
 //!    host, as its replies would not return through this one. With `externalTrafficPolicy: Local`, clients outside the
 //!    cluster get no such endpoints.
+//!
+//! Ports share the chains for a number of endpoints and for a timeout of session affinity. A chain that no port needs is
+//! deleted in a later transaction: before Linux 6.2, it counts as in use for a moment after its last map element is deleted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -57,7 +60,10 @@ pub(super) struct Rules {
     known: HashMap<Listen, Targets>,
     /// The number of service ports that forward to each address.
     uses: HashMap<IpAddr, usize>,
+    /// The shared chains that have their rules.
     chains: HashSet<String>,
+    /// The shared chains that are to be deleted. Those of an earlier process are empty, and not in `chains`.
+    unused_chains: BTreeSet<String>,
 }
 
 /// Elements by the name of their map or set.
@@ -77,7 +83,14 @@ struct Group<'a> {
 impl Rules {
     pub(super) fn new(node: Ipv4Addr, families: Vec<Family>) -> Self {
         let table = naru_host_network::table_name(node);
-        Self { table, families, known: HashMap::new(), uses: HashMap::new(), chains: HashSet::new() }
+        Self {
+            table,
+            families,
+            known: HashMap::new(),
+            uses: HashMap::new(),
+            chains: HashSet::new(),
+            unused_chains: BTreeSet::new(),
+        }
     }
 
     /// The name of the table of each family, such as `ip naru-10-4-255-1`.
@@ -155,6 +168,54 @@ impl Rules {
         text
     }
 
+    /// Marks the shared chains that [`Self::write`] has only emptied. `listing` is the output of `nft list chains`.
+    pub(super) fn mark_leftover_chains(&mut self, listing: &str) {
+        let mut is_own_table = false;
+        for line in listing.lines() {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["table", _, name, ..] => is_own_table = name == self.table,
+                ["chain", name, ..] if is_own_table && is_shared(name) && !self.chains.contains(name) => {
+                    self.unused_chains.insert(name.to_owned());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Marks the shared chains that no port needs. A chain loses its mark when a port needs it again.
+    pub(super) fn mark_unused_chains(&mut self) {
+        let mut needed = HashSet::new();
+        for targets in self.known.values() {
+            for Group { size, .. } in groups(targets) {
+                needed.insert(format!("random-{size}"));
+                if let Some(affinity) = targets.affinity {
+                    needed.extend([format!("sticky-{size}"), format!("remember-{}", affinity.as_secs())]);
+                }
+            }
+        }
+        self.unused_chains.extend(self.chains.difference(&needed).cloned());
+    }
+
+    /// Commands that delete the marked chains. Call [`Self::forget_marked_chains`] when they have succeeded.
+    pub(super) fn delete_marked_chains(&self) -> String {
+        let mut text = String::new();
+        for (ip, table) in self.tables() {
+            // In reverse order, because `sticky-3` refers to `random-3`.
+            for name in self.unused_chains.iter().rev() {
+                // The addition keeps a chain that is missing from failing the transaction.
+                let _ = writeln!(text, "add chain {ip} {table} {name}\ndelete chain {ip} {table} {name}");
+            }
+        }
+        text
+    }
+
+    /// Records that the marked chains are deleted.
+    pub(super) fn forget_marked_chains(&mut self) {
+        for name in std::mem::take(&mut self.unused_chains) {
+            self.chains.remove(&name);
+        }
+    }
+
     /// Whether new connections of `client` to `listen` may go to this endpoint.
     pub(super) fn has(&self, client: IpAddr, listen: Listen, endpoint: SocketAddr) -> bool {
         self.known.get(&listen).is_some_and(|targets| targets.endpoints_for(client).contains(&endpoint))
@@ -174,12 +235,12 @@ impl Rules {
         }
     }
 
-    /// Adds any missing chains that pick an endpoint from the group. There is one per endpoint count, and they are
-    /// never removed.
+    /// Adds any missing chains that pick an endpoint from the group. There is one per endpoint count.
     fn need_chains(&mut self, text: &mut String, group: &Group<'_>, affinity: Option<Duration>) {
         let Group { size, first, endpoints, .. } = group;
         let choice = format!("mod {} offset {first}", endpoints.len());
         let mut need = |name: String, rules: &dyn Fn(&Family) -> String| {
+            self.unused_chains.remove(&name);
             if self.chains.insert(name.clone()) {
                 for family in &self.families {
                     let (ip, table) = (family.name(), &self.table);
@@ -310,6 +371,11 @@ ct state new {ip} daddr {all_served} socket wildcard 1 reject
 "
         )
     }
+}
+
+/// Whether `chain` is one that [`Rules::need_chains`] adds.
+fn is_shared(chain: &str) -> bool {
+    ["random-", "sticky-", "remember-"].into_iter().any(|prefix| chain.starts_with(prefix))
 }
 
 /// Repeats a rule for each protocol, because `nft` cannot infer a port's type without one.
@@ -447,12 +513,73 @@ add element ip naru-10-4-255-1 services { 10.4.0.9 . tcp . 80 : goto random-2, }
         assert!(text.contains("goto random-2-inside") && !text.contains("goto random-1"), "{text}");
     }
 
+    fn sticky_port(address: &str, endpoints: &[&str], seconds: u64) -> (Listen, Targets) {
+        let (listen, targets) = port(address, endpoints);
+        (listen, Targets { affinity: Some(Duration::from_secs(seconds)), ..targets })
+    }
+
+    /// The names of the marked chains, in the order of their deletion.
+    fn delete_chains(rules: &mut Rules) -> Vec<String> {
+        let text = rules.delete_marked_chains();
+        rules.forget_marked_chains();
+        let names = text.lines().filter_map(|line| line.strip_prefix("delete chain ip naru-10-4-255-1 "));
+        names.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn chains_that_no_port_needs_are_deleted_and_come_back_with_their_rules() {
+        let mut rules = rules();
+        let (one, two) = (["10.5.0.1:8080"], ["10.5.0.1:8080", "10.5.0.2:8080"]);
+        rules.change(vec![sticky_port("10.4.0.9:80", &two, 7), sticky_port("10.4.0.10:80", &one, 8)]);
+        rules.change(vec![sticky_port("10.4.0.9:80", &one, 8)]);
+        rules.change(vec![sticky_port("10.4.0.9:80", &one, 9)]);
+        rules.change(vec![port("10.4.0.9:80", &[])]);
+        rules.mark_unused_chains();
+
+        // A marked chain still has its rules.
+        let text = rules.change(vec![sticky_port("10.4.0.9:80", &one, 9)]);
+        assert!(!text.contains("chain"), "{text}");
+        assert_eq!(delete_chains(&mut rules), ["sticky-2", "remember-7", "random-2"]);
+        rules.mark_unused_chains();
+        assert_eq!(rules.delete_marked_chains(), "");
+
+        let text = rules.change(vec![sticky_port("10.4.0.9:80", &two, 7)]);
+        for name in ["sticky-2", "remember-7", "random-2"] {
+            assert!(text.contains(&format!("chain {name} {{")), "{name} is missing: {text}");
+        }
+    }
+
+    #[test]
+    fn the_unused_chains_of_an_earlier_process_are_deleted() {
+        let mut rules = rules();
+        rules.set([port("10.4.0.9:80", &["10.5.0.1:8080"])]);
+        rules.write();
+        rules.mark_leftover_chains(
+            "table ip naru-10-4-255-1 {
+                chain input {
+                    type filter hook input priority filter; policy accept;
+                }
+                chain random-1 {
+                }
+                chain random-2 {
+                }
+                chain remember-7 {
+                }
+            }
+            table ip naru-10-4-255-10 {
+                chain remember-8 {
+                }
+            }",
+        );
+        let text = rules.change(vec![port("10.4.0.9:80", &["10.5.0.1:8080", "10.5.0.2:8080"])]);
+        assert!(text.contains("chain random-2 {"), "{text}");
+        assert_eq!(delete_chains(&mut rules), ["remember-7"]);
+    }
+
     #[test]
     fn a_port_without_endpoints_goes() {
         let mut rules = rules();
-        let mut sticky = port("10.4.0.9:80", &["10.5.0.1:8080"]);
-        sticky.1.affinity = Some(Duration::from_mins(1));
-        rules.change(vec![sticky]);
+        rules.change(vec![sticky_port("10.4.0.9:80", &["10.5.0.1:8080"], 60)]);
         let text = rules.change(vec![port("10.4.0.9:80", &[])]);
         assert!(text.contains("delete element ip naru-10-4-255-1 sticky { 10.4.0.9 . tcp . 80, }"), "{text}");
         assert!(!text.contains("add element"), "{text}");

@@ -62,6 +62,27 @@ async fn services_and_network_policies_are_restored_after_a_firewall_reload() {
     // This copy of our tables has neither the Service nor the policy.
     run("nft", &["--file", saved.to_str().expect("text")]);
     eventually("the rules hold after a saved ruleset is loaded", rules_hold).await;
+
+    unused_chains_are_deleted(&kubectl).await;
+}
+
+async fn unused_chains_are_deleted(kubectl: &Kubectl) {
+    let timeouts_are = async |expected: &[&str]| {
+        eventually(&format!("the chains of timeouts are {expected:?}"), async || {
+            // The deletion of any table makes the node check its rules at once.
+            run("nft", &["add table inet other; delete table inet other"]);
+            let chains = run("nft", &["list", "chains", "ip"]);
+            let found: Vec<_> = chains.split_whitespace().filter(|word| word.starts_with("remember-")).collect();
+            if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    };
+    for (seconds, chain) in [(77, "remember-77"), (78, "remember-78")] {
+        let config = json!({"clientIP": {"timeoutSeconds": seconds}});
+        let patch = json!({"spec": {"sessionAffinity": "ClientIP", "sessionAffinityConfig": config}});
+        kubectl.run(&["patch", "service", "shop", "-p", &patch.to_string()]).ok();
+        timeouts_are(&[chain]).await;
+    }
 }
 
 #[tokio::test]

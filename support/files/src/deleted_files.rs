@@ -1,7 +1,7 @@
 //! Finds files that are deleted but still open. They take disk space, and no walk of a directory finds them.
 //!
-//! Not found: files that only a message in a Unix socket holds, or a thread with a descriptor table of its own. Only Linux
-//! containers can arrange either.
+//! Not found: files that only a message in a Unix socket or an io_uring holds, those that move to another holder during the
+//! search, and those whose mount the holder does not see, as after `chroot`. Only Linux containers can arrange these.
 
 use std::{
     collections::HashMap,
@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{disk_usage::Pace, mounts::unescaped};
 
 const OWN_DESCRIPTORS: &str = "/proc/self/fd";
+/// From `linux/kcmp.h`.
+const KCMP_FILES: libc::c_int = 2;
 
 /// The device and the inode of a file.
 pub type FileId = (u64, u64);
@@ -49,14 +51,17 @@ pub struct HeldDir {
 }
 
 impl DeletedFile {
-    /// The files that these processes of a container have open or mapped, each once. `root` is the source of those in its root
-    /// file system. Needs root. Blocks, for a long time if there are many descriptors; returns early when `stop` is cancelled.
+    /// The files that these processes of a container have open, mapped or as their program, each once. `root` is the source of
+    /// those in its root file system. Needs root. Blocks, for a long time if there are many descriptors; returns early when
+    /// `stop` is cancelled.
     pub fn of_processes(pids: &[i32], root: &Path, stop: &CancellationToken) -> Vec<Self> {
         let (mut found, mut pace) = (HashMap::new(), Pace::start());
-        for pid in pids {
-            let process = PathBuf::from(format!("/proc/{pid}"));
+        for thread in pids.iter().copied().flat_map(threads_with_distinct_descriptors) {
+            // Unlike `/proc/PID/task/TID`, this directory has `map_files`.
+            let process = PathBuf::from(format!("/proc/{thread}"));
             let mut sources = None;
-            for link in links(process.join("fd")).chain(links(process.join("map_files"))) {
+            let mapped = links(process.join("map_files")).chain([process.join("exe")]);
+            for link in links(process.join("fd")).chain(mapped) {
                 if stop.is_cancelled() {
                     return found.into_values().collect();
                 }
@@ -129,6 +134,23 @@ fn links(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
+/// The ids of a process' threads, without those that share the descriptor table of their predecessor.
+///
+/// The main thread is not enough: another one can have a table of its own, and a main thread that has exited shows nothing.
+fn threads_with_distinct_descriptors(pid: i32) -> Vec<i32> {
+    let tasks = links(format!("/proc/{pid}/task").into());
+    let mut threads: Vec<i32> = tasks.filter_map(|task| task.file_name()?.to_str()?.parse().ok()).collect();
+    threads.dedup_by(|thread, earlier| share_descriptors(*thread, *earlier));
+    threads
+}
+
+/// Whether two threads have the same descriptor table. `false` also if one has exited, or if the kernel lacks kcmp(2).
+#[allow(unsafe_code, reason = "neither nix nor rustix has this system call")]
+fn share_descriptors(first: i32, second: i32) -> bool {
+    // SAFETY: with `KCMP_FILES`, the call takes no pointers, and ignores its last two arguments.
+    unsafe { libc::syscall(libc::SYS_kcmp, first, second, KCMP_FILES, 0_usize, 0_usize) == 0 }
+}
+
 /// The directories that a process has mounted, by the ids of the mounts. See proc_pid_mountinfo(5).
 fn mount_sources(process: &Path, root: &Path) -> HashMap<u64, Arc<Path>> {
     let text = fs::read(process.join("mountinfo")).unwrap_or_default();
@@ -147,9 +169,30 @@ fn mount_sources(process: &Path, root: &Path) -> HashMap<u64, Arc<Path>> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs::File, io::Write as _};
+    use std::{fs::File, io::Write as _, os::unix::fs::MetadataExt as _, process, thread};
 
     use super::*;
+
+    /// Gives the calling thread a descriptor table of its own. Unlike `unshare`, the usual seccomp profiles allow this call.
+    #[allow(unsafe_code, reason = "neither nix nor rustix has this system call")]
+    fn unshare_descriptors() {
+        // SAFETY: the call takes no pointers, and no descriptor is in its range.
+        let result = unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
+        assert_eq!(result, 0);
+    }
+
+    #[test]
+    fn a_deleted_file_is_found_in_a_thread_with_descriptors_of_its_own() {
+        let holder = thread::spawn(|| {
+            unshare_descriptors();
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(&vec![1; 1 << 20]).unwrap();
+            let inode = file.metadata().unwrap().ino();
+            let files = DeletedFile::of_processes(&[process::id() as i32], Path::new("root"), &CancellationToken::new());
+            files.iter().find(|found| found.id.1 == inode).map(|found| found.bytes >> 20)
+        });
+        assert_eq!(holder.join().unwrap(), Some(1));
+    }
 
     #[test]
     fn a_deleted_file_counts_for_its_directory_until_it_is_closed() {

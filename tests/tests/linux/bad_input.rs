@@ -355,6 +355,8 @@ async fn programs_that_misbehave_are_stopped_and_harm_no_neighbour() {
     let kubectl = linux.cluster.kubectl();
     let neighbour = Neighbour::start(&kubectl);
     let limit = ", resources: {limits: {ephemeral-storage: 20Mi}}";
+    let with_volume = format!("{limit}, volumeMounts: [{{name: data, mountPath: /data}}]");
+    let hide = |file: &str| format!("exec 3> {file}; rm {file}; head -c 30000000 /dev/zero >&3; sleep 1000");
     let pods = [
         shell("stubborn", r#"trap "" TERM; while true; do sleep 1.37; done"#, ""),
         shell(
@@ -365,9 +367,11 @@ async fn programs_that_misbehave_are_stopped_and_harm_no_neighbour() {
         shell("chatty", "yes chatter", limit),
         shell("greedy", "cat /dev/zero > /file; sleep 1000", limit),
         shell("hosts", "yes 1.2.3.4 >> /etc/hosts; sleep 1000", limit),
+        shell("deleted", &hide("/file"), limit),
+        shell("deleted-in-volume", &hide("/data/file"), &with_volume),
     ];
     kubectl.apply(&pods.concat());
-    for name in ["chatty", "greedy", "hosts"] {
+    for name in ["chatty", "greedy", "hosts", "deleted", "deleted-in-volume"] {
         kubectl.eventually_field(name, ".status.reason", "Evicted").await;
         assert_eq!(kubectl.pod_field(name, ".status.phase"), "Failed");
         kubectl.eventually_event(name, "ephemeral local storage usage exceeds the total limit").await;

@@ -1,6 +1,6 @@
 //! Volumes, probes, hooks, restarts and logs in pods with both wasm and Linux containers.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use naru_tests::{
     Kubectl, eventually, guest,
@@ -16,6 +16,13 @@ fn shell(name: &str, script: &str) -> Value {
     json!({"name": name, "image": image("busybox"), "command": ["sh", "-c", script]})
 }
 
+/// Makes a file that is a mount point.
+fn mount_file(path: &Path) {
+    fs::write(path, "").expect("a file");
+    let path = path.to_str().expect("text");
+    run("mount", &["--bind", path, path]);
+}
+
 #[tokio::test]
 async fn both_kinds_of_containers_have_every_type_of_volume() {
     let linux = LinuxCluster::start().await;
@@ -26,7 +33,11 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     let object = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim});
     kubectl.apply(&object.to_string());
+    let points = linux.cluster.temp_dir().join("points");
+    fs::create_dir(&points).expect("a directory");
+    mount_file(&points.join("early"));
     let volumes = json!([
+        {"name": "points", "hostPath": {"path": points}},
         {"name": "settings", "configMap": {"name": "settings"}},
         {"name": "secret", "secret": {"secretName": "password"}},
         {"name": "downward", "downwardAPI": {"items": [{"path": "file", "fieldRef": {"fieldPath": "metadata.name"}}]}},
@@ -40,9 +51,11 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
     let names =
         volumes.as_array().expect("a list").iter().map(|volume| volume["name"].as_str().expect("a name"));
     let mounts: Vec<_> = names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
+    let mut wasm_mounts = mounts.clone();
+    wasm_mounts.push(json!({"name": "empty", "mountPath": "/follows", "mountPropagation": "HostToContainer"}));
     let containers = json!([
         with(shell("main", "sleep 1000"), json!({"volumeMounts": mounts})),
-        {"name": "wasm", "image": "service:v1", "volumeMounts": mounts},
+        {"name": "wasm", "image": "service:v1", "volumeMounts": wasm_mounts},
     ]);
     start_pod(&kubectl, "mixed", &json!({"containers": containers, "volumes": volumes}), &json!({}));
 
@@ -65,6 +78,19 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
         assert_eq!(read(&format!("{volume}/linux")), ["Linux"; 2]);
         assert_eq!(read(&format!("{volume}/wasm")), ["written"; 2]);
     }
+
+    // A mount point of the host is busy for both kinds, unless the mount is younger than the container.
+    in_pod(&kubectl, "mixed", "! rm /points/early");
+    let response = send_request("remove", "points/early");
+    run("umount", &[points.join("early").to_str().expect("text")]);
+    assert!(response.contains("busy"), "{response}");
+    for name in ["linux", "wasm"] {
+        mount_file(&points.join(name));
+    }
+    in_pod(&kubectl, "mixed", "rm /points/linux");
+    assert_eq!(send_request("remove", "points/wasm"), "");
+    kubectl.eventually_event("mixed", "mountPropagation has no effect on the volume at /follows").await;
+
     kubectl.run(&["patch", "configmap", "settings", "-p", r#"{"data":{"file":"second"}}"#]).ok();
     eventually("both see the change", async || {
         let texts = read("settings/file");

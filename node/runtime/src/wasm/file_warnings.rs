@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use k8s_cri::v1::MountPropagation;
 use naru_wasi_shim::{ModuleKind, PodHost};
 
 use super::{Loaded, NOT_FOR_WASM, is_volume, outgoing::Trust, working_dir};
 use crate::backend::CreateRequest;
 
-/// Warns of volumes that no guest can see, and of a working directory that no guest uses.
+/// Warns of volumes that no guest can see, of mount propagation, and of a working directory that no guest uses.
 pub(super) fn send(request: CreateRequest<'_>, loaded: &Loaded, trust: &Trust, host: &dyn PodHost) {
     let CreateRequest { image, config, .. } = request;
     let has_file_system = loaded.components.iter().any(|component| component.module.has_file_system());
@@ -24,6 +25,14 @@ pub(super) fn send(request: CreateRequest<'_>, loaded: &Loaded, trust: &Trust, h
             continue;
         };
         host.warn("VolumeNotVisible", format!("no guest can see the volume at {path}: {reason}"));
+    }
+    for mount in config.mounts.iter().filter(|mount| mount.propagation() != MountPropagation::PropagationPrivate) {
+        let message = format!(
+            "mountPropagation has no effect on the volume at {:.500}: a guest may not see file systems that the host mounts \
+             there later, and can unmount them by removing their mount points; mount them before the container starts",
+            mount.container_path
+        );
+        host.warn("MountPropagationIgnored", message);
     }
     let dir = working_dir(config, image).filter(|dir| has_file_system && Path::new(dir) != Path::new("/"));
     if let Some(dir) = dir

@@ -177,7 +177,8 @@ mod tests {
     #[allow(unsafe_code, reason = "neither nix nor rustix has this system call")]
     fn unshare_descriptors() {
         // SAFETY: the call takes no pointers, and no descriptor is in its range.
-        let result = unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
+        let result =
+            unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
         assert_eq!(result, 0);
     }
 
@@ -188,7 +189,11 @@ mod tests {
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&vec![1; 1 << 20]).unwrap();
             let inode = file.metadata().unwrap().ino();
-            let files = DeletedFile::of_processes(&[process::id() as i32], Path::new("root"), &CancellationToken::new());
+            let files = DeletedFile::of_processes(
+                &[process::id() as i32],
+                Path::new("root"),
+                &CancellationToken::new(),
+            );
             files.iter().find(|found| found.id.1 == inode).map(|found| found.bytes >> 20)
         });
         assert_eq!(holder.join().unwrap(), Some(1));

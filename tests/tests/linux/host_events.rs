@@ -72,7 +72,8 @@ async fn unused_chains_are_deleted(kubectl: &Kubectl) {
             // The deletion of any table makes the node check its rules at once.
             run("nft", &["add table inet other; delete table inet other"]);
             let chains = run("nft", &["list", "chains", "ip"]);
-            let found: Vec<_> = chains.split_whitespace().filter(|word| word.starts_with("remember-")).collect();
+            let found: Vec<_> =
+                chains.split_whitespace().filter(|word| word.starts_with("remember-")).collect();
             if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
         })
         .await;

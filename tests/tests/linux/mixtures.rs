@@ -52,7 +52,8 @@ async fn both_kinds_of_containers_have_every_type_of_volume() {
         volumes.as_array().expect("a list").iter().map(|volume| volume["name"].as_str().expect("a name"));
     let mounts: Vec<_> = names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
     let mut wasm_mounts = mounts.clone();
-    wasm_mounts.push(json!({"name": "empty", "mountPath": "/follows", "mountPropagation": "HostToContainer"}));
+    wasm_mounts
+        .push(json!({"name": "empty", "mountPath": "/follows", "mountPropagation": "HostToContainer"}));
     let containers = json!([
         with(shell("main", "sleep 1000"), json!({"volumeMounts": mounts})),
         {"name": "wasm", "image": "service:v1", "volumeMounts": wasm_mounts},

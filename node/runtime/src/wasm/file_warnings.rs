@@ -26,7 +26,9 @@ pub(super) fn send(request: CreateRequest<'_>, loaded: &Loaded, trust: &Trust, h
         };
         host.warn("VolumeNotVisible", format!("no guest can see the volume at {path}: {reason}"));
     }
-    for mount in config.mounts.iter().filter(|mount| mount.propagation() != MountPropagation::PropagationPrivate) {
+    for mount in
+        config.mounts.iter().filter(|mount| mount.propagation() != MountPropagation::PropagationPrivate)
+    {
         let message = format!(
             "mountPropagation has no effect on the volume at {:.500}: a guest may not see file systems that the host mounts \
              there later, and can unmount them by removing their mount points; mount them before the container starts",

@@ -22,6 +22,7 @@ use hyper_util::{
 };
 use naru_connections::{BodyWith, real_address};
 use naru_network::{ActiveRequest, Choice, EndpointWatch, Frontend, Network, Progress, Protocol, Traffic};
+use naru_records::{CLIENT_HEADER, set_client_header};
 use naru_routing::{BackendService, BackendTls};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -29,7 +30,7 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use super::{
-    Body, BoxError, LocalServices, NoResponse,
+    Body, BoxError, LocalServices, NoResponse, ResponseFuture,
     backend_stream::{self, CONNECT_TIMEOUT},
     backend_tls::{self, GatewayCertificate},
     pool::{IDLE_TIMEOUT, MAX_IDLE, Pool},
@@ -123,10 +124,11 @@ impl Backends {
     pub async fn send(
         &self,
         service: &BackendService,
-        client: IpAddr,
+        client_address: SocketAddr,
         trace: Option<&RequestTrace<'_>>,
-        request: Resendable,
+        mut request: Resendable,
     ) -> Result<Response<Body>, BackendError> {
+        let client = client_address.ip();
         let no_port =
             || BackendError::NoEndpoint(format!("the Service or its port {} does not exist", service.port));
         let port = self.port(service).ok_or_else(no_port)?;
@@ -138,9 +140,28 @@ impl Backends {
                 trace.wake_up.get_or_init(|| wake_up);
             }
             let (watch, delivery) = (self.network.watch(&port, endpoint), Delivery::default());
+            let local = self.call_locally(endpoint, service, port.traffic(), client_address, trace, &request);
+            // Workers do not speak TLS.
+            if local.is_none()
+                && service.tls.is_none()
+                && let Some(token) =
+                    self.network.endpoint_token(&service.key.namespace, &service.key.name, &port, endpoint)
+            {
+                set_client_header(&mut request.parts.headers, &token, client_address);
+            }
             let progress = || request.progress(&delivery);
             let outcome = {
-                let sending = pin!(self.send_to(&watch, service, port.traffic(), trace, &request, &delivery));
+                let sending = pin!(async {
+                    match local {
+                        Some(response) => {
+                            delivery.set_sent(true);
+                            response.await
+                        }
+                        None => {
+                            self.send_to(&watch, service, port.traffic(), trace, &request, &delivery).await
+                        }
+                    }
+                });
                 watch.wait(client, &failed, progress, sending).await
             };
             let (may_resend, reason) = match outcome {
@@ -162,6 +183,7 @@ impl Backends {
             }
             tracing::debug!(%endpoint, reason, "a request leaves an endpoint");
             last_error = Some(format!("{endpoint}: {reason}"));
+            request.parts.headers.remove(CLIENT_HEADER); // The next endpoint must not learn this one's token.
             failed.push(endpoint);
         }
         Err(BackendError::NoEndpoint(last_error.unwrap_or_else(|| match port.asleep() {
@@ -172,8 +194,26 @@ impl Backends {
         })))
     }
 
-    /// Sends a request to one endpoint: by a function call, over a pooled connection, or with a client for TLS, HTTP/2
-    /// and upgrades.
+    /// Passes a request to a container of this process. `None` if it needs a connection.
+    fn call_locally(
+        &self,
+        endpoint: SocketAddr,
+        service: &BackendService,
+        traffic: &Arc<Traffic>,
+        client: SocketAddr,
+        trace: Option<&RequestTrace<'_>>,
+        request: &Resendable,
+    ) -> Option<ResponseFuture> {
+        let is_upgrade = request.parts.headers.contains_key(header::UPGRADE);
+        if service.tls.is_some() || is_upgrade || !self.local.serves(endpoint) {
+            return None;
+        }
+        // The local server may stop at this moment, which counts as a refused connection, as for any other endpoint.
+        let arrival = trace.map(RequestTrace::arrival).unwrap_or_default();
+        self.local.call(endpoint, traffic, client, arrival, request.copy()).ok()
+    }
+
+    /// Sends a request to one endpoint: over a pooled connection, or with a client for TLS, HTTP/2 and upgrades.
     async fn send_to(
         &self,
         watch: &EndpointWatch,
@@ -186,16 +226,6 @@ impl Backends {
         let endpoint = watch.endpoint();
         let is_upgrade = request.parts.headers.contains_key(header::UPGRADE);
         let is_http2 = (service.is_http2 || is_grpc(&request.parts.headers)) && !is_upgrade;
-        let may_be_local = service.tls.is_none() && !is_upgrade;
-        if may_be_local && self.local.serves(endpoint) {
-            // The local server may stop at this moment, which counts as a refused connection, as for any other
-            // endpoint.
-            let arrival = trace.map(RequestTrace::arrival).unwrap_or_default();
-            if let Ok(response) = self.local.call(endpoint, traffic, arrival, request.copy()) {
-                delivery.set_sent(true);
-                return response.await;
-            }
-        }
         let (active, route) = (self.begin(endpoint, traffic), trace.map(RequestTrace::route));
         active.expect_response();
         if !is_upgrade && !is_http2 && service.tls.is_none() {

@@ -171,6 +171,7 @@ mod tests {
             &self,
             _: SocketAddr,
             _: &Arc<Traffic>,
+            _: SocketAddr,
             _: Arrival,
             request: Request<Body>,
         ) -> Result<ResponseFuture, Request<Body>> {

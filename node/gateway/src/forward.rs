@@ -1,7 +1,7 @@
 //! One request: finds its route, changes it as the route says, and forwards it.
 
 use std::{
-    net::IpAddr,
+    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
-use naru_records::{REQUEST_ID, TraceId, failure_response};
+use naru_records::{CLIENT_HEADER, REQUEST_ID, TraceId, failure_response};
 use naru_routing::Retry;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -212,7 +212,7 @@ fn grpc_unavailable(message: &'static str, id: TraceId) -> Response<Body> {
 impl Exchange<'_> {
     /// Handles the request as the rule says.
     async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, RouteError> {
-        let (rule, address) = (self.rule, self.address());
+        let (rule, address) = (self.rule, self.address().ip());
         if rule.source_ranges.as_ref().is_some_and(|ranges| !ranges.iter().any(|of| of.contains(&address))) {
             return Err(RouteError(StatusCode::FORBIDDEN, "this address may not use the route"));
         }
@@ -371,8 +371,8 @@ impl Exchange<'_> {
         });
     }
 
-    fn address(&self) -> IpAddr {
-        self.client.address.ip().to_canonical()
+    fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.client.address.ip().to_canonical(), self.client.address.port())
     }
 }
 
@@ -505,6 +505,7 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
         parts.uri = path.into();
     }
     // Clients could forge these headers.
+    headers.remove(CLIENT_HEADER);
     headers.reserve(5);
     headers.insert(REAL_IP, client.address_header.clone());
     headers.insert(FORWARDED_FOR, client.address_header.clone());

@@ -88,8 +88,8 @@ pub trait LocalServices: Send + Sync + 'static {
     /// Whether a server of this process has the address.
     fn serves(&self, endpoint: SocketAddr) -> bool;
 
-    /// Has the server at this address handle the request, without a connection, and count it for the Service that
-    /// received it.
+    /// Has the server at this address handle the request of `client`, without a connection, and count it for the
+    /// Service that received it.
     ///
     /// # Errors
     /// Returns the request if no in-process server has the address.
@@ -98,6 +98,7 @@ pub trait LocalServices: Send + Sync + 'static {
         &self,
         endpoint: SocketAddr,
         service: &Arc<Traffic>,
+        client: SocketAddr,
         arrival: Arrival,
         request: Request<Body>,
     ) -> Result<ResponseFuture, Request<Body>>;

@@ -3,7 +3,7 @@
 //! **Invariant:** the real request never waits for a copy. A copy that falls behind is aborted.
 
 use std::{
-    net::IpAddr,
+    net::SocketAddr,
     pin::Pin,
     sync::{
         Arc,
@@ -86,7 +86,7 @@ impl Mirror {
         &self,
         gateways: &Gateways,
         share: &Share,
-        client: IpAddr,
+        client: SocketAddr,
         parts: &Parts,
         body: Body,
     ) -> Body {
@@ -133,7 +133,7 @@ fn split(body: Body) -> (Body, Body, oneshot::Receiver<Tee>) {
     (RealBody(Some((tee, heir))).boxed_unsync(), copy.boxed_unsync(), unread)
 }
 
-async fn send(gateways: &Gateways, service: &BackendService, client: IpAddr, request: Resendable) {
+async fn send(gateways: &Gateways, service: &BackendService, client: SocketAddr, request: Resendable) {
     match gateways.shared.backends.send(service, client, None, request).await {
         // The backend may only get the whole request if its response is read.
         Ok(mut response) => while let Some(Ok(_)) = response.body_mut().frame().await {},

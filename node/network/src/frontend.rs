@@ -16,7 +16,7 @@ use naru_records::Timestamp;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::{health::LocalEndpoints, traffic::Traffic};
+use super::{gateway_tokens::GatewayTokens, health::LocalEndpoints, traffic::Traffic};
 
 /// The largest number of clients that a port remembers for session affinity.
 const MAX_CLIENTS: usize = 65_536;
@@ -36,6 +36,8 @@ pub struct Frontend {
     wanted_at: Mutex<Option<Timestamp>>,
     /// The Service's request counters, shared by all its ports.
     traffic: Arc<Traffic>,
+    /// `None` until a gateway needs them for the current endpoints. Locked after the table, never over `.await`.
+    pub(super) gateway_tokens: RwLock<Option<GatewayTokens>>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -140,6 +142,7 @@ impl Frontend {
             *self.woke_at.lock() = Some(Instant::now());
         }
         *self.targets.write() = targets;
+        *self.gateway_tokens.write() = None;
         self.wanted_at.lock().take_if(|_| self.asleep().is_none());
         self.changed.notify_waiters();
     }

@@ -19,6 +19,7 @@ pub mod dns; // DNS on a socket, for Linux containers.
 mod endpoint_checks; // Ejects dead and frozen endpoints.
 mod feed; // Updates from the agent.
 mod frontend; // One service port and its endpoints.
+mod gateway_tokens; // Proofs that a request comes from a gateway.
 mod hand_over; // Listening sockets that outlive this process.
 mod health; // Health checks of load balancers.
 mod listeners; // Listening sockets.
@@ -72,6 +73,7 @@ use upstream_dns::UpstreamDns;
 pub use addresses::AddressError;
 pub use endpoint_checks::{EndpointWatch, Progress, WatchedBody};
 pub use frontend::Frontend;
+pub use gateway_tokens::gateway_token;
 pub use hand_over::ListenerKeeper;
 pub use nftables::RulesCheck;
 pub use reserved_ports::PortScanner;

@@ -5,6 +5,7 @@
 //!
 //! Not here: wasmtime, Kubernetes, and what becomes of records (`naru-telemetry`).
 
+mod client_header; // A request's client, behind a gateway.
 mod failure_response;
 mod record;
 mod recording;
@@ -12,6 +13,7 @@ mod span;
 mod time;
 mod trace_context; // W3C Trace Context, and sampling.
 
+pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
 pub use failure_response::{REQUEST_ID, failure_line, failure_response};
 pub use record::{Backend, CAUSES, Failure, GatewayHop, RecordSink, RequestRecord, Trigger, method_name};
 pub use recording::{Arrival, OpenSpan, Recording};

@@ -8,7 +8,12 @@ mod secret;
 mod triggers;
 mod variables;
 
-use std::{collections::BTreeMap, num::NonZeroU32, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    num::NonZeroU32,
+    path::PathBuf,
+    time::Duration,
+};
 
 pub use allowed_hosts::{AllowedHosts, InvalidHost};
 pub use secret::Secret;
@@ -31,6 +36,8 @@ pub struct ContainerSettings {
     pub requests: RequestLimits,
     /// The bytes that the node keeps of the application's manifest. They count towards the container's memory.
     pub manifest_bytes: u64,
+    /// The tokens with which a gateway may name a request's client, one for each port. Empty for a plain component.
+    pub gateway_tokens: HashSet<String>,
 }
 
 /// Limits on the requests to a container. `None` is no limit beyond the container's own.

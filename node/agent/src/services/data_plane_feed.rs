@@ -549,6 +549,7 @@ fn slice_to_wire(slice: &EndpointSlice) -> Option<wire::EndpointSlice> {
             node_name: endpoint.node_name.clone().unwrap_or_default(),
             pod_namespace: target.namespace.unwrap_or_default(),
             pod_name: target.name.unwrap_or_default(),
+            pod_uid: target.uid.unwrap_or_default(),
         }
     });
     Some(wire::EndpointSlice {

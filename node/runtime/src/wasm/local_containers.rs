@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 /// A running wasi:http container, as its clients see it. Requests count for `service` if they came through one.
 #[async_trait]
 pub trait LocalContainer: Send + Sync {
-    /// Serves a request from a gateway, or from the guest at `client`.
+    /// Serves a request from a gateway or a guest. `client` is the address of the gateway's client, or of the guest.
     async fn handle_request(
         &self,
         service: Option<&Arc<Traffic>>,
@@ -81,6 +81,7 @@ impl LocalServices for LocalContainers {
         &self,
         endpoint: SocketAddr,
         service: &Arc<Traffic>,
+        client: SocketAddr,
         arrival: Arrival,
         request: Request<Body>,
     ) -> Result<ResponseFuture, Request<Body>> {
@@ -91,7 +92,7 @@ impl LocalServices for LocalContainers {
         });
         let service = service.clone();
         Ok(Box::pin(async move {
-            match container.handle_request(Some(&service), None, arrival, request).await {
+            match container.handle_request(Some(&service), Some(client), arrival, request).await {
                 Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
                 Err(error) => Err(NoResponse {
                     is_refused: matches!(error, NetworkError::Refused(_)),

@@ -46,7 +46,7 @@ use local_containers::LocalContainers;
 use log::LogFile;
 use naru_files::{DiskUsage, deleted_files::DeletedFile};
 use naru_model::{pod::SPIN_HANDLERS, telemetry::ComponentImports};
-use naru_network::Network;
+use naru_network::{Network, gateway_token};
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
 use naru_shares::Pool;
@@ -396,10 +396,14 @@ impl Backend for Wasm {
         } else {
             Some(self.settings_readers.share(&host.pod.namespace).take(1).await)
         };
+        let spin_ports = http_ports.iter().filter(|_| triggers.is_some());
+        let gateway_tokens = spin_ports.filter_map(|port| gateway_token(&host.pod.uid, *port)).collect();
         let read = blocking(move || {
             let _turn = turn;
             let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
-            settings.map(|settings| (ContainerSettings { manifest_bytes, ..settings }, backend_mounts))
+            settings.map(|settings| {
+                (ContainerSettings { manifest_bytes, gateway_tokens, ..settings }, backend_mounts)
+            })
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
         for component in &components {

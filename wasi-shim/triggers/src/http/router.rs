@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, he
 use naru_wasm_settings::{HttpTarget, StaticResponse, Triggers};
 use routefinder::{RouteSpec, Segment};
 
-use super::exchange::authority;
+use super::{client::Caller, exchange::authority};
 
 /// The prefix of the paths that the host serves itself.
 const WELL_KNOWN: &str = "/.well-known/spin/";
@@ -25,6 +25,23 @@ pub enum Target {
     Component(usize),
     Response(Box<Response<Bytes>>),
     Refused(StatusCode, &'static str),
+}
+
+/// The client of a request, and how it has connected.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Origin {
+    address: Option<SocketAddr>,
+    is_tls: bool,
+}
+
+impl Origin {
+    /// `named` is the client that a gateway has named with a valid token. `X-Forwarded-Proto` counts only from a gateway.
+    pub fn new(caller: &Caller, named: Option<SocketAddr>, headers: &HeaderMap) -> Self {
+        let is_from_gateway = named.is_some() || caller.arrival.gateway.is_some();
+        let is_tls =
+            is_from_gateway && headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        Self { address: named.or(caller.address), is_tls }
+    }
 }
 
 impl Router {
@@ -56,7 +73,7 @@ impl Router {
     }
 
     /// Finds the most specific route of a request, and sets its headers.
-    pub fn route<B>(&self, request: &mut Request<B>, client: Option<SocketAddr>) -> Target {
+    pub fn route<B>(&self, request: &mut Request<B>, origin: Origin) -> Target {
         let uri = request.uri().clone();
         let found = match uri.path().strip_prefix(WELL_KNOWN) {
             Some("health") => return response("text/plain", "OK".into()),
@@ -70,7 +87,7 @@ impl Router {
             return Target::Refused(StatusCode::NOT_FOUND, "the application has no route for this path");
         };
         let (route, target) = found.handler();
-        set_headers(request, route, client);
+        set_headers(request, route, origin);
         for (name, value) in found.captures().iter() {
             if let Ok(name) = HeaderName::try_from(format!("spin-path-match-{name}")) {
                 insert(request.headers_mut(), name, value);
@@ -98,7 +115,7 @@ fn has_literals(path: &str, route: &str) -> bool {
 }
 
 /// Replaces a request's `spin-*` headers with those for `route`.
-pub fn set_headers<B>(request: &mut Request<B>, route: &str, client: Option<SocketAddr>) {
+pub fn set_headers<B>(request: &mut Request<B>, route: &str, origin: Origin) {
     let (uri, authority) = (request.uri().clone(), authority(request));
     let headers = request.headers_mut();
     let forged: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with("spin-")).cloned().collect();
@@ -107,8 +124,9 @@ pub fn set_headers<B>(request: &mut Request<B>, route: &str, client: Option<Sock
     }
     let prefix = route.strip_suffix("/...").or_else(|| route.strip_suffix("/*"));
     let host = authority.as_ref().map_or("", |authority| authority.as_str());
-    let url = format!("http://{host}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
-    let client = client.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()).to_string();
+    let scheme = if origin.is_tls { "https" } else { "http" };
+    let url = format!("{scheme}://{host}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
+    let client = origin.address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()).to_string();
     for (name, value) in [
         ("spin-full-url", url.as_str()),
         ("spin-path-info", prefix.map_or("", |prefix| tail(uri.path(), prefix))),
@@ -155,6 +173,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_gateway_names_the_client_and_the_scheme() {
+        let caller = Caller { address: "10.0.0.1:1".parse().ok(), ..Caller::default() };
+        for (named, scheme, client, url) in [
+            (None, "https", "10.0.0.1:1", "http://shop/a"),
+            ("192.0.2.7:2".parse().ok(), "http", "192.0.2.7:2", "http://shop/a"),
+            ("192.0.2.7:2".parse().ok(), "https", "192.0.2.7:2", "https://shop/a"),
+        ] {
+            let request = Request::get("/a").header("host", "shop").header("x-forwarded-proto", scheme);
+            let mut request = request.header("x-real-ip", "198.51.100.1").body(()).unwrap();
+            let origin = Origin::new(&caller, named, request.headers());
+            set_headers(&mut request, "/...", origin);
+            assert_eq!(request.headers()["spin-client-addr"], client);
+            assert_eq!(request.headers()["spin-full-url"], url);
+        }
+    }
+
+    #[test]
     fn the_most_specific_route_serves_and_of_equal_ones_the_later() {
         let routes = ["/...", "/a", "/a", "/a/...", "/users/:id/...", "/users/me"].iter().zip(0..);
         let http = routes.map(|(route, id)| HttpTrigger {
@@ -174,7 +209,7 @@ mod tests {
             ("/users/me", 5, ""),
         ] {
             let mut request = Request::get(path).header("spin-path-match-id", "forged").body(()).unwrap();
-            let target = router.route(&mut request, None);
+            let target = router.route(&mut request, Origin::default());
             assert!(matches!(target, Target::Component(found) if found == component), "{path}: {target:?}");
             assert_eq!(request.headers()["spin-path-info"], path_info);
             let id = request.headers().get("spin-path-match-id").map(|id| id.to_str().unwrap());

@@ -9,6 +9,7 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, header};
+use naru_records::take_client_header;
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
 };
@@ -20,7 +21,7 @@ use super::{
     exchange::full,
     exclusive,
     failure::{RequestError, RequestReport},
-    router::{self, Router, Target},
+    router::{self, Origin, Router, Target},
     shared::SharedInstances,
 };
 use crate::lifecycle::Lifecycle;
@@ -72,9 +73,14 @@ impl HttpServer {
     /// Serves one request. Errors are returned as responses, and are written to the container's log.
     pub async fn serve(&self, client: &Arc<Client>, mut request: Request<HttpBody>) -> Response<HttpBody> {
         let has_host = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
+        let tokens = &self.container.context.settings.gateway_tokens;
+        let named = take_client_header(request.headers_mut(), tokens);
         let target = match &self.router {
             _ if !has_host => Target::Refused(StatusCode::BAD_REQUEST, "the request names no host"),
-            Some(router) => router.route(&mut request, client.caller.address),
+            Some(router) => {
+                let origin = Origin::new(&client.caller, named, request.headers());
+                router.route(&mut request, origin)
+            }
             None => Target::Component(0),
         };
         self.serve_with(client, target, request).await
@@ -147,7 +153,7 @@ impl Application for HttpServer {
         let Some(component) = component else { return Ok(self.serve(&client, request).await) };
         let source = self.container.source_of(component, ModuleKind::is_http);
         let source = source.ok_or_else(|| NetworkError::NoSuchName(format!("{component}.spin.internal")))?;
-        router::set_headers(&mut request, "/...", None);
+        router::set_headers(&mut request, "/...", Origin::default());
         Ok(self.serve_with(&client, Target::Component(source), request).await)
     }
 }

@@ -1,5 +1,7 @@
 //! A cluster with guests. It uses the API directly, because each start of kubectl costs CPU time.
 
+use std::net::IpAddr;
+
 use serde_json::{Value, json};
 
 use super::{guest::Guest, image::Image, pod::Pod};
@@ -76,6 +78,33 @@ impl Fixture {
             Ok(Guest::at(&format!("{}:{port}", text(&pod["status"]["podIP"]))))
         })
         .await
+    }
+
+    /// Routes `NAME.localhost` of the default Gateway to a pod's Service.
+    pub fn route(&self, name: &str) {
+        self.cluster.kubectl().established("httproutes.gateway.networking.k8s.io");
+        let spec = json!({
+            "parentRefs": [{"name": "default", "namespace": "kube-system"}],
+            "hostnames": [format!("{name}.localhost")],
+            "rules": [{"backendRefs": [{"name": name, "port": 8080}]}],
+        });
+        let version = "gateway.networking.k8s.io/v1";
+        let route =
+            json!({"apiVersion": version, "kind": "HTTPRoute", "metadata": {"name": name}, "spec": spec});
+        self.apply(&route.to_string());
+    }
+
+    /// The guest of [`Self::route`], for a client at `source`. The route may not be in effect yet.
+    pub async fn through_gateway(&self, name: &str, source: IpAddr) -> Guest {
+        let api = self.api().await;
+        let port = eventually("the default Gateway has a port", async || {
+            let reply =
+                api.get("/apis/gateway.networking.k8s.io/v1/namespaces/kube-system/gateways/default").await;
+            reply.json()["spec"]["listeners"][0]["port"].as_u64().ok_or(reply.status)
+        })
+        .await;
+        Guest::at_with_source(&format!("127.0.0.1:{port}"), Some(source))
+            .header("host", &format!("{name}.localhost"))
     }
 
     /// Deletes a pod, and waits until it is gone.

@@ -1,5 +1,7 @@
 //! The client of a guest that runs scripts.
 
+use std::net::IpAddr;
+
 use crate::{DEADLINE, eventually};
 
 /// A running guest, or one route of it.
@@ -14,10 +16,15 @@ pub struct Guest {
 
 impl Guest {
     pub fn at(address: &str) -> Self {
+        Self::at_with_source(address, None)
+    }
+
+    /// As [`Self::at`], for a client that connects from the address `source`.
+    pub fn at_with_source(address: &str, source: Option<IpAddr>) -> Self {
         let client = reqwest::Client::builder().timeout(2 * DEADLINE).pool_max_idle_per_host(0).no_proxy();
         // Loading the host's root certificates is slow.
         let client = client.tls_certs_only([]).redirect(reqwest::redirect::Policy::none());
-        let client = client.build().expect("an HTTP client");
+        let client = client.local_address(source).build().expect("an HTTP client");
         Self { address: address.into(), path: "/".into(), headers: Vec::new(), client }
     }
 

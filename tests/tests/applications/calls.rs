@@ -2,10 +2,12 @@
 
 use naru_tests::{
     Options,
-    applications::{Fixture, Pod, assert_matches},
+    applications::{Fixture, Pod, SpinApp, assert_matches},
     eventually, linux, prepared,
 };
 use serde_json::json;
+
+use crate::spin::check_clients_of_gateway;
 
 /// Each calls `AUTHORITY` for the path `/get/AUTHORITY`. `relay` is a command.
 const GUESTS: [&str; 3] = ["service02", "service03", "relay"];
@@ -54,10 +56,28 @@ async fn check_all_pairs(fixture: &Fixture, kinds: &[&str]) {
     assert!(!fixture.cluster.log().contains("panicked"));
 }
 
+/// One node's gateway serves localhost, so it reaches the pods of the other node over TCP.
+async fn check_calls_of_gateway(fixture: &Fixture) {
+    let app = SpinApp::new("app").component("app", "spin5", json!({})).route("/...", "app");
+    fixture.import("app:v1", &app.image());
+    for node in ["naru-1", "naru-2"] {
+        let (spin, plain) = (format!("spin-{node}"), format!("plain-{node}"));
+        fixture.run(Pod::spin(&spin, "app:v1").on_node(node)).await;
+        check_clients_of_gateway(fixture, &spin, "/a").await;
+
+        fixture.run(Pod::new(&plain, "wasmcloud:v1").on_node(node)).await;
+        fixture.route(&plain);
+        let client = fixture.through_gateway(&plain, [127, 0, 0, 2].into()).await;
+        client.eventually("header | spin-gateway-client", "none").await;
+    }
+}
+
 #[tokio::test]
 async fn services_and_commands_call_each_other() {
-    let fixture = Fixture::start_with(Options { nodes: 2, ..Options::default() }, &GUESTS).await;
+    let guests = [&GUESTS[..], &["spin5", "wasmcloud"]].concat();
+    let fixture = Fixture::start_with(Options { nodes: 2, ..Options::default() }, &guests).await;
     check_all_pairs(&fixture, &GUESTS).await;
+    check_calls_of_gateway(&fixture).await;
 }
 
 #[tokio::test]

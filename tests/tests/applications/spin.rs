@@ -151,6 +151,7 @@ async fn check_headers(shop: &Guest) {
     let forged = ["spin-path-info", "spin-client-addr", "spin-path-match-id"];
     let client =
         forged.iter().fold(shop.header("host", "shop.example"), |shop, name| shop.header(name, "forged"));
+    let client = forge_gateway(&client);
     let users = [
         ("header | spin-full-url", "http://shop.example/shop/users/7/orders/1?a=b"),
         ("header | spin-path-info", "/orders/1"),
@@ -167,6 +168,30 @@ async fn check_headers(shop: &Guest) {
             .path(path)
             .check(&[("header | spin-path-info", tail), ("header | spin-path-match-id", "none")])
             .await;
+    }
+}
+
+/// Adds the headers of a gateway, with a token that is wrong.
+fn forge_gateway(guest: &Guest) -> Guest {
+    guest
+        .header("spin-gateway-client", &format!("{} 192.0.2.1:1", "0".repeat(32)))
+        .header("x-real-ip", "192.0.2.1")
+        .header("x-forwarded-proto", "https")
+}
+
+/// The pod `name` tells two clients of the default Gateway apart, whatever they claim.
+pub async fn check_clients_of_gateway(fixture: &Fixture, name: &str, path: &str) {
+    fixture.route(name);
+    for source in ["127.0.0.2", "127.0.0.3"] {
+        let client = forge_gateway(&fixture.through_gateway(name, source.parse().unwrap()).await.path(path));
+        client.eventually("path", path).await;
+        let (address, url) = (format!("{source}:*"), format!("http://{name}.localhost{path}"));
+        let headers = [
+            ("header | spin-client-addr", address.as_str()),
+            ("header | spin-full-url", url.as_str()),
+            ("header | spin-gateway-client", "none"),
+        ];
+        client.check(&headers).await;
     }
 }
 
@@ -252,6 +277,7 @@ async fn an_image_with_a_manifest_behaves_as_under_spin() {
     let fixture = Fixture::start(&[]).await;
     fixture.import("shop:v1", &built_shop(MANIFEST));
     check_shop(&fixture, "shop:v1").await;
+    check_clients_of_gateway(&fixture, "shop", "/shop").await;
 }
 
 #[tokio::test]

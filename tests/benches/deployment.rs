@@ -13,7 +13,7 @@ use kube::{
 };
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, descendants, private_mib, report, resident_mib},
+    bench::{Rollout, Samples, Table, descendants, private_mib, report, resident_mib},
 };
 
 const RUNS: usize = 5;
@@ -40,7 +40,7 @@ async fn main() {
     for _ in 0..RUNS {
         let cluster = Cluster::start();
         cluster.import_samples(&["hello"]);
-        warm_up(&cluster);
+        Rollout::warm_up(&cluster);
         let idle = private_of_all(&cluster);
         let seen = roll_out(&cluster, pods).await;
         let last = |stage: fn(&Seen) -> Option<Duration>| {
@@ -125,32 +125,13 @@ async fn count_responding(cluster: &Cluster) -> usize {
     responding
 }
 
-/// Runs one pod first, so that the image is pulled and compiled, as on a node that has been up for a while.
-fn warm_up(cluster: &Cluster) {
-    let kubectl = cluster.kubectl();
-    kubectl.run(&["create", "deployment", "warm", "--image=hello:v1", "--port=8080"]).ok();
-    kubectl.run(&["rollout", "status", "deployment/warm", "--timeout=60s"]).ok();
-    kubectl.run(&["delete", "deployment", "warm", "--cascade=foreground"]).ok();
-}
-
 async fn roll_out(cluster: &Cluster, pods: usize) -> HashMap<String, Seen> {
-    let kubectl = cluster.kubectl();
-    kubectl.run(&["create", "deployment", "web", "--image=hello:v1", "--port=8080", "--replicas=0"]).ok();
+    let rollout = Rollout::create(cluster).await;
     let api: Api<Pod> = Api::default_namespaced(cluster.client().await);
     let params = WatchParams::default().labels("app=web");
     let mut events = api.watch(&params, "0").await.expect("a watch").boxed();
     let started = Instant::now();
-    let patch = serde_json::json!({ "spec": { "replicas": pods } });
-    let scaled = tokio::spawn({
-        let deployments: Api<k8s_openapi::api::apps::v1::Deployment> =
-            Api::default_namespaced(cluster.client().await);
-        async move {
-            deployments
-                .patch("web", &Default::default(), &kube::api::Patch::Merge(patch))
-                .await
-                .expect("a patch");
-        }
-    });
+    let scaled = tokio::spawn(async move { rollout.scale(pods).await });
     let mut seen: HashMap<String, Seen> = HashMap::new();
     let mut ready = 0;
     while ready < pods {

@@ -4,13 +4,7 @@
 //!
 //! All servers are measured in turn, in one run on one host, as the host's speed drifts. The load comes from wrk.
 
-use std::{
-    convert::Infallible,
-    net::SocketAddr,
-    path::PathBuf,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::{convert::Infallible, net::SocketAddr};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -18,7 +12,7 @@ use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
 use naru_tests::{
     Cluster, Kubectl,
-    bench::{Samples, Table, report, wrk},
+    bench::{Peer, Samples, Table, report, wrk},
     collector::Collector,
     external_service, sample,
 };
@@ -42,18 +36,18 @@ fn main() {
 fn wasi02(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
     deploy(kubectl, "fresh", "hello", None);
     deploy(kubectl, "reused", "hello", Some(1_000_000));
-    let peer = WasmtimeServe::start("hello", &[]);
-    let mut servers = vec![("hyper alone, no wasm", hyper.to_string())];
-    servers.extend(peer.iter().map(|peer| ("`wasmtime serve`, default flags", peer.address.to_string())));
-    servers.extend([
+    let peer = Peer::wasmtime_serve(&sample("hello"), &[]);
+    let servers = [
+        ("hyper alone, no wasm", hyper.to_string()),
+        ("`wasmtime serve`, default flags", peer.address.to_string()),
         ("a pod, fresh instance per request", address(kubectl, "fresh", false)),
         ("the same through its ClusterIP", address(kubectl, "fresh", true)),
         ("a pod, instances reused", address(kubectl, "reused", false)),
         ("the same through its ClusterIP", address(kubectl, "reused", true)),
-    ]);
+    ];
     let mut table = Table::new(&COLUMNS);
     for connections in [1, 16, 64] {
-        measure(&servers, connections, peer.is_some(), &mut table);
+        measure(&servers, connections, &mut table);
     }
     table
 }
@@ -62,20 +56,17 @@ fn wasi02(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
 fn wasi03(kubectl: &Kubectl, hyper: SocketAddr) -> Table {
     deploy(kubectl, "fresh03", "hello-p3", Some(1));
     deploy(kubectl, "reused03", "hello-p3", None);
-    let peer = WasmtimeServe::start("hello-p3", &[]);
-    let fresh_peer = WasmtimeServe::start("hello-p3", &["--max-instance-reuse-count=1"]);
-    let mut servers = vec![("hyper alone, no wasm", hyper.to_string())];
-    let peers = [
-        ("`wasmtime serve`, default flags: instances reused", &peer),
-        ("`wasmtime serve`, fresh instance per request", &fresh_peer),
-    ];
-    servers.extend(peers.iter().filter_map(|(name, peer)| Some((*name, peer.as_ref()?.address.to_string()))));
-    servers.extend([
+    let peer = Peer::wasmtime_serve(&sample("hello-p3"), &[]);
+    let fresh_peer = Peer::wasmtime_serve(&sample("hello-p3"), &["--max-instance-reuse-count=1"]);
+    let servers = [
+        ("hyper alone, no wasm", hyper.to_string()),
+        ("`wasmtime serve`, default flags: instances reused", peer.address.to_string()),
+        ("`wasmtime serve`, fresh instance per request", fresh_peer.address.to_string()),
         ("a Service, fresh instance per request", address(kubectl, "fresh03", true)),
         ("a Service, defaults: instances reused", address(kubectl, "reused03", true)),
-    ]);
+    ];
     let mut table = Table::new(&COLUMNS);
-    measure(&servers, 64, peer.is_some(), &mut table);
+    measure(&servers, 64, &mut table);
     table
 }
 
@@ -154,7 +145,7 @@ fn address(kubectl: &Kubectl, name: &str, service: bool) -> String {
 }
 
 /// Runs all servers in turn, `ROUNDS` times, and adds a row of medians for each.
-fn measure(servers: &[(&str, String)], connections: usize, has_peer: bool, table: &mut Table) {
+fn measure(servers: &[(&str, String)], connections: usize, table: &mut Table) {
     let mut results: Vec<[Samples; 3]> = servers.iter().map(|_| Default::default()).collect();
     for _ in 0..ROUNDS {
         for ((_, address), samples) in servers.iter().zip(&mut results) {
@@ -173,52 +164,9 @@ fn measure(servers: &[(&str, String)], connections: usize, has_peer: bool, table
             format!("{:.0}", samples[0].median()),
             format!("{:.2} ms", samples[1].median()),
             format!("{:.2} ms", samples[2].median()),
-            if has_peer { ratio(1) } else { "not installed".into() },
+            ratio(1),
             ratio(0),
         ]);
-    }
-}
-
-/// The baseline: the `wasmtime` command with the same component.
-struct WasmtimeServe {
-    address: SocketAddr,
-    process: Child,
-}
-
-impl WasmtimeServe {
-    /// Prints the reason and returns `None` if the command is not installed.
-    fn start(component: &str, flags: &[&str]) -> Option<Self> {
-        let tools = std::env::var_os("NARU_TOOLS").map(PathBuf::from);
-        let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/naru/tools");
-        let binary = tools.unwrap_or_else(home).join("wasmtime/bin/wasmtime");
-        if !binary.exists() {
-            eprintln!("{} is missing: `make bench` installs it", binary.display());
-            return None;
-        }
-        let port = std::net::TcpListener::bind("127.0.0.1:0")
-            .and_then(|free| free.local_addr())
-            .expect("a free port");
-        let process = Command::new(binary)
-            .args(["serve", "-S", "cli", "--addr", &port.to_string()])
-            .args(flags)
-            .arg(sample(component))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("wasmtime starts");
-        let started = std::time::Instant::now();
-        while std::net::TcpStream::connect(port).is_err() {
-            assert!(started.elapsed() < Duration::from_secs(30), "wasmtime serve does not listen");
-            std::thread::sleep(Duration::from_millis(20)); // Another process can only be polled.
-        }
-        Some(Self { address: port, process })
-    }
-}
-
-impl Drop for WasmtimeServe {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use naru_tests::{
     Cluster,
-    bench::{Samples, Table, descendants, private_mib, proportional_mib, report, resident_mib},
+    bench::{Samples, Table, descendants, idle_mib, private_mib, report, resident_mib},
 };
 
 const RUNS: usize = 11;
@@ -21,13 +21,9 @@ fn main() {
         let started = Instant::now();
         cluster.up();
         again.push(started.elapsed().as_secs_f64() * 1000.0);
-        // Idle: after the burst of the start has settled.
-        std::thread::sleep(std::time::Duration::from_secs(2));
+        all.push(idle_mib(&cluster));
         control.push(resident_mib(cluster.pid()));
-        let runtimes = descendants(cluster.pid());
-        runtime.push(runtimes.iter().copied().map(resident_mib).sum());
-        let processes = runtimes.into_iter().chain([cluster.pid()]);
-        all.push(processes.map(proportional_mib).sum());
+        runtime.push(descendants(cluster.pid()).into_iter().map(resident_mib).sum());
         if std::env::var_os("VERBOSE").is_some() {
             eprintln!("private: {:.1} MiB", private_mib(cluster.pid()));
         }

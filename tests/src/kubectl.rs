@@ -43,7 +43,7 @@ impl CommandOutput {
     }
 }
 
-fn tools_dir() -> PathBuf {
+pub(crate) fn tools_dir() -> PathBuf {
     std::env::var_os("NARU_TOOLS").map_or_else(
         || PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/naru/tools"),
         PathBuf::from,

@@ -1,10 +1,19 @@
-//! Helpers for benchmarks: samples, tables, and the page that contains the tables.
+//! Helpers for benchmarks: load, peers, the resource usage of processes, tables, and the page that contains the tables.
+
+mod load;
+mod peer;
+mod rollout;
+
+pub use load::{Target, wrk, wrk_script};
+pub use peer::Peer;
+pub use rollout::Rollout;
 
 use std::{
     fmt::{self, Write as _},
-    process::Command,
     time::Duration,
 };
+
+use crate::Cluster;
 
 /// Measured values of one quantity.
 #[derive(Debug, Clone, Default)]
@@ -41,44 +50,6 @@ impl Samples {
     pub fn max(&self) -> f64 {
         self.quantile(1.0)
     }
-}
-
-/// Requests per second, and p50 and p99 in milliseconds, that `wrk` sees at a URL. Any other status than 2xx is a failure.
-pub fn wrk(url: &str, host: Option<&str>, connections: usize, seconds: u64) -> [f64; 3] {
-    let mut command = Command::new("wrk");
-    if let Some(host) = host {
-        command.args(["-H", &format!("Host: {host}")]);
-    }
-    run_wrk(&mut command, url, connections, seconds)
-}
-
-/// As [`wrk`], with a Lua script that makes the requests.
-pub fn wrk_script(url: &str, script: &str, connections: usize, seconds: u64) -> [f64; 3] {
-    let file = tempfile::NamedTempFile::new().expect("a temp file");
-    std::fs::write(&file, script).expect("the temp file is writable");
-    run_wrk(Command::new("wrk").arg("-s").arg(file.path()), url, connections, seconds)
-}
-
-fn run_wrk(command: &mut Command, url: &str, connections: usize, seconds: u64) -> [f64; 3] {
-    command.args(["-t1", "--latency", &format!("-c{connections}"), &format!("-d{seconds}s")]);
-    let output = command.arg(url).output().expect("wrk is installed: apt-get install wrk");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(!text.contains("Non-2xx"), "{url}: {text}");
-    let value = |key: &str| {
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(key));
-        line.unwrap_or_else(|| panic!("wrk said no {key} of {url}: {text}")).trim().to_owned()
-    };
-    [value("Requests/sec:").parse().expect("a number"), millis(&value("50%")), millis(&value("99%"))]
-}
-
-/// Parses `831.00us`, `5.30ms` or `1.02s` into milliseconds.
-fn millis(text: &str) -> f64 {
-    let (number, factor) = match text {
-        _ if text.ends_with("us") => (&text[..text.len() - 2], 0.001),
-        _ if text.ends_with("ms") => (&text[..text.len() - 2], 1.0),
-        _ => (text.trim_end_matches('s'), 1000.0),
-    };
-    number.parse::<f64>().expect("a number") * factor
 }
 
 /// CPU time that a process and its children have used, in seconds. Children that have exited do not count.
@@ -152,6 +123,12 @@ pub fn private_mib(pid: u32) -> f64 {
 /// counts each once.
 pub fn proportional_mib(pid: u32) -> f64 {
     rollup_mib(pid, "Pss:")
+}
+
+/// The proportional set size in MiB of all processes of a cluster that has just started, after the burst of the start.
+pub fn idle_mib(cluster: &Cluster) -> f64 {
+    std::thread::sleep(Duration::from_secs(2));
+    descendants(cluster.pid()).into_iter().chain([cluster.pid()]).map(proportional_mib).sum()
 }
 
 /// The sum of the lines of `smaps_rollup` that begin with `name`.

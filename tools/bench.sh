@@ -3,11 +3,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
-wasmtime=48.0.12
-if [ ! -x "$tools/wasmtime/bin/wasmtime" ]; then
-  echo "installing wasmtime-cli $wasmtime for comparison (about 17 minutes of CPU, once)"
-  CARGO_TARGET_DIR=$(mktemp -d) cargo install --locked --version $wasmtime --root "$tools/wasmtime" wasmtime-cli
-fi
 target=${CARGO_TARGET_DIR:-$PWD/target}
 export NARU_BIN=$target/dist/naru NARU_TOOLS=$tools NARU_SAMPLES=$PWD/build/samples
 # Always the same packages: with others, cargo would choose other features and rebuild most of the workspace.

@@ -189,11 +189,14 @@ declare_needs() {
         need busybox busybox-static
         ;;
       fresh-host) need mmdebstrap mmdebstrap ;;
-      bench)
-        declare_needs samples tools servers
+      bench-quick)
+        declare_needs samples tools servers wasmtime
         need wrk wrk -
-        need redis-server redis-server valkey-compat-redis
         need nginx nginx-light nginx
+        ;;
+      bench)
+        declare_needs bench-quick
+        need redis-server redis-server valkey-compat-redis
         need haproxy haproxy
         need etcd etcd-server etcd
         need containerd containerd
@@ -213,7 +216,7 @@ declare_needs() {
         need runc runc
         ;;
       # See `install_tools`.
-      deny | fuzz | nextest | zig) declare_needs build ;;
+      deny | fuzz | nextest | wasmtime | zig) declare_needs build ;;
       # Marks the uses whose packages come with services.
       servers) ;;
       *) stop "no use is named $use" ;;
@@ -275,6 +278,14 @@ install_tools() {
   fi
   if [ -n "${uses[fuzz]:-}" ] && [ ! -x "$tools/cargo-fuzz/bin/cargo-fuzz" ]; then
     cargo_install --root "$tools/cargo-fuzz" cargo-fuzz
+  fi
+  # The peer of the benchmarks, and so optimised. Without the other default features, it is built in half the time.
+  version=48.0.8
+  if [ -n "${uses[wasmtime]:-}" ] && [ "$("$tools/wasmtime/bin/wasmtime" --version 2>/dev/null)" != "wasmtime $version" ]; then
+    say "building wasmtime $version for comparison, once"
+    env -u CARGO_TARGET_DIR cargo install --locked --force --version $version --root "$tools/wasmtime" --no-default-features \
+      --features serve,run,cranelift,pooling-allocator,component-model-async,parallel-compilation \
+      --features gc,gc-drc,threads,wasi-config,wasi-keyvalue,clap/default wasmtime-cli
   fi
   # cargo-zigbuild and Zig, as their makers' packages.
   version="0.24.0 0.17.1"

@@ -5,14 +5,19 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:?seconds for each target}
 shift
-export PATH=${NARU_TOOLS:?}/cargo-fuzz/bin:$PATH CARGO_TARGET_DIR=${CARGO_TARGET_DIR:?}/fuzz
+targets=("$@")
+[ $# -gt 0 ] || mapfile -t targets < <(basename --suffix=.rs tests/fuzz/targets/*.rs)
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:?}/fuzz
 out=$PWD/build/fuzz
 
 cp Cargo.lock tests/fuzz/ # The versions that Naru ships.
-# The parsers are safe Rust, and sanitizers need a nightly compiler.
-cargo fuzz build --fuzz-dir tests/fuzz --dev --sanitizer none
+# The flags of `cargo fuzz`, without a sanitizer: the parsers are safe Rust. With --target, build scripts and macros do not get them.
+flags=(--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-simplifycfg-branch-fold-threshold=0
+  -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares,stack-depth})
+host=$(rustc -vV | sed -n 's/^host: //p')
+RUSTFLAGS=${flags[*]} cargo build --manifest-path tests/fuzz/Cargo.toml --target "$host" "${targets[@]/#/--bin=}"
 python3 tests/fuzz/seeds.py "$out/corpus"
-binaries=$CARGO_TARGET_DIR/$(rustc -vV | sed -n 's/^host: //p')/debug
+binaries=$CARGO_TARGET_DIR/$host/debug
 
 # Unpacking layers needs root, and looks for ways out of its directory: the rest of the root file system is read-only for it.
 confined() {
@@ -23,8 +28,7 @@ confined() {
 }
 
 status=0
-# shellcheck disable=SC2048 # Names of targets have no spaces.
-for target in ${*:-$(cargo fuzz list --fuzz-dir tests/fuzz)}; do
+for target in "${targets[@]}"; do
   echo "fuzzing $target for $seconds s"
   command=("$binaries/$target" "$out/corpus/$target" -max_total_time="$seconds" -timeout=25 -artifact_prefix="$out/$target-")
   [ "$target" != layer ] || command=(confined "${command[@]}")

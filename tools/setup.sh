@@ -215,8 +215,13 @@ declare_needs() {
         need skopeo skopeo
         need runc runc
         ;;
+      fuzz)
+        declare_needs build
+        need c++ g++ gcc-c++ # For libFuzzer.
+        need python3 python3
+        ;;
       # See `install_tools`.
-      deny | fuzz | nextest | wasmtime | zig) declare_needs build ;;
+      deny | nextest | wasmtime | zig) declare_needs build ;;
       # Marks the uses whose packages come with services.
       servers) ;;
       *) stop "no use is named $use" ;;
@@ -275,9 +280,6 @@ install_tools() {
       micromamba create --yes --quiet --prefix "$tools/cargo-deny" --override-channels --channel conda-forge cargo-deny=$version \
         >/dev/null 2>&1 || cargo_install --version $version --root "$tools/cargo-deny" cargo-deny
     fi
-  fi
-  if [ -n "${uses[fuzz]:-}" ] && [ ! -x "$tools/cargo-fuzz/bin/cargo-fuzz" ]; then
-    cargo_install --root "$tools/cargo-fuzz" cargo-fuzz
   fi
   # The peer of the benchmarks, and so optimised. Without the other default features, it is built in half the time.
   version=48.0.8

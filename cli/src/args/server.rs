@@ -50,8 +50,8 @@ pub struct ServerArgs {
     /// takes over when that node fails. May be repeated. The cluster keeps it for later starts.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = floating_address)]
     pub floating_address: Vec<std::net::IpAddr>,
-    /// Give each host name of Ingresses to the first namespace that uses it, also without a certificate. The cluster keeps
-    /// this for later starts.
+    /// Give each host name of Ingresses and of the default Gateway to the first namespace that uses it, also without a
+    /// certificate. The cluster keeps this for later starts.
     #[arg(long)]
     pub exclusive_hosts: bool,
     /// Seconds without a heartbeat after which a node counts as lost [default: 50].

@@ -420,7 +420,7 @@ impl ControlPlane {
         bootstrap::add_floating_address(&self.client, address).await
     }
 
-    /// Gives each host name of Ingresses to the first namespace that uses it, from now on.
+    /// Gives each host name of Ingresses and of the default Gateway to the first namespace that uses it, from now on.
     pub async fn make_hosts_exclusive(&self) -> Result<(), ApiError> {
         bootstrap::make_hosts_exclusive(&self.client).await
     }

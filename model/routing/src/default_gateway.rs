@@ -42,9 +42,13 @@ fn routes(objects: &Objects) -> impl Iterator<Item = (&Meta, &[String])> {
     let http = objects.http_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
     let grpc = objects.grpc_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
     http.chain(grpc).filter_map(|(route, parents, hostnames)| {
-        let is_default = |of: &ParentReference| matches!(parent(of, &route.namespace), Some(("Gateway", key)) if is_key(&key));
-        parents.iter().any(is_default).then_some((route, hostnames.as_slice()))
+        is_parent(parents, &route.namespace).then_some((route, hostnames.as_slice()))
     })
+}
+
+/// Whether the Gateway is among the parents of a route of `namespace`.
+pub(super) fn is_parent(parents: &[ParentReference], namespace: &str) -> bool {
+    parents.iter().any(|of| matches!(parent(of, namespace), Some(("Gateway", key)) if is_key(&key)))
 }
 
 /// The port of the Gateway's HTTP listener.

@@ -3,39 +3,40 @@
 //! In this order:
 //! 1. A name under `.localhost` belongs to the namespace that it spells.
 //! 2. A name belongs to the namespace whose record lists it (`records`). Tenants cannot write these.
-//! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing. The oldest claim wins, and
-//!    is then recorded. A wildcard covers one label, as in certificates, and takes no name from its owner.
+//! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing, and an application's route
+//!    claims its hostnames (`claimants`). The oldest claim wins, and is then recorded. A wildcard covers one label, as in
+//!    certificates, and takes no name from its owner.
 //!
-//! The third step protects a name on a node that has the Ingress but not yet the record, and it gives a cluster without records
-//! its owners. Old Ingresses can be edited, so `changes` refuses every edit that would gain a name by age.
+//! The third step protects a name on a node that has the object but not yet the record, and it gives a cluster without records
+//! its owners. Old objects can be edited, so `changes` refuses every edit that would gain a name by age.
 //!
 //! **Invariant:** a namespace's names and share lists are charged before they are stored, and no list is copied for each host.
 
-mod changes; // The edits of Ingresses that the API server refuses.
+mod changes; // The writes that the API server refuses.
+mod claimants; // The names that each object claims.
 mod records; // The stored owners.
 #[cfg(test)]
 mod tests;
 
-pub use changes::{HostError, IngressChange};
+pub use changes::{ClaimChange, HostError};
+pub use claimants::{ClaimSource, claiming_http_routes};
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use naru_model::Object as _;
 
+use self::claimants::{Claimant, ClaimantKey};
 use super::{
-    Objects, ingress,
+    Objects,
     status::Problem,
     table::{HostOwner, HostRules, Listener},
 };
 
-/// The annotation of an IngressClass that lets rules claim their hosts, too, if it is `true`.
+/// The annotation of an IngressClass that lets all Ingresses, and all routes on the default Gateway, claim their hosts, if it is `true`.
 pub const EXCLUSIVE_HOSTS: &str = "gateway.naru.dev/exclusive-hosts";
-/// The annotation of an Ingress with the namespaces that may use its hosts: a list with commas, or `*`.
+/// The annotation of an Ingress or a route with the namespaces that may use its hosts: a list with commas, or `*`.
 const SHARED_WITH: &str = "gateway.naru.dev/share-hosts-with";
 const EVERYBODY: &str = "*";
 
@@ -56,14 +57,14 @@ pub(super) struct HostOwners<'a> {
     list_indexes: BTreeMap<(&'a str, &'a str), usize>,
     /// The used part of [`MAX_BYTES`], by namespace.
     used_bytes: BTreeMap<&'a str, usize>,
-    /// The namespaces and names of the Ingresses whose names or share list did not fit.
-    over_budget: BTreeSet<(&'a str, &'a str)>,
+    /// The objects whose names or share list did not fit.
+    over_budget: BTreeSet<ClaimantKey<'a>>,
 }
 
 #[derive(Default)]
 struct Claim<'a> {
     namespace: &'a str,
-    /// Whether an Ingress makes the claim now. If not, it comes from a record.
+    /// Whether an object makes the claim now. If not, it comes from a record.
     is_in_use: bool,
     record: Option<records::Entry<'a>>,
     /// Indexes in [`HostOwners::share_lists`].
@@ -78,6 +79,11 @@ pub(super) fn spelled_owner(host: &str) -> Option<&str> {
 
 impl<'a> HostOwners<'a> {
     pub fn new(objects: &'a Objects) -> Self {
+        Self::recorded(objects).with_claims(&Claimant::all(objects), true)
+    }
+
+    /// The owners according to the records alone.
+    fn recorded(objects: &'a Objects) -> Self {
         let mut owners = Self::default();
         for (namespace, entry) in records::entries(objects) {
             let is_free = spelled_owner(entry.host).is_none() && !owners.claims.contains_key(entry.host);
@@ -87,26 +93,27 @@ impl<'a> HostOwners<'a> {
                     .insert(entry.host, Claim { namespace, record: Some(entry), ..Claim::default() });
             }
         }
-        owners.with_ingresses(objects, shared_with)
+        owners
     }
 
     /// The owners as a node computes them that lacks the records, once all sharing has ended.
-    fn by_age(objects: &'a Objects) -> Self {
-        Self::default().with_ingresses(objects, |_| None)
+    fn by_age(claimants: &[Claimant<'a>]) -> Self {
+        Self::default().with_claims(claimants, false)
     }
 
-    fn with_ingresses(mut self, objects: &'a Objects, share_list: fn(&Ingress) -> Option<&str>) -> Self {
-        let rules_claim = do_rules_claim(&objects.ingress_classes);
-        for ingress in ingress::oldest_first(objects) {
-            let (namespace, mut fits) = (ingress.namespace(), true);
-            for host in claimed_hosts(ingress, rules_claim) {
-                fits &= self.add_claim(host, namespace);
+    fn with_claims(mut self, claimants: &[Claimant<'a>], has_sharing: bool) -> Self {
+        let mut oldest_first: Vec<_> = claimants.iter().collect();
+        oldest_first.sort_by_key(|claimant| claimant.order());
+        for claimant in oldest_first {
+            let mut fits = true;
+            for &host in &claimant.hosts {
+                fits &= self.add_claim(host, claimant.namespace);
             }
-            if let Some(list) = share_list(ingress) {
-                fits &= self.share(claimed_hosts(ingress, rules_claim), namespace, list);
+            if let Some(list) = claimant.share_list.filter(|_| has_sharing) {
+                fits &= self.share(claimant.hosts.iter().copied(), claimant.namespace, list);
             }
             if !fits {
-                self.over_budget.insert((namespace, ingress.name()));
+                self.over_budget.insert(claimant.key());
             }
         }
         self
@@ -220,7 +227,7 @@ impl<'a> HostOwners<'a> {
 
     /// Why some hosts of the Ingress are not claimed or not shared, if so.
     pub fn excess(&self, ingress: &Ingress) -> Option<Problem> {
-        self.over_budget.contains(&(ingress.namespace(), ingress.name())).then(|| {
+        self.over_budget.contains(&(ingress.namespace(), "Ingress", ingress.name())).then(|| {
             let message = format!("some hosts are not claimed or not shared: {}", HostError::OverBudget);
             Problem::new("BudgetExceeded", message)
         })
@@ -243,28 +250,4 @@ impl<'a> HostOwners<'a> {
 /// The wildcard that covers `host`, or is equal to it.
 fn wildcard_of(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
-}
-
-fn do_rules_claim(classes: &[Arc<IngressClass>]) -> bool {
-    let own = classes.iter().filter(|class| ingress::is_own_class(class));
-    own.filter_map(|class| class.metadata.annotations.as_ref()?.get(EXCLUSIVE_HOSTS)).any(|is| is == "true")
-}
-
-fn shared_with(ingress: &Ingress) -> Option<&str> {
-    let list = ingress.metadata.annotations.as_ref()?.get(SHARED_WITH)?;
-    Some(list.as_str()).filter(|list| !list.is_empty())
-}
-
-/// The hosts of an Ingress's certificates. A certificate without hosts is for those of the rules.
-fn claimed_hosts(ingress: &Ingress, rules_claim: bool) -> impl Iterator<Item = &str> {
-    let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-    let tls = tls.filter(|tls| tls.secret_name.as_ref().is_some_and(|name| !name.is_empty()));
-    let rules_claim = rules_claim || tls.clone().any(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
-    let of_certificates = tls.flat_map(|tls| tls.hosts.iter().flatten()).map(String::as_str);
-    of_certificates.chain(rule_hosts(ingress).filter(move |_| rules_claim)).filter(|host| !host.is_empty())
-}
-
-fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    rules.filter_map(|rule| rule.host.as_deref())
 }

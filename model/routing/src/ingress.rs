@@ -151,7 +151,7 @@ pub(super) fn route(
 }
 
 /// The Ingresses of our classes, in the order in which their claims count.
-pub(super) fn oldest_first(objects: &Objects) -> Vec<&Ingress> {
+fn oldest_first(objects: &Objects) -> Vec<&Ingress> {
     let mut own: Vec<_> = own(objects).collect();
     own.sort_by_key(|of| (&of.metadata.creation_timestamp, &of.metadata.namespace, &of.metadata.name));
     own

@@ -39,6 +39,7 @@ pub struct Meta {
     /// In RFC 3339 and UTC, so that string order is chronological.
     pub creation_timestamp: String,
     pub deletion_timestamp: Option<String>,
+    pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
 }
 

@@ -337,6 +337,31 @@ async fn nothing_is_taken_over_or_left_half_made() {
 }
 
 #[tokio::test]
+async fn the_host_of_an_application_belongs_to_its_namespace() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --env GREETING=owner --host shop.example.com");
+    let kubectl = shop.cluster.kubectl();
+    kubectl.apply(
+        "
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: thief}
+spec:
+  parentRefs: [{name: default, namespace: kube-system}]
+  hostnames: [shop.example.com]
+  rules: [{matches: [{path: {type: Exact, value: /}}]}]
+",
+    );
+    kubectl.eventually_is("httproute/thief", ".status.parents[0].conditions[0].reason", "HostnameConflict").await;
+
+    let hello = sample("hello").display().to_string();
+    let error = shop.cluster.naru(&["deploy", &hello, "--host", "shop.example.com"]).refused();
+    assert!(error.contains("the host shop.example.com belongs to another namespace"), "{error}");
+    assert!(error.contains("nothing was deployed"), "{error}");
+    assert_eq!(call(&url, "").await, "owner");
+}
+
+#[tokio::test]
 async fn a_deployment_that_fails_keeps_a_later_one() {
     let shop = Fixture::start();
     shop.url("deploy @hello");
@@ -344,8 +369,11 @@ async fn a_deployment_that_fails_keeps_a_later_one() {
         "
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
-metadata: {name: older}
-spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [taken.example.com]}
+metadata: {name: older, namespace: shop}
+spec:
+  parentRefs: [{name: default, namespace: kube-system}]
+  hostnames: [taken.example.com]
+  rules: [{matches: [{path: {type: Exact, value: /}}]}]
 ",
     );
     let mut first = Command::new(naru_binary());

@@ -1,4 +1,4 @@
-//! Ingresses: one that names no class gets the default one, and none takes a host from another namespace.
+//! Ingresses: one that names no class gets the default one. Neither they nor routes take a host from another namespace.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use naru_apimachinery::AnyObject;
 use naru_model::{ApiError, Object};
-use naru_routing::{GATEWAY_GROUP, IngressChange, Objects};
+use naru_routing::{ClaimChange, ClaimSource, GATEWAY_GROUP, GrpcRoute, HostError, HttpRoute, Objects};
 use naru_store::{Scope, Snapshot};
 
 const CLASSES: &str = "ingressclasses.networking.k8s.io";
@@ -44,20 +44,42 @@ pub(super) struct HostOwnership;
 
 impl Plugin for HostOwnership {
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
-        let Some(new) = object.get::<Ingress>() else { return Ok(()) };
-        let ingress_classes = all::<IngressClass>(write.view, CLASSES);
-        let old = write.old.and_then(|old| old.get::<Ingress>());
-        let Some(change) = IngressChange::new(&ingress_classes, old, new) else { return Ok(()) };
-        let stored = Objects {
-            ingress_classes,
-            ingresses: all(write.view, INGRESSES),
-            namespaces: all(write.view, "namespaces"),
-            http_routes: routes(write.view, "httproutes"),
-            grpc_routes: routes(write.view, "grpcroutes"),
-            ..Objects::default()
+        let info = &write.call.served.info;
+        let checked = match (info.group, info.plural) {
+            ("networking.k8s.io", "ingresses") => {
+                let old = write.old.and_then(|old| old.get::<Ingress>());
+                check(write.view, old.map(ClaimSource::Ingress), object.get::<Ingress>().map(ClaimSource::Ingress))
+            }
+            (GATEWAY_GROUP, "httproutes") => {
+                let (old, new) = (write.old.and_then(decode::<HttpRoute>), decode::<HttpRoute>(object));
+                check(write.view, old.as_ref().map(ClaimSource::HttpRoute), new.as_ref().map(ClaimSource::HttpRoute))
+            }
+            (GATEWAY_GROUP, "grpcroutes") => {
+                let (old, new) = (write.old.and_then(decode::<GrpcRoute>), decode::<GrpcRoute>(object));
+                check(write.view, old.as_ref().map(ClaimSource::GrpcRoute), new.as_ref().map(ClaimSource::GrpcRoute))
+            }
+            _ => Ok(()),
         };
-        change.check(&stored).map_err(|error| write.refuse(object, error.to_string()))
+        checked.map_err(|error| write.refuse(object, error.to_string()))
     }
+}
+
+fn check(view: &Snapshot, old: Option<ClaimSource<'_>>, new: Option<ClaimSource<'_>>) -> Result<(), HostError> {
+    let ingress_classes = all::<IngressClass>(view, CLASSES);
+    let Some(change) = new.and_then(|new| ClaimChange::new(&ingress_classes, old, new)) else { return Ok(()) };
+    change.check(&Objects {
+        ingress_classes,
+        ingresses: all(view, INGRESSES),
+        namespaces: all(view, "namespaces"),
+        http_routes: routes(view, "httproutes"),
+        grpc_routes: routes(view, "grpcroutes"),
+        ..Objects::default()
+    })
+}
+
+/// A route that cannot be decoded has no effect, and so claims nothing.
+fn decode<T: DeserializeOwned>(route: &dyn AnyObject) -> Option<T> {
+    serde_json::from_value(route.to_value().ok()?).ok()
 }
 
 fn routes<T: DeserializeOwned + Send + Sync + 'static>(view: &Snapshot, plural: &str) -> Vec<Arc<T>> {

@@ -1,71 +1,68 @@
-//! Checks a write of an Ingress: a namespace may claim a name only while no other one owns or routes it.
+//! Checks a write of an Ingress or a route: a namespace may claim a name only while no other one owns or routes it.
 //!
-//! Only the write shows which came first. Afterwards, the age of an Ingress says nothing about that of its claims.
+//! Only the write shows which came first. Afterwards, the age of an object says nothing about that of its claims.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::IngressClass;
 use naru_model::Object as _;
 
 use super::{
-    HostOwners, MAX_BYTES, SHARED_WITH, claimed_hosts, do_rules_claim, rule_hosts, shared_with,
+    HostOwners, MAX_BYTES, SHARED_WITH,
+    claimants::{ClaimSource, Claimant, rule_hosts},
     spelled_owner, wildcard_of,
 };
-use crate::{Objects, class_of, default_gateway, ingress, is_own_class};
+use crate::{Objects, default_gateway, ingress};
 
-/// The claims and the sharing that a write adds to an Ingress.
-pub struct IngressChange<'a> {
-    new: &'a Ingress,
-    /// The hosts that the stored Ingress does not claim.
+/// The claims and the sharing that a write adds to an Ingress or a route.
+pub struct ClaimChange<'a> {
+    new: Claimant<'a>,
+    /// The hosts that the stored object does not claim.
     added: BTreeSet<&'a str>,
 }
 
-/// Why a write of an Ingress is refused.
+/// Why a write of an Ingress or a route is refused.
 #[derive(Debug, PartialEq, Eq)]
 pub enum HostError {
     /// The host belongs to another namespace.
     Owned(String),
-    /// The host belongs to another namespace, whose Ingress is newer than the edited one.
+    /// The host belongs to another namespace, whose claim is in a newer object than the edited one.
     OwnedByNewer(String),
     /// Rules of another namespace would lose the host.
     Routed(String),
     OverBudget,
 }
 
-impl<'a> IngressChange<'a> {
+impl<'a> ClaimChange<'a> {
     /// `None` if the write adds nothing, and so needs no check.
-    pub fn new(classes: &[Arc<IngressClass>], old: Option<&Ingress>, new: &'a Ingress) -> Option<Self> {
-        let is_served = |ingress: &Ingress| {
-            classes.iter().any(|class| is_own_class(class) && class_of(ingress) == Some(class.name()))
-        };
-        if !is_served(new) {
-            return None;
-        }
-        let (old, rules_claim) = (old.filter(|old| is_served(old)), do_rules_claim(classes));
-        let known: BTreeSet<&str> = old.into_iter().flat_map(|old| claimed_hosts(old, rules_claim)).collect();
-        let added: BTreeSet<&str> =
-            claimed_hosts(new, rules_claim).filter(|host| !known.contains(host)).collect();
-        let shares_more = shared_with(new).map(str::len) > old.and_then(shared_with).map(str::len);
+    pub fn new(classes: &[Arc<IngressClass>], old: Option<ClaimSource<'_>>, new: ClaimSource<'a>) -> Option<Self> {
+        let new = Claimant::new(classes, new)?;
+        let old = old.and_then(|old| Claimant::new(classes, old));
+        let known: BTreeSet<&str> = old.iter().flat_map(|old| old.hosts.iter().copied()).collect();
+        let added: BTreeSet<&str> = new.hosts.iter().copied().filter(|host| !known.contains(*host)).collect();
+        let shares_more = new.share_list.map(str::len) > old.as_ref().and_then(|old| old.share_list).map(str::len);
         (shares_more || !added.is_empty()).then_some(Self { new, added })
     }
 
     /// Checks the change against the stored Namespaces, IngressClasses, Ingresses, HTTPRoutes and GRPCRoutes.
     pub fn check(&self, stored: &Objects) -> Result<(), HostError> {
-        let (namespace, before) = (self.new.namespace(), HostOwners::new(stored));
+        let (namespace, claimants) = (self.new.namespace, Claimant::all(stored));
+        let before = HostOwners::recorded(stored).with_claims(&claimants, true);
         if let Some(host) = self.added.iter().find(|host| !before.admit(host, namespace)) {
             return Err(HostError::Owned((*host).to_owned()));
         }
-        let mut changed = stored.clone();
-        changed.ingresses.retain(|of| (of.namespace(), of.name()) != (namespace, self.new.name()));
-        changed.ingresses.push(Arc::new(self.new.clone()));
-        if HostOwners::new(&changed).over_budget.iter().any(|(of, _)| *of == namespace) {
+        let mut changed = claimants.clone();
+        changed.retain(|claimant| claimant.key() != self.new.key());
+        changed.push(self.new.clone());
+        let after = HostOwners::recorded(stored).with_claims(&changed, true);
+        if after.over_budget.iter().any(|(of, ..)| *of == namespace) {
             return Err(HostError::OverBudget);
         }
         if let Some(host) = self.routed_by_another(&before, stored) {
             return Err(HostError::Routed(host.to_owned()));
         }
         // A node may get this write before the record of the name's owner.
-        let (old_by_age, new_by_age) = (HostOwners::by_age(stored), HostOwners::by_age(&changed));
+        let (old_by_age, new_by_age) = (HostOwners::by_age(&claimants), HostOwners::by_age(&changed));
         let taken = old_by_age.claims.iter().find(|(host, claim)| {
             claim.namespace != namespace
                 && before.is_foreign(host, namespace)
@@ -76,7 +73,7 @@ impl<'a> IngressChange<'a> {
 
     /// A host that the change would gain, and for which rules of another namespace have an effect.
     fn routed_by_another<'b>(&self, before: &HostOwners<'_>, stored: &'b Objects) -> Option<&'b str> {
-        let namespace = self.new.namespace();
+        let namespace = self.new.namespace;
         let is_gained = |host: &str| {
             self.added.contains(host)
                 && spelled_owner(host).is_none()
@@ -105,7 +102,7 @@ impl fmt::Display for HostError {
             ),
             Self::OwnedByNewer(host) => write!(
                 formatter,
-                "the host {host} belongs to another namespace: name the certificate that covers it in a new Ingress"
+                "the host {host} belongs to another namespace: claim the name that covers it in a new Ingress or route"
             ),
             Self::Routed(host) => write!(
                 formatter,

@@ -14,10 +14,10 @@ use naru_model::Object as _;
 use super::{HostOwners, spelled_owner, wildcard_of};
 use crate::{Objects, hostnames::is_wildcard};
 
-/// The annotation of a Namespace with its host names: a list with commas. A name that no Ingress claims any more has its expiry in
+/// The annotation of a Namespace with its host names: a list with commas. A name that no object claims any more has its expiry in
 /// RFC 3339: `blog.test=2026-01-01T12:00:00Z,shop.test`.
 pub const OWNED_HOSTS: &str = "gateway.naru.dev/owned-hosts";
-/// The time for which a name outlives its last Ingress.
+/// The time for which a name outlives its last claim.
 const RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
 /// An item of a record.

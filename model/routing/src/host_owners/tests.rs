@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{INGRESS_CONTROLLER, Options, Protocol};
+use crate::{GrpcRoute, HttpRoute, INGRESS_CONTROLLER, Options, Protocol};
 
 /// The namespaces `a`, `b` and `c`, and Ingresses from the oldest to the newest: each with its namespace, its spec and the
 /// namespaces to share with.
@@ -66,8 +66,79 @@ fn record(objects: &mut Objects, second: i64) -> Vec<String> {
 }
 
 fn write(stored: &Objects, new: &Ingress) -> Result<(), HostError> {
-    let old = stored.ingresses.iter().find(|of| of.name() == new.name()).map(AsRef::as_ref);
-    IngressChange::new(&stored.ingress_classes, old, new).map_or(Ok(()), |change| change.check(stored))
+    let old = stored.ingresses.iter().find(|of| of.name() == new.name()).map(|of| ClaimSource::Ingress(of));
+    check(stored, old, ClaimSource::Ingress(new))
+}
+
+fn write_route(stored: &Objects, new: Value) -> Result<(), HostError> {
+    let new: Arc<HttpRoute> = typed(new);
+    let old = stored.http_routes.iter().find(|of| of.key() == new.key()).map(|of| ClaimSource::HttpRoute(of));
+    check(stored, old, ClaimSource::HttpRoute(&new))
+}
+
+fn check(stored: &Objects, old: Option<ClaimSource<'_>>, new: ClaimSource<'_>) -> Result<(), HostError> {
+    ClaimChange::new(&stored.ingress_classes, old, new).map_or(Ok(()), |change| change.check(stored))
+}
+
+/// A route on the default Gateway, whose name is the second of its creation.
+fn route(second: usize, namespace: &str, host: &str, manager: &str) -> Value {
+    let metadata = json!({
+        "namespace": namespace, "name": second.to_string(), "creationTimestamp": format!("2026-01-01T00:00:0{second}Z"),
+        "labels": { "app.kubernetes.io/managed-by": manager }, "annotations": {},
+    });
+    let parent = json!({ "name": "default", "namespace": "kube-system" });
+    json!({ "metadata": metadata, "spec": { "parentRefs": [parent], "hostnames": [host] } })
+}
+
+#[test]
+fn a_route_on_the_default_gateway_claims_its_hosts_for_an_application_or_on_request() {
+    for (is_exclusive, manager, expected) in [(false, "Helm", "abc"), (false, "naru-deploy", "a"), (true, "Helm", "a")] {
+        let mut all = objects(is_exclusive, &[]);
+        let mut elsewhere = route(2, "a", "other.test", manager);
+        elsewhere["spec"]["parentRefs"][0]["name"] = json!("other");
+        let (web, local) = (route(0, "a", "shop.test", manager), route(1, "a", "web.a.localhost", manager));
+        all.http_routes = vec![typed(web), typed(local), typed(elsewhere)];
+        all.grpc_routes = vec![typed::<GrpcRoute>(route(0, "a", "api.test", manager))];
+        let hosts = ["shop.test", "api.test", "other.test"];
+        assert_eq!(hosts.map(|host| admitted(&all, host)), [expected, expected, "abc"]);
+        assert_eq!(claiming_http_routes(&all).len(), usize::from(expected == "a"));
+    }
+}
+
+#[test]
+fn the_older_of_an_ingress_and_a_route_gets_a_host_and_can_share_it() {
+    let mut all = objects(false, &[]);
+    all.ingresses.push(ingress(1, "b", &tls("shop.test"), ""));
+    for (second, shared, expected) in [(2, "c", "b"), (0, "c", "ac"), (0, "", "a")] {
+        let mut web = route(second, "a", "shop.test", "naru-deploy");
+        web["metadata"]["annotations"][SHARED_WITH] = json!(shared);
+        all.http_routes = vec![typed(web)];
+        assert_eq!(admitted(&all, "shop.test"), expected);
+    }
+    assert_eq!(record(&mut all, 0), ["a:shop.test"]);
+    all.http_routes.clear();
+    assert_eq!(record(&mut all, 0), ["a:shop.test=1970-01-01T01:00:00Z"]);
+}
+
+#[test]
+fn a_route_cannot_claim_a_host_that_another_namespace_owns_or_routes() {
+    let mut all = objects(false, &[("c", rule("blog.org"), "")]);
+    let stored = [route(1, "b", "shop.test", "Helm"), route(2, "a", "shop.test", "naru-deploy")];
+    all.http_routes = stored.map(typed).to_vec();
+    let shop = || "shop.test".to_owned();
+    for (second, host, expected) in [
+        (3, "shop.test", Err(HostError::Owned(shop()))),
+        // The older route gains the label.
+        (1, "shop.test", Err(HostError::Owned(shop()))),
+        (1, "*.test", Err(HostError::OwnedByNewer(shop()))),
+        (3, "*.test", Ok(())),
+        (3, "blog.org", Err(HostError::Routed("blog.org".to_owned()))),
+    ] {
+        assert_eq!(write_route(&all, route(second, "b", host, "naru-deploy")), expected, "{second} {host}");
+    }
+    assert_eq!(write_route(&all, route(3, "b", "blog.org", "Helm")), Ok(()));
+    assert_eq!(write_route(&all, route(3, "a", "shop.test", "naru-deploy")), Ok(()));
+    assert_eq!(write(&all, &ingress(3, "b", &tls("shop.test"), "")), Err(HostError::Owned(shop())));
 }
 
 #[test]

@@ -85,6 +85,8 @@ pub struct GatewayFeed {
     parts: BTreeMap<String, Part>,
     /// An upper bound of the used budgets: earlier versions of HTTPRoutes count until all routes are recomputed.
     budgets: Budgets,
+    /// The HTTPRoutes that claimed host names when all routes were last computed.
+    claiming_routes: BTreeSet<ObjectKey>,
     runtime: RuntimeStream,
     port_events: PortEvents,
 }
@@ -149,6 +151,7 @@ impl GatewayFeed {
             ca_certs: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, ca_certs_of),
             parts: BTreeMap::new(),
             budgets: Budgets::default(),
+            claiming_routes: BTreeSet::new(),
             runtime: RuntimeStream::default(),
             port_events: PortEvents::default(),
         }
@@ -283,7 +286,7 @@ impl GatewayFeed {
         self.watch_custom(kind, plural, list, |_| Change::Anything)
     }
 
-    /// Watches HTTPRoutes. They are the most numerous kind, and no other part of the table depends on them.
+    /// Watches HTTPRoutes. They are the most numerous kind, and other parts of the table depend only on those that claim host names.
     fn watch_http_routes(&self) -> BoxStream<'static, ApplyEvent> {
         self.watch_custom("HTTPRoute", "httproutes", |objects| &mut objects.http_routes, Change::HttpRoute)
     }
@@ -325,6 +328,7 @@ impl GatewayFeed {
         self.ca_certs.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
         let Routing { table, budgets, .. } = self.routing(&objects);
         self.budgets = budgets;
+        self.claiming_routes = naru_routing::claiming_http_routes(&objects);
         let secrets = table.secrets().into_iter().cloned().collect();
         let unused = self.certificates.follow(secrets, |key| client.watch_one(&key.namespace, &key.name));
         for secret in unused {
@@ -346,7 +350,7 @@ impl GatewayFeed {
             return;
         }
         let known = self.objects.http_routes.objects();
-        let Routing { mut table, budgets, .. } = self.routing(&Objects {
+        let objects = Objects {
             http_routes: changed.iter().filter_map(|key| known.get(key).cloned()).collect(),
             grpc_routes: Vec::new(),
             tls_routes: Vec::new(),
@@ -354,7 +358,11 @@ impl GatewayFeed {
             udp_routes: Vec::new(),
             ingresses: Vec::new(),
             ..self.objects.to_routing()
-        });
+        };
+        if !self.claiming_routes.is_disjoint(changed) || !naru_routing::claiming_http_routes(&objects).is_empty() {
+            return self.update().await;
+        }
+        let Routing { mut table, budgets, .. } = self.routing(&objects);
         self.budgets.add(budgets);
         // Beyond its budget, the routes of a namespace depend on each other.
         if changed.iter().any(|key| self.budgets.is_exceeded(&key.namespace)) {

@@ -1,5 +1,17 @@
 //! The key by which a host proves that it is the one that has registered a Node.
+//!
+//! Many hosts share a bootstrap token, and several can get a certificate for a name that no Node has yet. So such a certificate
+//! is bound to the key of its request, and passes that on to its renewals. It is valid only while the Node names this key, or
+//! does not exist. Certificates from other sources, and from earlier builds, are not bound.
 
-/// The annotation of a Node with the SHA-256 digest of that key's `SubjectPublicKeyInfo`, in Base64. The node's agent sets
-/// it. While the Node exists, a bootstrap token gets its certificate only for this key.
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// The annotation of a Node with the SHA-256 digest of that key's `SubjectPublicKeyInfo`, in Base64. The API server sets it from
+/// a bound certificate, and otherwise the node's agent does. While the Node exists, a bootstrap token gets its certificate only
+/// for this key. The user of a bound certificate has the digest in its `extra`, under the same name.
 pub const ANNOTATION: &str = "naru.dev/node-key";
+
+/// The digest of the key that a Node names.
+pub fn digest(node: &ObjectMeta) -> Option<&str> {
+    node.annotations.as_ref()?.get(ANNOTATION).map(String::as_str)
+}

@@ -3,10 +3,12 @@
 use std::{io, net::IpAddr, sync::Arc};
 
 use naru_access::auth::{
-    CREDENTIAL_ID, ClientCertificate, User,
+    CREDENTIAL_ID, ClientCertificate, Extra, User,
     pki::{self, Pki},
+    signing::bound_node_key,
 };
 use naru_apiserver::api::{Caller, CertificateExpiry};
+use naru_model::node_key;
 use naru_trust::KeyProof;
 use rustls::{
     CipherSuite, RootCertStore, ServerConfig,
@@ -130,7 +132,8 @@ impl Tls {
             return ClientCertificate::Untrusted;
         };
         let credential = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
-        let extra = [(CREDENTIAL_ID.to_owned(), vec![credential])].into();
+        let mut extra = Extra::from([(CREDENTIAL_ID.to_owned(), vec![credential])]);
+        extra.extend(bound_node_key(certificate).map(|key| (node_key::ANNOTATION.to_owned(), vec![key])));
         ClientCertificate::User(Arc::new(User { extra: Arc::new(extra), ..User::new(&name, groups) }))
     }
 }

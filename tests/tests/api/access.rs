@@ -489,3 +489,63 @@ async fn the_right_to_read_through_a_node_s_proxy_opens_no_stream() {
     let exec = api.send("GET", "/api/v1/nodes/naru/proxy/exec/default/web/main", &headers, "").await;
     assert!(exec.refused(403, "Forbidden").contains("cannot create"));
 }
+
+#[tokio::test]
+async fn a_tokens_certificate_ends_when_another_host_registers_its_name() {
+    use k8s_openapi::api::{certificates::v1::CertificateSigningRequest, core::v1::Node};
+    use kube::api::{Api, Patch, PatchParams, PostParams};
+
+    let cluster = Cluster::start();
+    let client = async |credentials: Value| {
+        let mut config = cluster.client_config().await;
+        config.auth_info = serde_json::from_value(credentials).unwrap();
+        kube::Client::try_from(config).unwrap()
+    };
+    // A client with a certificate of the node birch for a new key, as a kubelet requests it.
+    let certified = async |requester: &kube::Client| {
+        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:birch");
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
+        let spec = json!({
+            "request": BASE64.encode(params.serialize_request(&key).unwrap().pem().unwrap()),
+            "signerName": "kubernetes.io/kube-apiserver-client-kubelet",
+            "usages": ["digital signature", "client auth"],
+        });
+        let request: CertificateSigningRequest =
+            serde_json::from_value(json!({ "metadata": { "generateName": "birch-" }, "spec": spec })).unwrap();
+        let requests = Api::<CertificateSigningRequest>::all(requester.clone());
+        let name = requests.create(&PostParams::default(), &request).await.unwrap().metadata.name.unwrap();
+        let certificate = naru_tests::eventually("the certificate is issued", async || {
+            let status = requests.get(&name).await.unwrap().status;
+            status.and_then(|status| status.certificate).ok_or("not yet")
+        })
+        .await;
+        let (certificate, key) = (BASE64.encode(certificate.0), BASE64.encode(key.serialize_pem()));
+        client(json!({ "client-certificate-data": certificate, "client-key-data": key })).await
+    };
+    let command = cluster.naru(&["token", "create"]).ok();
+    let token = command.split_whitespace().skip_while(|word| *word != "--token").nth(1).unwrap();
+    // The last segment is the digest of the cluster's CA.
+    let token = client(json!({ "token": token.rsplit_once('.').unwrap().0 })).await;
+    let thief = certified(&token).await;
+    let renewed_thief = certified(&thief).await;
+
+    let host = certified(&token).await;
+    let nodes = |client: &kube::Client| Api::<Node>::all(client.clone());
+    let birch: Node = serde_json::from_value(json!({ "metadata": { "name": "birch" } })).unwrap();
+    nodes(&host).create(&PostParams::default(), &birch).await.unwrap();
+    for thief in [&thief, &renewed_thief] {
+        let error = nodes(thief).get("birch").await.unwrap_err();
+        assert!(matches!(&error, kube::Error::Api(status) if status.code == 401), "{error}");
+    }
+
+    // Neither an agent that has replaced a damaged key nor an administrator's edit locks the host out.
+    let admin = cluster.client().await;
+    for (writer, key) in [(&host, Some("new")), (&admin, None)] {
+        let patch = Patch::Merge(json!({ "metadata": { "annotations": { "naru.dev/node-key": key } } }));
+        nodes(writer).patch("birch", &PatchParams::default(), &patch).await.unwrap();
+    }
+    let renewed_host = certified(&host).await;
+    nodes(&renewed_host).get("birch").await.unwrap();
+}

@@ -18,6 +18,9 @@ use super::der;
 
 /// How far certificates are backdated, to allow for clock skew.
 const BACKDATED: SignedDuration = SignedDuration::from_mins(5);
+/// The start of the alternative name that binds a certificate to a node key. Nodes cannot request such names, whereas they
+/// choose the subject.
+const NODE_KEY_URI: &str = "urn:naru:node-key:";
 
 /// A parsed signing request with a valid signature.
 pub struct SigningRequest {
@@ -62,6 +65,17 @@ impl SigningRequest {
         key_digest(&self.key)
     }
 
+    /// Binds the certificate to the key with this digest; see [`naru_model::node_key`].
+    ///
+    /// # Errors
+    /// If the digest is not ASCII.
+    pub fn bind_to_node_key(&mut self, digest: &str) -> Result<(), String> {
+        let uri = format!("{NODE_KEY_URI}{digest}");
+        let name = alternative(&GeneralName::URI(&uri)).ok_or("the digest of the node's key is invalid")?;
+        self.names.push(name);
+        Ok(())
+    }
+
     /// Whether the request has any subject alternative names.
     pub fn has_names(&self) -> bool {
         !self.names.is_empty()
@@ -89,6 +103,16 @@ impl SigningRequest {
 pub fn check_request(der: &[u8]) -> Result<(), String> {
     let (_, request) = X509CertificationRequest::from_der(der).map_err(|error| format!("asn1: {error}"))?;
     request.verify_signature().map_err(|error| format!("x509: {error}"))
+}
+
+/// The digest of the node key to which a certificate (in DER) is bound, if any.
+pub fn bound_node_key(certificate: &[u8]) -> Option<String> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    let names = certificate.subject_alternative_name().ok()??;
+    names.value.general_names.iter().find_map(|name| match name {
+        GeneralName::URI(uri) => uri.strip_prefix(NODE_KEY_URI).map(str::to_owned),
+        _ => None,
+    })
 }
 
 pub(super) fn key_digest(key: &impl PublicKeyData) -> String {

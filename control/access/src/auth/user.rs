@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use naru_model::validation::names;
+use naru_model::{node_key, validation::names};
 
 pub const ANONYMOUS: &str = "system:anonymous";
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -76,6 +76,11 @@ impl User {
     pub fn node(&self) -> Option<&str> {
         let name = self.name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty())?;
         self.is_member(NODES).then_some(name)
+    }
+
+    /// The digest of the key to which a node's certificate is bound; see [`node_key`].
+    pub fn node_key(&self) -> Option<&str> {
+        self.extra.get(node_key::ANNOTATION)?.first().map(String::as_str)
     }
 }
 

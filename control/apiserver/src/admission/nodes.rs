@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
 use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::{
-    ApiError, Object,
+    ApiError, Object, node_key,
     node_volumes::{self, NODE_LABEL, node_label},
     storage::{DIRECTORY_PROVISIONER, SELECTED_NODE, annotation, claim_ref},
 };
@@ -31,6 +31,20 @@ const AGENTS_LABELS: &[&str] = &[
     "topology.kubernetes.io/zone",
 ];
 const AGENTS_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
+
+/// Makes a Node name the key to which its creator's certificate is bound, which kubelets would not do themselves. Keeps an update
+/// from locking that host out: only a user without a bound certificate can change the key, and nobody can remove it.
+pub(super) fn record_key(call: &ApiCall<'_>, new: &mut dyn AnyObject, old: Option<&dyn AnyObject>) {
+    let Some(node) = new.get_mut::<Node>() else { return };
+    let key = match old {
+        None => call.user.node_key(),
+        Some(_) if call.user.node_key().is_none() && node_key::digest(&node.metadata).is_some() => None,
+        Some(old) => node_key::digest(old.meta()),
+    };
+    if let Some(key) = key {
+        node.metadata.annotations.get_or_insert_default().insert(node_key::ANNOTATION.into(), key.into());
+    }
+}
 
 pub(super) fn admit_create(
     store: &Store,

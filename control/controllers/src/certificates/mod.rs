@@ -2,6 +2,7 @@
 //!
 //! A node reads the Secrets of its pods. So a bootstrap token, which many hosts share, gets the certificate of a Node that exists
 //! only for the key that this Node names. k3s has its node password for that, but all who join can read each other's requests.
+//! For a name that no Node has, the certificate is bound to its key, and is of no use once another host registers the name.
 
 mod serving; // Decides on the serving certificates of nodes.
 
@@ -133,9 +134,14 @@ impl Certificates {
             request.spec.expiration_seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
         let validity = requested_validity.unwrap_or(MAX_VALIDITY).min(MAX_VALIDITY);
         let issue = || {
-            let requested =
+            let mut requested =
                 SigningRequest::parse(&request.spec.request.0).ok_or("the request cannot be read")?;
             check(signer, &requested, request)?;
+            if signer == KUBELET_CLIENT
+                && let Some(digest) = key_to_bind(&requester(request), &requested)
+            {
+                requested.bind_to_node_key(&digest)?;
+            }
             let usages = request.spec.usages.as_deref().unwrap_or_default();
             self.ca.sign(requested, usages, now, validity)
         };
@@ -154,14 +160,22 @@ fn requester(request: &CertificateSigningRequest) -> User {
     }
 }
 
+/// The digest of the key to which a node's certificate is bound: the request's own for a bootstrap token, and that of the
+/// previous certificate for a renewal.
+fn key_to_bind(requester: &User, requested: &SigningRequest) -> Option<String> {
+    if bootstrap_secret_key(requester).is_some() {
+        return Some(requested.key_digest());
+    }
+    requester.node_key().map(str::to_owned)
+}
+
 /// The message for a bootstrap token that requests the certificate of another host's Node.
 fn name_conflict(request: &CertificateSigningRequest, cache: &Cache) -> Option<String> {
     bootstrap_secret_key(&requester(request))?;
     let requested = SigningRequest::parse(&request.spec.request.0)?;
     let name = requested.name.strip_prefix("system:node:")?;
     let node = cache.get::<Node>("", name)?;
-    let known_key = node.metadata.annotations.as_ref().and_then(|all| all.get(node_key::ANNOTATION));
-    (known_key != Some(&requested.key_digest())).then(|| {
+    (node_key::digest(&node.metadata) != Some(requested.key_digest().as_str())).then(|| {
         format!(
             "the cluster has a node {name} already, and this host lacks its key: choose another name, or, if this host \
              replaces that node or has lost its data, run `kubectl delete node {name}` and join again"

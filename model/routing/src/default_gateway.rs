@@ -3,7 +3,7 @@
 //! It exists only once a route names it, so that other clusters have no Service, watches or sockets for it.
 
 use super::{
-    Objects,
+    INGRESS_PORTS, Objects,
     objects::{Gateway, Meta, ObjectKey, ParentReference},
     references::parent,
 };
@@ -54,4 +54,13 @@ pub(super) fn is_parent(parents: &[ParentReference], namespace: &str) -> bool {
 /// The port of the Gateway's HTTP listener.
 pub fn port(gateway: &Gateway) -> Option<u16> {
     gateway.spec.listeners.iter().find(|listener| listener.name == LISTENER).map(|listener| listener.port)
+}
+
+/// The TCP ports of Naru's own entrances, each with its owner. `gateway` is the default Gateway, if it exists.
+pub fn entrance_ports(gateway: Option<&Gateway>) -> Vec<(u16, &'static str)> {
+    let listeners = gateway.into_iter().flat_map(|gateway| &gateway.spec.listeners);
+    // A Gateway that is deleted comes back on the preferred port.
+    let of_gateway = listeners.map(|listener| listener.port).chain([PREFERRED_PORT]);
+    let of_ingresses = INGRESS_PORTS.into_iter().map(|port| (port, "the Ingresses"));
+    of_ingresses.chain(of_gateway.map(|port| (port, "the default Gateway"))).collect()
 }

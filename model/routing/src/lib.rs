@@ -31,7 +31,8 @@ pub use budget::Budgets;
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::Expression;
 pub use host_owners::{
-    ClaimChange, ClaimSource, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges, claiming_http_routes, record_changes,
+    ClaimChange, ClaimSource, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges, claiming_http_routes,
+    record_changes,
 };
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{

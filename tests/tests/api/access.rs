@@ -513,7 +513,8 @@ async fn a_tokens_certificate_ends_when_another_host_registers_its_name() {
             "usages": ["digital signature", "client auth"],
         });
         let request: CertificateSigningRequest =
-            serde_json::from_value(json!({ "metadata": { "generateName": "birch-" }, "spec": spec })).unwrap();
+            serde_json::from_value(json!({ "metadata": { "generateName": "birch-" }, "spec": spec }))
+                .unwrap();
         let requests = Api::<CertificateSigningRequest>::all(requester.clone());
         let name = requests.create(&PostParams::default(), &request).await.unwrap().metadata.name.unwrap();
         let certificate = naru_tests::eventually("the certificate is issued", async || {

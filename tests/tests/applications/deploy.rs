@@ -352,7 +352,9 @@ spec:
   rules: [{matches: [{path: {type: Exact, value: /}}]}]
 ",
     );
-    kubectl.eventually_is("httproute/thief", ".status.parents[0].conditions[0].reason", "HostnameConflict").await;
+    kubectl
+        .eventually_is("httproute/thief", ".status.parents[0].conditions[0].reason", "HostnameConflict")
+        .await;
 
     let hello = sample("hello").display().to_string();
     let error = shop.cluster.naru(&["deploy", &hello, "--host", "shop.example.com"]).refused();

@@ -69,7 +69,16 @@ async fn gateways_and_external_addresses_need_rights_of_their_own() {
     kubectl.run(&["--as=b", "-n", "b", "label", "service", "given", "team=web"]).ok();
     assert_eq!(["own", "given"].map(is_marked), [true, false]);
     let to_port_80 = r#"[{"op": "replace", "path": "/spec/ports/0/port", "value": 80}]"#;
-    kubectl.run(&["--as=b", "-n", "b", "patch", "service", "given", "--type=json", "-p", to_port_80]).ok();
+    let show_address = "--output=jsonpath={.status.loadBalancer.ingress[*].ip}";
+    eventually("the load balancer has an address", async || {
+        let address = kubectl.run(&["-n", "b", "get", "service", "given", show_address]).ok();
+        (!address.is_empty()).then_some(()).ok_or("none")
+    })
+    .await;
+    // No stored state has the new port together with the old address.
+    let patch =
+        ["--as=b", "-n", "b", "patch", "service", "given", "--type=json", "-p", to_port_80, show_address];
+    assert_eq!(kubectl.run(&patch).ok(), "");
     kubectl.run(&["-n", "b", "annotate", "service", "own", &format!("{mark}-")]).ok();
     assert_eq!(["own", "given"].map(is_marked), [false, true]);
 }

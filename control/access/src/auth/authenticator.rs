@@ -141,7 +141,11 @@ impl Authenticator {
         store: &Store,
     ) -> Result<Arc<User>, Unauthenticated> {
         if let ClientCertificate::User(user) = certificate {
-            return if is_node_of_another_host(user, store) { Err(Unauthenticated) } else { Ok(user.clone()) };
+            return if is_node_of_another_host(user, store) {
+                Err(Unauthenticated)
+            } else {
+                Ok(user.clone())
+            };
         }
         let Some(token) = bearer(headers) else {
             let anonymous =

@@ -6,12 +6,17 @@ use k8s_openapi::api::core::v1::Service;
 use naru_access::auth::{Attributes, Authorizer};
 use naru_apimachinery::AnyObject;
 use naru_model::load_balancer::{NO_ENTRANCE_PORTS, is_of_tenant};
-use naru_routing::INGRESS_SERVICE;
+use naru_routing::{GATEWAY_GROUP, Gateway, GatewayPort, INGRESS_SERVICE, default_gateway};
+use naru_store::{Key, Store};
 
 use crate::registry::ApiCall;
 
 /// Marks a load balancer whose spec a tenant writes, and restores a mark that a tenant removes.
-pub(super) fn mark(
+///
+/// A Service to which a tenant adds a port of the entrances loses its addresses in the same write. Nodes would otherwise serve the
+/// port there until the controller has seen it.
+pub(super) fn admit(
+    store: &Store,
     authorizer: &Authorizer,
     call: &ApiCall<'_>,
     new: &mut dyn AnyObject,
@@ -21,16 +26,43 @@ pub(super) fn mark(
     let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
     let old = old.and_then(|old| old.get::<Service>());
     let stays_unmarked = old.is_some_and(|old| !is_of_tenant(old) && old.spec == service.spec);
-    if !is_balancer || stays_unmarked || call.user.is_own {
+    // A Service of another type still has addresses if it has just been a load balancer.
+    let loses_addresses =
+        old.is_some_and(|old| has_addresses(old) && adds_entrance_port(store, service, old));
+    if !(is_balancer || loses_addresses) || stays_unmarked || !is_tenant(authorizer, call) {
         return;
     }
-    // A user with the right to change the Service of the Ingresses is no tenant: that right gives their ports anyway.
+    if is_balancer {
+        service.metadata.annotations.get_or_insert_default().insert(NO_ENTRANCE_PORTS.into(), "true".into());
+    }
+    if loses_addresses {
+        service.status.get_or_insert_default().load_balancer = Some(Default::default());
+    }
+}
+
+/// A user with the right to change the Service of the Ingresses is no tenant: that right gives their ports anyway.
+fn is_tenant(authorizer: &Authorizer, call: &ApiCall<'_>) -> bool {
     let (namespace, name) = INGRESS_SERVICE;
     let is_allowed = |verb: &'static str| {
         let attributes = Attributes { verb, resource: "services", namespace, name, ..Attributes::default() };
         authorizer.is_allowed(call.user, &attributes)
     };
-    if !is_allowed("update") && !is_allowed("patch") {
-        service.metadata.annotations.get_or_insert_default().insert(NO_ENTRANCE_PORTS.into(), "true".into());
-    }
+    !(call.user.is_own || is_allowed("update") || is_allowed("patch"))
+}
+
+fn has_addresses(service: &Service) -> bool {
+    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    balancer.and_then(|balancer| balancer.ingress.as_ref()).is_some_and(|all| !all.is_empty())
+}
+
+fn adds_entrance_port(store: &Store, new: &Service, old: &Service) -> bool {
+    let key =
+        Key::new(&format!("gateways.{GATEWAY_GROUP}"), default_gateway::NAMESPACE, default_gateway::NAME);
+    let gateway = store.snapshot().get(&key).and_then(|entry| entry.brief::<Gateway>().ok());
+    let has = |service: &Service, number: u16| {
+        let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        ports.any(|port| GatewayPort::tcp(number).matches(port))
+    };
+    let entrances = default_gateway::entrance_ports(gateway.as_deref());
+    entrances.into_iter().any(|(number, _)| has(new, number) && !has(old, number))
 }

@@ -48,15 +48,27 @@ impl Plugin for HostOwnership {
         let checked = match (info.group, info.plural) {
             ("networking.k8s.io", "ingresses") => {
                 let old = write.old.and_then(|old| old.get::<Ingress>());
-                check(write.view, old.map(ClaimSource::Ingress), object.get::<Ingress>().map(ClaimSource::Ingress))
+                check(
+                    write.view,
+                    old.map(ClaimSource::Ingress),
+                    object.get::<Ingress>().map(ClaimSource::Ingress),
+                )
             }
             (GATEWAY_GROUP, "httproutes") => {
                 let (old, new) = (write.old.and_then(decode::<HttpRoute>), decode::<HttpRoute>(object));
-                check(write.view, old.as_ref().map(ClaimSource::HttpRoute), new.as_ref().map(ClaimSource::HttpRoute))
+                check(
+                    write.view,
+                    old.as_ref().map(ClaimSource::HttpRoute),
+                    new.as_ref().map(ClaimSource::HttpRoute),
+                )
             }
             (GATEWAY_GROUP, "grpcroutes") => {
                 let (old, new) = (write.old.and_then(decode::<GrpcRoute>), decode::<GrpcRoute>(object));
-                check(write.view, old.as_ref().map(ClaimSource::GrpcRoute), new.as_ref().map(ClaimSource::GrpcRoute))
+                check(
+                    write.view,
+                    old.as_ref().map(ClaimSource::GrpcRoute),
+                    new.as_ref().map(ClaimSource::GrpcRoute),
+                )
             }
             _ => Ok(()),
         };
@@ -64,9 +76,15 @@ impl Plugin for HostOwnership {
     }
 }
 
-fn check(view: &Snapshot, old: Option<ClaimSource<'_>>, new: Option<ClaimSource<'_>>) -> Result<(), HostError> {
+fn check(
+    view: &Snapshot,
+    old: Option<ClaimSource<'_>>,
+    new: Option<ClaimSource<'_>>,
+) -> Result<(), HostError> {
     let ingress_classes = all::<IngressClass>(view, CLASSES);
-    let Some(change) = new.and_then(|new| ClaimChange::new(&ingress_classes, old, new)) else { return Ok(()) };
+    let Some(change) = new.and_then(|new| ClaimChange::new(&ingress_classes, old, new)) else {
+        return Ok(());
+    };
     change.check(&Objects {
         ingress_classes,
         ingresses: all(view, INGRESSES),

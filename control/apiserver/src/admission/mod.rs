@@ -160,7 +160,7 @@ impl Admission {
         rbac::admit(store, &self.authorizer, call, object, None)?;
         nodes::admit_create(store, call, object)?;
         nodes::record_key(call, object, None);
-        entrance_ports::mark(&self.authorizer, call, object, None);
+        entrance_ports::admit(store, &self.authorizer, call, object, None);
         certificates::admit_create(call, object)?;
         certificates::admit_bundle(&self.authorizer, call, object)?;
         pod_certificates::admit_create(store, &self.authorizer, call, object)?;
@@ -185,7 +185,7 @@ impl Admission {
     ) -> Result<(), ApiError> {
         nodes::admit_update(call, subresource, new, old)?;
         nodes::record_key(call, new, Some(old));
-        entrance_ports::mark(&self.authorizer, call, new, Some(old));
+        entrance_ports::admit(store, &self.authorizer, call, new, Some(old));
         certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
         pod_certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
         if matches!(subresource, Subresource::Whole | Subresource::Scale) {

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Service;
 use naru_model::load_balancer::is_of_tenant;
-use naru_routing::{GATEWAY_GROUP, Gateway, INGRESS_PORTS, default_gateway};
+use naru_routing::{GATEWAY_GROUP, Gateway, default_gateway};
 use naru_store::Key;
 
 use super::ports;
@@ -16,17 +16,8 @@ impl Entrances {
         let key =
             Key::new(&format!("gateways.{GATEWAY_GROUP}"), default_gateway::NAMESPACE, default_gateway::NAME);
         let gateway = cache.entry(&key).and_then(|entry| entry.brief::<Gateway>().ok());
-        let listeners = gateway.iter().flat_map(|gateway| &gateway.spec.listeners);
-        // A Gateway that is deleted comes back on the preferred port.
-        let of_gateway = listeners.map(|listener| listener.port).chain([default_gateway::PREFERRED_PORT]);
-        let of_gateway = of_gateway.map(|port| (i32::from(port), "the default Gateway"));
-        Self(
-            INGRESS_PORTS
-                .into_iter()
-                .map(|port| (i32::from(port), "the Ingresses"))
-                .chain(of_gateway)
-                .collect(),
-        )
+        let all = default_gateway::entrance_ports(gateway.as_deref());
+        Self(all.into_iter().map(|(port, owner)| (i32::from(port), owner)).collect())
     }
 
     /// Whether the change is one of the default Gateway.

@@ -252,6 +252,10 @@ fn assign(service: &Service, addresses: &[IpAddr], on_all_nodes: Option<Timestam
     let ingress = Some(ingress).filter(|ingress| !ingress.is_empty());
     let mut patch =
         json!({ "metadata": { "uid": service.uid() }, "status": { "loadBalancer": { "ingress": ingress } } });
+    // The addresses were chosen for these ports, and a tenant may have changed them since.
+    if !addresses.is_empty() {
+        patch["metadata"]["resourceVersion"] = json!(service.metadata.resource_version);
+    }
     let mut conditions = service.status.as_ref().and_then(|status| status.conditions.clone());
     let is_changed = match on_all_nodes {
         None => condition::remove(&mut conditions, ON_ALL_NODES),

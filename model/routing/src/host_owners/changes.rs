@@ -35,12 +35,17 @@ pub enum HostError {
 
 impl<'a> ClaimChange<'a> {
     /// `None` if the write adds nothing, and so needs no check.
-    pub fn new(classes: &[Arc<IngressClass>], old: Option<ClaimSource<'_>>, new: ClaimSource<'a>) -> Option<Self> {
+    pub fn new(
+        classes: &[Arc<IngressClass>],
+        old: Option<ClaimSource<'_>>,
+        new: ClaimSource<'a>,
+    ) -> Option<Self> {
         let new = Claimant::new(classes, new)?;
         let old = old.and_then(|old| Claimant::new(classes, old));
         let known: BTreeSet<&str> = old.iter().flat_map(|old| old.hosts.iter().copied()).collect();
         let added: BTreeSet<&str> = new.hosts.iter().copied().filter(|host| !known.contains(*host)).collect();
-        let shares_more = new.share_list.map(str::len) > old.as_ref().and_then(|old| old.share_list).map(str::len);
+        let shares_more =
+            new.share_list.map(str::len) > old.as_ref().and_then(|old| old.share_list).map(str::len);
         (shares_more || !added.is_empty()).then_some(Self { new, added })
     }
 

@@ -47,12 +47,20 @@ impl<'a> Claimant<'a> {
                 };
                 classes.iter().any(is_its_class).then(|| Self::of_ingress(of, rules_claim))
             }
-            ClaimSource::HttpRoute(of) => {
-                Self::of_route("HTTPRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames, rules_claim)
-            }
-            ClaimSource::GrpcRoute(of) => {
-                Self::of_route("GRPCRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames, rules_claim)
-            }
+            ClaimSource::HttpRoute(of) => Self::of_route(
+                "HTTPRoute",
+                &of.metadata,
+                &of.spec.parent_refs,
+                &of.spec.hostnames,
+                rules_claim,
+            ),
+            ClaimSource::GrpcRoute(of) => Self::of_route(
+                "GRPCRoute",
+                &of.metadata,
+                &of.spec.parent_refs,
+                &of.spec.hostnames,
+                rules_claim,
+            ),
         }
     }
 
@@ -105,7 +113,8 @@ impl<'a> Claimant<'a> {
         if !(rules_claim || is_of_application) || !default_gateway::is_parent(parents, &route.namespace) {
             return None;
         }
-        let share_list = route.annotations.get(SHARED_WITH).map(String::as_str).filter(|list| !list.is_empty());
+        let share_list =
+            route.annotations.get(SHARED_WITH).map(String::as_str).filter(|list| !list.is_empty());
         // Most applications have only a name that spells its owner. That needs a claim only to be shared.
         let needs_claim = |host: &&str| share_list.is_some() || spelled_owner(host).is_none();
         let hosts: Vec<&str> = hostnames.iter().map(String::as_str).filter(needs_claim).collect();
@@ -122,7 +131,8 @@ impl<'a> Claimant<'a> {
 
 /// The HTTPRoutes that claim host names. Listeners and Ingresses depend on these, and on no other HTTPRoute.
 pub fn claiming_http_routes(objects: &Objects) -> BTreeSet<ObjectKey> {
-    let has_claims = |route: &HttpRoute| Claimant::new(&objects.ingress_classes, ClaimSource::HttpRoute(route)).is_some();
+    let has_claims =
+        |route: &HttpRoute| Claimant::new(&objects.ingress_classes, ClaimSource::HttpRoute(route)).is_some();
     objects.http_routes.iter().filter(|route| has_claims(route)).map(|route| route.key()).collect()
 }
 

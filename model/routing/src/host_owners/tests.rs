@@ -92,7 +92,9 @@ fn route(second: usize, namespace: &str, host: &str, manager: &str) -> Value {
 
 #[test]
 fn a_route_on_the_default_gateway_claims_its_hosts_for_an_application_or_on_request() {
-    for (is_exclusive, manager, expected) in [(false, "Helm", "abc"), (false, "naru-deploy", "a"), (true, "Helm", "a")] {
+    for (is_exclusive, manager, expected) in
+        [(false, "Helm", "abc"), (false, "naru-deploy", "a"), (true, "Helm", "a")]
+    {
         let mut all = objects(is_exclusive, &[]);
         let mut elsewhere = route(2, "a", "other.test", manager);
         elsewhere["spec"]["parentRefs"][0]["name"] = json!("other");

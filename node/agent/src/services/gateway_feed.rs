@@ -359,7 +359,9 @@ impl GatewayFeed {
             ingresses: Vec::new(),
             ..self.objects.to_routing()
         };
-        if !self.claiming_routes.is_disjoint(changed) || !naru_routing::claiming_http_routes(&objects).is_empty() {
+        if !self.claiming_routes.is_disjoint(changed)
+            || !naru_routing::claiming_http_routes(&objects).is_empty()
+        {
             return self.update().await;
         }
         let Routing { mut table, budgets, .. } = self.routing(&objects);

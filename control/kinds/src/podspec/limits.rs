@@ -19,8 +19,11 @@ const MAX_VOLUMES: usize = 500;
 const MAX_PROJECTED_SOURCES: usize = 250;
 const MAX_PULL_SECRETS: usize = 100;
 const MAX_VARIABLES: usize = 5000;
-/// The maximum length of the other lists, and the maximum number of entries in the rules that select other pods.
+/// The maximum length of the other lists, and the maximum number of entries in the rules that select nodes or other pods.
 const MAX_ITEMS: usize = 1000;
+/// The maximum number of pod affinity terms, and of spread constraints. For each, the scheduler passes over all pods or
+/// all nodes. It also compares the terms of a running pod with every new pod.
+const MAX_TERMS: usize = 32;
 
 /// Reports the lists that are too long. Returns whether there are none.
 pub(super) fn check(spec: &PodSpec, path: &Path, errors: &mut FieldErrors) -> bool {
@@ -40,9 +43,11 @@ pub(super) fn check(spec: &PodSpec, path: &Path, errors: &mut FieldErrors) -> bo
     limit(path, "volumes", volumes.len(), MAX_VOLUMES);
     limit(path, "imagePullSecrets", spec.image_pull_secrets.or_empty().len(), MAX_PULL_SECRETS);
     limit(path, "tolerations", spec.tolerations.or_empty().len(), MAX_ITEMS);
+    limit(path, "nodeSelector", spec.node_selector.as_ref().map_or(0, BTreeMap::len), MAX_ITEMS);
     limit(path, "schedulingGates", spec.scheduling_gates.or_empty().len(), MAX_ITEMS);
     limit(path, "readinessGates", spec.readiness_gates.or_empty().len(), MAX_ITEMS);
     limit(path, "securityContext.sysctls", sysctls, MAX_ITEMS);
+    limit(path, "topologySpreadConstraints", spec.topology_spread_constraints.or_empty().len(), MAX_TERMS);
     visit_containers(spec, path, |container, path| {
         let claims = container.resources.map_or(0, |resources| resources.claims.or_empty().len());
         limit(path, "env", container.env.len(), MAX_VARIABLES);
@@ -58,9 +63,11 @@ pub(super) fn check(spec: &PodSpec, path: &Path, errors: &mut FieldErrors) -> bo
         (
             "affinity",
             "terms, labels, values and namespaces that select pods",
-            affinity_entries(spec),
+            pod_terms(spec).map(term_entries).sum(),
             MAX_ITEMS,
         ),
+        ("affinity", "terms that select pods", pod_terms(spec).count(), MAX_TERMS),
+        ("affinity.nodeAffinity", "terms, requirements and values", node_affinity_entries(spec), MAX_ITEMS),
         ("topologySpreadConstraints", "constraints, labels and values", spread_entries(spec), MAX_ITEMS),
     ] {
         if count > max {
@@ -74,28 +81,44 @@ pub(super) fn check(spec: &PodSpec, path: &Path, errors: &mut FieldErrors) -> bo
     is_within
 }
 
-/// The number of entries in all terms of pod affinity and anti-affinity.
-fn affinity_entries(spec: &PodSpec) -> usize {
-    let Some(affinity) = &spec.affinity else { return 0 };
-    let near = affinity.pod_affinity.iter().map(|pods| {
+/// The number of entries in all terms of node affinity. The scheduler compares each with every node.
+fn node_affinity_entries(spec: &PodSpec) -> usize {
+    let Some(affinity) = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref()) else {
+        return 0;
+    };
+    let required = affinity.required_during_scheduling_ignored_during_execution.iter();
+    let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+    let terms = required
+        .flat_map(|selector| &selector.node_selector_terms)
+        .chain(preferred.map(|weighted| &weighted.preference));
+    terms
+        .map(|term| {
+            let requirements = term.match_expressions.iter().chain(&term.match_fields).flatten();
+            1 + requirements.map(|requirement| 1 + requirement.values.or_empty().len()).sum::<usize>()
+        })
+        .sum()
+}
+
+/// All terms of pod affinity and anti-affinity.
+fn pod_terms(spec: &PodSpec) -> impl Iterator<Item = &PodAffinityTerm> {
+    let near = spec.affinity.iter().flat_map(|affinity| &affinity.pod_affinity).map(|pods| {
         (
             &pods.required_during_scheduling_ignored_during_execution,
             &pods.preferred_during_scheduling_ignored_during_execution,
         )
     });
-    let apart = affinity.pod_anti_affinity.iter().map(|pods| {
+    let apart = spec.affinity.iter().flat_map(|affinity| &affinity.pod_anti_affinity).map(|pods| {
         (
             &pods.required_during_scheduling_ignored_during_execution,
             &pods.preferred_during_scheduling_ignored_during_execution,
         )
     });
-    let terms = near.chain(apart).flat_map(|(required, preferred)| {
+    near.chain(apart).flat_map(|(required, preferred)| {
         required
             .iter()
             .flatten()
             .chain(preferred.iter().flatten().map(|weighted| &weighted.pod_affinity_term))
-    });
-    terms.map(term_entries).sum()
+    })
 }
 
 fn term_entries(term: &PodAffinityTerm) -> usize {

@@ -26,7 +26,7 @@ fn selector(entries: usize) -> Value {
 #[tokio::test]
 async fn the_lists_of_a_pod_are_accepted_up_to_their_limits() {
     type Fields = fn(usize) -> Value;
-    let cases: [(&str, usize, Fields); 11] = [
+    let cases: [(&str, usize, Fields); 15] = [
         ("spec.containers", 250, |len| json!({ "containers": containers(len) })),
         ("spec.initContainers", 250, |len| json!({ "initContainers": containers(len) })),
         (
@@ -63,6 +63,23 @@ async fn the_lists_of_a_pod_are_accepted_up_to_their_limits() {
         ("spec.affinity", 1000, |len| {
             let terms = json!([{ "topologyKey": "zone", "labelSelector": selector(len) }]);
             json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } })
+        }),
+        ("spec.affinity", 32, |len| {
+            let terms =
+                list(len, |_| json!({ "topologyKey": "zone", "labelSelector": {}, "namespaceSelector": {} }));
+            json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } })
+        }),
+        ("spec.affinity.nodeAffinity", 1000, |len| {
+            let required = json!({ "nodeSelectorTerms": [selector(len)] });
+            json!({ "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": required } } })
+        }),
+        ("spec.nodeSelector", 1000, |len| {
+            let labels: Value = (0..len).map(|index| (format!("k{index}"), "v")).collect();
+            json!({ "nodeSelector": labels })
+        }),
+        ("spec.topologySpreadConstraints", 32, |len| {
+            let constraint = |index: usize| json!({ "maxSkew": 1, "topologyKey": format!("k{index}"), "whenUnsatisfiable": "DoNotSchedule" });
+            json!({ "topologySpreadConstraints": list(len, constraint) })
         }),
         ("spec.topologySpreadConstraints", 1000, |len| {
             json!({ "topologySpreadConstraints": [
